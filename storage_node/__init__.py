@@ -1,1 +1,1 @@
-"""What a storage node is: drives, shard formats, and the protocol by which gateways reach them."""
+"""The storage node: drives, shard formats, and the RPC protocol that gateways use to reach them."""

@@ -1,9 +1,9 @@
-"""Fencing: rejects deletes of surplus shards from keepers that no longer lead.
+"""Fencing: rejects deletes of surplus shards from keepers that are no longer the leader.
 
-A keeper deletes a shard because it saw the same one elsewhere. A call that is late (its sender stood
-still, or was cut off) may arrive when another keeper leads, which moved shards meanwhile and now counts
-on this one. So the keeper that begins announces its term, and calls of earlier ones are refused: the
-fencing token of Kleppmann's "How to do distributed locking".
+A keeper deletes a shard because it saw a copy elsewhere. If that keeper hangs or is partitioned,
+its call may arrive after a new leader has moved shards and depends on this one. Each new leader
+therefore announces its term, and calls from earlier terms are rejected. This is the fencing token
+of Kleppmann's "How to do distributed locking".
 """
 
 import asyncio
@@ -14,26 +14,31 @@ from placement.errors import PlacementError
 
 
 class TermEnded(PlacementError):
-    """Another keeper has begun a later term. Nothing was done."""
+    """The request was rejected without effect, because another keeper has begun a later term."""
 
 
 class FencingTerms:
-    """The newest term announced to this process. One deletes, or begins a term, at a time: when
-    `begin` returns, no delete of an earlier term is on its way to a drive."""
+    """Tracks the newest keeper term announced to this process.
+
+    Deletes and term changes are serialized, so no delete of an earlier term is in progress when
+    `begin` returns.
+    """
 
     def __init__(self) -> None:
         self._newest = 0
         self._turn = asyncio.Lock()
 
     async def begin(self, term: int) -> None:
-        """Earlier ones are over."""
+        """Start `term`, which ends all earlier terms."""
         async with self._turn:
             self._newest = max(self._newest, term)
 
     @asynccontextmanager
     async def within(self, term: int) -> AsyncIterator[None]:
-        """None begins meanwhile. Raises TermEnded."""
+        """Prevent a new term from starting inside the block. Raises TermEnded if `term` is
+        stale.
+        """
         async with self._turn:
             if term < self._newest:
-                raise TermEnded(f"term {term} is over, {self._newest} has begun")
+                raise TermEnded(f"term {term} has ended; the current term is {self._newest}")
             yield

@@ -1,13 +1,13 @@
-"""The storage node port: the calls that gateways and the keeper make to a node.
+"""The interface of a storage node: the calls that gateways and the keeper make.
 
-A **shard** is the part of a blob that lies on one drive: for every stripe in order an 8-byte
-little-endian xxh3-64 followed by the fragment it covers. Fragment i of stripe s of a blob of n plain
-bytes under scheme k+m has `ceil(stripe_plain_bytes / k)` bytes; only the last stripe is shorter. So
-fragment offsets follow from the geometry, and whoever reads a shard verifies it with its own bytes.
-With k = 1 every shard is a whole copy. A blob of 0 bytes has shards of 0 bytes.
+A **shard** is the part of a blob that is stored on one drive. For each stripe it holds an 8-byte
+little-endian xxh3-64 checksum followed by the fragment that the checksum covers. Under scheme k+m,
+each fragment has `ceil(stripe_plain_bytes / k)` bytes, and only the last stripe is shorter.
+Fragment offsets therefore follow from the geometry, and a reader can verify a shard without other
+data. With k = 1 every shard is a full copy. An empty blob has empty shards.
 
-With each shard goes an **envelope** (`ShardEnvelope`, opaque to the node) that can tell the story
-alone: group, owner record key, geometry and the record as first written.
+Each shard is stored with an **envelope** (`ShardEnvelope`, opaque to the node) that describes the
+shard without the metadata store: group, owner key, geometry and the original object record.
 """
 
 from collections.abc import Sequence
@@ -22,24 +22,25 @@ Buffer = bytes | bytearray | memoryview
 
 CHECKSUM_SIZE_BYTES = 8
 SNAPSHOT_ID_SUFFIX = b"metadata"
-"""How the ids of blobs end that hold the copy of the metadata: so an index finds them without their
-envelopes."""
+"""The id suffix of blobs that hold a metadata snapshot. It lets a drive's index find those blobs
+without reading envelopes.
+"""
 SEGMENT_SHARD_SIZE_BYTES_MAX = 128 << 10
-"""Shards up to this size are appended to segments by `put`; larger ones are files of their own."""
+"""The largest shard that `put` appends to a segment. Larger shards are stored as separate files."""
 
 
 class ShardId(msgspec.Struct, frozen=True, gc=False):
-    """Shard `index` (0 ≤ index < k + m) of a blob."""
+    """Identifies a shard by its blob and its index, where 0 ≤ index < k + m."""
 
     blob: BlobId
     index: int
 
 
 class PutShard(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Store payload[offset : offset + length] as shard `index` of the blob on that drive of the node.
+    """A request to store `payload[offset : offset + length]` as one shard on a drive.
 
-    Several shards may name the same bytes: that is how copies travel once. It is sent as it stands
-    here: new fields are added at the end.
+    Several shards may refer to the same range, so that copies are sent only once. This struct is
+    encoded by position: add new fields at the end.
     """
 
     drive: DriveId
@@ -51,25 +52,28 @@ class PutShard(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class Outcome(Enum):
-    """What became of one shard of a request."""
+    """The result of a request for one shard."""
 
     STORED = 0
-    """Data, and what finds it, are on stable storage."""
+    """The shard and the record that locates it are on stable storage."""
     DRIVE_FAILED = 1
-    """The drive is not usable (gone, erroring, foreign). Use another."""
+    """The drive is missing, failing or foreign. The caller should use another drive."""
     DRIVE_FULL = 2
-    """No space left beyond the reserve. Use another."""
+    """The drive has no space beyond its reserve. The caller should use another drive."""
     MISSING = 3
-    """No such shard there."""
+    """The drive does not have the shard."""
     DAMAGED = 4
-    """The shard is there but cannot be trusted; it was quarantined."""
+    """The shard exists but failed verification, and was quarantined."""
     DONE = 5
-    """Deleted, aborted or otherwise carried out."""
+    """A request that stores nothing, such as a delete or an abort, succeeded."""
 
 
 class StagedShard(msgspec.Struct, frozen=True, gc=False):
-    """A shard being written as a file: `token` names it to the node, `path` is where a gateway on
-    the same host writes the shard's bytes itself ("" when it cannot: then use `append`)."""
+    """A large shard that is being written to a temporary file.
+
+    `token` identifies the file to the node. A gateway on the same host writes directly to `path`.
+    If `path` is empty, the gateway must use `append`.
+    """
 
     drive: DriveId
     shard: ShardId
@@ -78,7 +82,7 @@ class StagedShard(msgspec.Struct, frozen=True, gc=False):
 
 
 class CommitShard(msgspec.Struct, frozen=True, gc=False):
-    """Make a staged shard of `length` bytes durable under its name, with its envelope."""
+    """A request to make a staged shard of `length` bytes durable, together with its envelope."""
 
     drive: DriveId
     token: int
@@ -87,7 +91,7 @@ class CommitShard(msgspec.Struct, frozen=True, gc=False):
 
 
 class GetShard(msgspec.Struct, frozen=True, gc=False):
-    """Read [offset, offset + length) of a shard's bytes (checksums included)."""
+    """A request to read a byte range of a shard. Offsets include the fragment checksums."""
 
     drive: DriveId
     shard: ShardId
@@ -96,8 +100,11 @@ class GetShard(msgspec.Struct, frozen=True, gc=False):
 
 
 class ShardInfo(msgspec.Struct, frozen=True, gc=False):
-    """A shard present on a drive. `age_seconds` since it was stored, by the node's monotonic clock
-    (infinite for shards stored before the node started)."""
+    """Describes a shard that is stored on a drive.
+
+    `age_seconds` is measured with the node's monotonic clock. It is infinite for shards stored
+    before the node started.
+    """
 
     drive: DriveId
     shard: ShardId
@@ -107,29 +114,30 @@ class ShardInfo(msgspec.Struct, frozen=True, gc=False):
 
 
 ShardHolder = tuple[DriveId, int]
-"""A drive that has a shard of some blob, and the shard's index."""
+"""A drive that holds a shard of some blob, paired with the shard's index."""
 
 
 class DriveCondition(Enum):
-    """What a node says of a drive."""
+    """The state of a drive as reported by its node."""
 
     UP = "up"
     FULL = "full"
     FAILED = "failed"
-    """It erred, vanished or is not itself any more."""
+    """The drive returned an error, disappeared or was replaced by another directory."""
     MISSING = "missing"
-    """Expected, not there."""
+    """The node expects the drive but cannot find it."""
     RECOVERING = "recovering"
-    """Its index is being rebuilt, or checked after a power cut: present shards may not be found yet;
-    takes writes."""
+    """The drive's index is being rebuilt, or verified after a power cut. The drive accepts writes,
+    but lookups may miss existing shards.
+    """
 
 
 READABLE: Final = frozenset((DriveCondition.UP, DriveCondition.FULL))
-"""Every shard of such a drive can be found and read."""
+"""The conditions in which every shard on a drive can be found and read."""
 WRITABLE: Final = frozenset((DriveCondition.UP, DriveCondition.RECOVERING))
-"""Such a drive takes new shards."""
+"""The conditions in which a drive accepts new shards."""
 LOST: Final = frozenset((DriveCondition.FAILED, DriveCondition.MISSING))
-"""Its own node cannot use such a drive."""
+"""The conditions in which a drive's own node cannot use the drive."""
 
 
 # Texts in a drive's report that the admin API recognizes and gives a code to.
@@ -143,7 +151,7 @@ SEGMENT_HEADER_REPAIRED = "a segment header was damaged and has been rewritten"
 
 
 class DriveReport(msgspec.Struct, frozen=True, gc=False):
-    """State, space and error counts of one drive."""
+    """The state, free space and error counts of one drive."""
 
     drive: DriveId
     path: str
@@ -155,99 +163,121 @@ class DriveReport(msgspec.Struct, frozen=True, gc=False):
     errors: int
     reason: str = ""
     busy: float = 0.0
-    """Reads under way there, on the average of about a second."""
+    """The mean number of reads in progress on the drive, over about one second."""
     repairs: str = msgspec.field(default="", name="mended")
-    """What was damaged there and was written anew, since its node began."""
+    """A description of the drive's own files that were repaired since the node started."""
     device: int = 0
-    """Of its machine, on which it lies: drives of one device break together. 0: nobody knows."""
+    """The number of the device that holds the drive, or 0 if unknown. Drives on one device fail
+    together.
+    """
 
 
 class NodeInterface(Protocol):
-    """One node. Methods raise `PeerUnavailable` when the node cannot be reached or is late.
+    """The operations of one storage node.
 
-    Outcomes are in the order of the request.
+    Methods raise `PeerUnavailable` if the node is unreachable or times out. Results are in request
+    order.
     """
 
     async def put(
         self, shards: Sequence[PutShard], payload: Sequence[Buffer], *, background: bool = False
     ) -> tuple[Outcome, ...]:
-        """Store small shards durably (group commit). `payload` buffers are joined in order."""
+        """Store small shards durably. The `payload` buffers are treated as one concatenated
+        buffer.
+        """
         ...
 
     async def open(
         self, shards: Sequence[tuple[DriveId, ShardId]], *, background: bool = False
     ) -> tuple[StagedShard | Outcome, ...]:
-        """Begin large shards: a temporary file each."""
+        """Start writing large shards by creating a temporary file for each."""
         ...
 
     async def append(self, drive: DriveId, token: int, payload: Sequence[Buffer]) -> Outcome:
-        """Add bytes to a staged shard over the wire."""
+        """Append bytes to a staged shard, for callers that cannot write to its file directly."""
         ...
 
     async def commit(self, shards: Sequence[CommitShard]) -> tuple[Outcome, ...]:
-        """Flush, rename, flush the directory, index: durable when STORED."""
+        """Move staged shards to their final names. A shard is durable if its outcome is STORED."""
         ...
 
     async def abort(self, shards: Sequence[tuple[DriveId, int]]) -> None:
-        """Drop staged shards (drive, token). Also happens when the connection ends."""
+        """Discard staged shards, given as (drive, token). Closing the connection also discards
+        them.
+        """
         ...
 
     async def get(self, reads: Sequence[GetShard]) -> tuple[Buffer | Outcome, ...]:
-        """Read parts of shards. Verifying is the reader's duty."""
+        """Read byte ranges of shards. The caller must verify the checksums."""
         ...
 
     async def locate(self, blobs: Sequence[BlobId]) -> tuple[tuple[ShardInfo, ...], ...]:
-        """For each blob all its shards on any drive of the node (envelope left empty)."""
+        """Return each blob's shards on all drives of the node. Envelopes are left empty."""
         ...
 
     async def holders(self, blobs: Sequence[BlobId]) -> Sequence[Sequence[ShardHolder]]:
-        """Of the same shards only where they are: this costs a node a small part of that work."""
+        """Return the drive and index of each blob's shards. This is much cheaper than `locate`."""
         ...
 
     async def stat(
         self, shards: Sequence[tuple[DriveId, ShardId]], *, verify: bool = False
     ) -> tuple[ShardInfo | Outcome, ...]:
-        """Is it there, how long, with its envelope, which has passed its checksum; `verify` reads all of
-        it. DAMAGED when what lies there is not that shard."""
+        """Return the length and the verified envelope of each shard.
+
+        With `verify`, also check the whole shard. The outcome is DAMAGED if the stored bytes are
+        not the requested shard.
+        """
         ...
 
     async def delete(self, shards: Sequence[tuple[DriveId, ShardId]]) -> tuple[Outcome, ...]:
-        """Forget shards. Space comes back later. MISSING when not there."""
+        """Delete shards. Space is reclaimed later. An unknown shard has the outcome MISSING."""
         ...
 
     async def begin_term(self, term: int) -> None:
-        """A keeper begins to look at what is here, in that term of its leadership of repairs: from
-        now on `delete_surplus` of an earlier one is refused, and none is under way any more.
-        Remembered until the node restarts, which ends the connections such a call may come by."""
+        """Announce that a keeper has started a new term as the repair leader.
+
+        When this call returns, no `delete_surplus` of an earlier term is running, and later ones
+        are rejected. The node forgets the term at a restart, which also closes any connection on
+        which a stale call could arrive.
+        """
         ...
 
     async def delete_surplus(
         self, term: int, shards: Sequence[tuple[DriveId, ShardId]]
     ) -> tuple[Outcome, ...]:
-        """`delete` for shards of blobs in use, of which the keeper that leads in that term saw others.
-        Refused (`PeerUnavailable`) when a later term has begun: what it saw counts no more."""
+        """Delete redundant shards of live blobs on behalf of the repair leader of `term`.
+
+        Raises `PeerUnavailable` if a later term has begun, because the other copies that the caller
+        saw may no longer exist.
+        """
         ...
 
     async def list(
         self, drive: DriveId, after: ShardId | None, limit: int
     ) -> tuple[ShardInfo, ...]:
-        """Shards of a drive in order of (blob, index), after the given one; with their envelopes, which are
-        empty where what lies there is not that shard."""
+        """List a drive's shards in (blob, index) order, starting after `after`.
+
+        A shard's envelope is empty if the stored bytes are not that shard.
+        """
         ...
 
     async def report_damage(self, drive: DriveId, shard: ShardId) -> None:
-        """A reader found bytes that fail their checksum: check, quarantine and queue the shard."""
+        """Report a checksum failure. The node verifies the shard, quarantines it and queues it for
+        repair.
+        """
         ...
 
     async def damaged(self, limit: int) -> tuple[tuple[DriveId, ShardId], ...]:
-        """Quarantined shards not yet rebuilt; survives restarts. `put`/`commit`/`delete` of the
-        shard takes it off the list."""
+        """Return quarantined shards that have not been rebuilt yet.
+
+        The list survives restarts. Storing or deleting a shard removes it from the list.
+        """
         ...
 
     async def reports(self) -> tuple[DriveReport, ...]:
-        """Every drive the node knows."""
+        """Return a report for every drive of the node, including offline drives."""
         ...
 
     async def close(self) -> None:
-        """Release connections."""
+        """Close the connections to the node."""
         ...

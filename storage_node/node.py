@@ -1,4 +1,4 @@
-"""A storage node: several drives with one group committer."""
+"""A storage node: several drives that share one group committer."""
 
 import asyncio
 import logging
@@ -62,18 +62,23 @@ T = TypeVar("T")
 LIST_LIMIT_MAX = 1000
 ENVELOPE_BATCH_SIZE = 32
 DELETE_BATCH_SIZE = 16
-"""Some 0.7 ms of the loop's time, in which clients wait."""
+"""The number of deletes per step. A step blocks the event loop for about 0.7 ms."""
 LOOKUP_BLOBS_MIN = 4
-"""Fewer blobs are looked for in the loop's thread: that is shorter than a hop to another."""
+"""Lookups of fewer blobs run on the event loop, which is faster than switching to a thread."""
 OFFLOAD_THREADS = 32
 DRIVE_THREADS = 12
-"""At least so many for all, and for each drive: more than it holds when it is stuck. Made as needed."""
+"""The pool size per drive, which exceeds what a hung drive can occupy. `OFFLOAD_THREADS` is the
+pool's minimum size.
+"""
 
 _checksum = xxhash.xxh3_64_intdigest
 
 
 class Node:
-    """The drives of one process. All methods belong to the loop's thread."""
+    """Serves the drives of one process. `NodeInterface` documents the shard operations.
+
+    All methods run on the event loop unless they say otherwise.
+    """
 
     def __init__(
         self,
@@ -90,7 +95,7 @@ class Node:
         cpu_pressure: CpuPressure,
         keeps_log: bool,
     ) -> None:
-        """Use `Node.open`."""
+        """Build a node without opening its drives. Callers use `Node.open` instead."""
         self.log_floor = LogFloor(0 if keeps_log else None)
         self._files = files
         self._clock = clock
@@ -118,7 +123,7 @@ class Node:
         )
         self._drives: dict[DriveId, Drive] = self._supervisor.drives
         self.leaving: frozenset[DriveId] = frozenset()
-        """Drives that are being emptied: the log of the metadata does without them."""
+        """The drives that are being drained. They take no metadata log records."""
         self.yielding = BackgroundThrottle(clock, cpu_pressure)
         self._tasks: set[asyncio.Task[Any]] = set()
 
@@ -139,11 +144,11 @@ class Node:
         cpu_pressure: CpuPressure | None = None,
         keeps_log: bool = False,
     ) -> "Node":
-        """Open every drive that is there. Raises DriveRefused for one that must not be used.
+        """Create a node and open its drives. Raises DriveRejected if a drive prevents the start.
 
-        `on_adopted(slot, old, new)` is awaited when a folder got a new identity in the place of a
-        known one. `keeps_log`: the drives hold the log of the metadata. Without `runs_maintenance` no
-        background care runs: call `run_maintenance()` yourself (tests).
+        `on_adopted(slot, old, new)` is awaited when a known drive's directory gets a new identity.
+        `keeps_log` means that the drives hold the metadata log. Tests turn off `runs_maintenance`
+        and call `run_maintenance` themselves.
         """
         threads = max(OFFLOAD_THREADS, DRIVE_THREADS * len(config.drives))
         node = cls(
@@ -169,16 +174,20 @@ class Node:
         return node
 
     async def add_drive(self, config: DriveConfig) -> str:
-        """Use one drive more; why it cannot be used, or ""."""
+        """Add a drive to the running node. Return "" on success, or the reason why the drive cannot
+        be used.
+        """
         return await self._supervisor.add_drive(config)
 
     async def remove_drive(self, slot: Slot) -> None:
-        """Use the drive of that slot no longer: it may be pulled out."""
+        """Stop using a slot's drive, so that it can be unplugged."""
         await self._supervisor.remove_drive(slot)
 
     @property
     def slots(self) -> dict[Slot, DriveId | None]:
-        """The drive of each slot, be it there or not; None: it was never made."""
+        """Return the drive id of each slot, including offline drives. The id is None if the drive
+        was never created.
+        """
         return self._supervisor.slots
 
     def is_in_place(self, drive_id: DriveId) -> bool:
@@ -187,11 +196,13 @@ class Node:
         return drive is not None and drive.is_in_place()
 
     async def run_maintenance(self) -> None:
-        """One round of care: vanished and returned drives, space, write-back, compaction."""
+        """Run one maintenance round: close failed drives, reopen returned ones, measure space and
+        compact.
+        """
         await self._supervisor.run_maintenance()
 
     async def close(self) -> None:
-        """Answer what waits, write the indexes back, and say that they are whole."""
+        """Finish pending writes, write the indexes back and mark them as cleanly closed."""
         for task in list(self._tasks):
             await asyncio.wait([task])
         await self._supervisor.stop()
@@ -201,7 +212,7 @@ class Node:
         self._flusher.close()
         self._offload.close()
 
-    # -- small shards ---------------------------------------------------------------------------
+    # -- Small shards --
 
     def put(
         self,
@@ -209,8 +220,10 @@ class Node:
         payload: memoryview,
         done: Callable[[list[Outcome]], None],
     ) -> None:
-        """Append shards; `done` is called when all are durable or failed. Raises NodeBusy, and
-        ValueError for what cannot be stored."""
+        """Append small shards to segments, and call `done` once each is durable or has failed.
+
+        Raises NodeBusy, or ValueError for an invalid shard.
+        """
         ticket = WriteTicket(len(shards), done)
         parts, refused = self.prepare_records(shards, payload, ticket)
         if parts:
@@ -226,8 +239,10 @@ class Node:
         payload: memoryview,
         ticket: WriteTicket,
     ) -> tuple[list[PendingRecord], list[int]]:
-        """What the committer is to append for them, and the positions of those whose drive is not in use.
-        Raises ValueError for what cannot be stored."""
+        """Build the segment records for a put. Raises ValueError for an invalid shard.
+
+        Also returns the positions of the shards whose drive is offline.
+        """
         parts: list[PendingRecord] = []
         refused: list[int] = []
         put, drives = RecordKind.PUT, self._drives
@@ -238,11 +253,13 @@ class Node:
             if offset != known_offset or length != known_length:
                 data = payload[offset : offset + length]
                 if len(data) != length or length > SEGMENT_SHARD_SIZE_BYTES_MAX:
-                    raise ValueError(f"a shard of {length} bytes cannot be put")
+                    raise ValueError(
+                        f"a shard of {length} bytes exceeds the payload or the size limit"
+                    )
                 checksum = _checksum(data)
                 known_offset, known_length = offset, length
             if len(shard.blob) != 16 or len(envelope) > ENVELOPE_SIZE_BYTES_MAX:
-                raise ValueError("not a shard")
+                raise ValueError("invalid blob id or oversized envelope")
             drive = drives.get(shard.drive)
             if drive is None:
                 refused.append(position)
@@ -263,16 +280,18 @@ class Node:
         return parts, refused
 
     def log_drives(self) -> list[Drive]:
-        """Those that can take records of the metadata's log, full ones last."""
+        """Return the drives that can take metadata log records, with full drives last."""
         staying = [d for d in self._drives.values() if not d.failed and d.id not in self.leaving]
         return sorted(staying, key=lambda d: d.full)
 
     def submit_log(self, parts: Sequence[PendingRecord]) -> None:
-        """Append these in one group, however much waits. Raises NodeBusy once the node is closed."""
+        """Queue metadata log records, even if the write queue is full. Raises NodeBusy if the node
+        is closed.
+        """
         self._committer.submit_without_limit(parts)
 
     async def delete(self, shards: Sequence[tuple[DriveId, ShardId]]) -> tuple[Outcome, ...]:
-        """See NodePort. Raises NodeBusy."""
+        """Delete shards by appending tombstones. Raises NodeBusy."""
         outcomes: list[Outcome] = []
         for start in range(0, len(shards), DELETE_BATCH_SIZE):
             outcomes += await self._delete(shards[start : start + DELETE_BATCH_SIZE])
@@ -288,7 +307,8 @@ class Node:
             key = shard_key(shard.blob, shard.index)
             entry = drive.find(key)
             if entry is not None or drive.recovering or key in drive.index.damaged:
-                # Of a shard in a segment all copies: compaction may be writing one at this moment.
+                # Target all copies of a shard in a segment, because compaction may be writing one
+                # right now.
                 in_segment = drive.recovering if entry is None else entry.segment
                 wanted.append((drive, key, ALL_EARLIER_RECORDS if in_segment else (0, 0), position))
             elif not drive.failed:
@@ -300,16 +320,17 @@ class Node:
         return outcomes
 
     async def begin_term(self, term: int) -> None:
-        """See NodePort."""
         await self._terms.begin(term)
 
     async def delete_surplus(
         self, term: int, shards: Sequence[tuple[DriveId, ShardId]]
     ) -> tuple[Outcome, ...]:
-        """See NodePort. Its term lasts until all is done, whether or not somebody waits. Raises NodeBusy,
-        TermEnded."""
+        """Delete surplus shards within a keeper's term. Raises NodeBusy and TermEnded.
+
+        No new term can begin until the deletes finish, even if the caller stops waiting.
+        """
         within = AsyncExitStack()
-        # Not in the task: calls are to enter it in their order.
+        # Enter the term outside the task, so that calls enter it in their order of arrival.
         await within.enter_async_context(self._terms.within(term))
 
         async def work() -> tuple[Outcome, ...]:
@@ -321,7 +342,9 @@ class Node:
     async def _append_markers(
         self, kind: RecordKind, records: Sequence[tuple[Drive, bytes, tuple[int, int]]]
     ) -> list[Outcome]:
-        """Append (drive, key, target) records without a body."""
+        """Append tombstones or damage marks, given as (drive, key, target), and return their
+        outcomes.
+        """
         ticket, settled = make_awaitable_ticket(len(records))
         self._committer.submit(
             [
@@ -340,13 +363,16 @@ class Node:
         )
         return await settled
 
-    # -- large shards ---------------------------------------------------------------------------
+    # -- Large shards --
 
     async def open_shards(
         self, shards: Sequence[tuple[DriveId, ShardId]]
     ) -> tuple[StagedShard | Outcome, ...]:
-        """See NodePort.open. Whoever gives up waiting does not learn the tokens: what was opened is
-        dropped."""
+        """Create a temporary file for each large shard.
+
+        If the call is cancelled, the files are discarded, because the caller never learns their
+        tokens.
+        """
         opening = [asyncio.ensure_future(self._open_shard(*shard)) for shard in shards]
         try:
             return tuple(await asyncio.gather(*opening))
@@ -370,11 +396,10 @@ class Node:
         return opened if isinstance(opened, Outcome) else StagedShard(drive_id, shard, *opened)
 
     async def append(self, token: int, payload: Buffer) -> Outcome:
-        """See NodePort."""
         return await self._stager.append(token, payload)
 
     async def commit(self, shards: Sequence[CommitShard]) -> tuple[Outcome, ...]:
-        """See NodePort. Once begun it is carried out, whether or not somebody waits."""
+        """Commit staged shards. The commit runs to completion even if the caller stops waiting."""
         if any(len(s.envelope) > ENVELOPE_SIZE_BYTES_MAX for s in shards):
             raise ValueError("the envelope is too long")
         return await self._run_shielded(
@@ -382,7 +407,6 @@ class Node:
         )
 
     def abort(self, tokens: Sequence[int]) -> None:
-        """See NodePort."""
         self._stager.abort(tokens)
 
     async def _run_shielded(self, work: Coroutine[Any, Any, T]) -> T:
@@ -391,22 +415,23 @@ class Node:
         task.add_done_callback(self._tasks.discard)
         return await asyncio.shield(task)
 
-    # -- reading --------------------------------------------------------------------------------
+    # -- Reading --
 
     async def get(self, reads: Sequence[GetShard]) -> tuple[Buffer | Outcome, ...]:
-        """See NodePort."""
         if len(reads) == 1:
             return (await self._get(reads[0]),)
         results: list[Buffer | Outcome | None] = [self._try_get_cached(read) for read in reads]
         waiting = [place for place, result in enumerate(results) if result is None]
-        # Beside each other: a slow drive must not hold up the others.
+        # Read concurrently, so that a slow drive does not delay the others.
         got = await asyncio.gather(*[self._get(reads[place]) for place in waiting])
         for place, result in zip(waiting, got, strict=True):
             results[place] = result
         return tuple([result for result in results if result is not None])
 
     def _try_get_cached(self, read: GetShard) -> Buffer | None:
-        """What is in memory; None for all that has to be waited for, or goes wrong."""
+        """Return the requested bytes from the page cache, or None if the read would block or
+        fails.
+        """
         drive = self._drives.get(read.drive)
         if drive is None:
             return None
@@ -441,11 +466,10 @@ class Node:
             drive.counters.get_seconds += self._clock.monotonic() - began
 
     async def locate(self, blobs: Sequence[BlobId]) -> tuple[tuple[ShardInfo, ...], ...]:
-        """See NodePort."""
         if len(blobs) < LOOKUP_BLOBS_MIN:
             return tuple([self._locate_inline(blob) for blob in blobs])
         found: dict[BlobId, list[ShardInfo]] = {blob: [] for blob in blobs}
-        wanted = sorted(found)  # neighbours share a page of the index
+        wanted = sorted(found)  # neighboring keys share an index page
         for start in range(0, len(wanted), LOOKUP_BLOBS_MAX):
             page = frozenset(wanted[start : start + LOOKUP_BLOBS_MAX])
             for drive in list(self._drives.values()):
@@ -464,7 +488,7 @@ class Node:
         return tuple([tuple(found[blob]) for blob in blobs])
 
     async def holders(self, blobs: Sequence[BlobId]) -> list[tuple[DriveId, bytes]]:
-        """See NodePort: the keys of each drive's shards, joined."""
+        """Return (drive, concatenated shard keys) pairs for the shards of the given blobs."""
         found: list[tuple[DriveId, bytes]] = []
         wanted = sorted(set(blobs))
         for start in range(0, len(wanted), LOOKUP_BLOBS_MAX):
@@ -497,7 +521,6 @@ class Node:
     async def stat(
         self, shards: Sequence[tuple[DriveId, ShardId]], *, verify: bool = False
     ) -> tuple[ShardInfo | Outcome, ...]:
-        """See NodePort."""
         results: list[ShardInfo | Outcome] = []
         for drive_id, shard in shards:
             drive = self._drives.get(drive_id)
@@ -528,7 +551,7 @@ class Node:
     async def list(
         self, drive_id: DriveId, after: ShardId | None, limit: int
     ) -> tuple[ShardInfo, ...]:
-        """See NodePort. Raises KeyError for a drive that is not in use."""
+        """List a drive's shards in key order. Raises KeyError if the drive is offline."""
         drive = self._drives[drive_id]
         await drive.write_back()
         key = b"" if after is None else shard_key(after.blob, after.index)
@@ -540,7 +563,9 @@ class Node:
         return await self._describe_rows(drive, rows)
 
     async def list_by_suffix(self, drive_id: DriveId, mark: bytes) -> tuple[ShardInfo, ...]:
-        """The same of the blobs whose ids end like that, all at once. Raises KeyError."""
+        """List all shards on a drive whose blob id ends with `mark`. Raises KeyError if the drive
+        is offline.
+        """
         drive = self._drives[drive_id]
         await drive.write_back()
         try:
@@ -569,10 +594,12 @@ class Node:
                 began = self._clock.monotonic()
         return tuple(results)
 
-    # -- damage ---------------------------------------------------------------------------------
+    # -- Damage --
 
     async def report_damage(self, drive_id: DriveId, shard: ShardId) -> None:
-        """See NodePort."""
+        """Verify a shard that a reader reported, and mark it for repair if it is damaged or
+        missing.
+        """
         drive = self._drives.get(drive_id)
         if drive is None or drive.failed:
             return
@@ -584,7 +611,7 @@ class Node:
             if drive.recovering or drive.failed:
                 return
         elif not entry.segment and drive.is_claimed(shard):
-            return  # it is just being stored
+            return  # the shard is being committed right now
         else:
             try:
                 if await self._offload(lambda: verify_shard(drive, shard, entry)):
@@ -601,17 +628,17 @@ class Node:
                 if now is not None:  # stored again, or moved by compaction
                     await self.report_damage(drive_id, shard)
                 return
-        # One that is missing may be stored at this moment.
+        # A missing shard may be being stored right now, so it gets a MARK, which spares an existing
+        # shard.
         found, kind = ("damaged", RecordKind.DAMAGED) if entry else ("missing", RecordKind.MARK)
         log.warning("shard %s.%d on %s is %s", shard.blob.hex(), shard.index, drive.root, found)
         await self._append_markers(
             kind, [(drive, key, (entry.segment, entry.offset) if entry else (0, 0))]
         )
-        if entry is not None and drive.find(key) is not None:  # the same, at the last moment
+        if entry is not None and drive.find(key) is not None:  # stored or moved at the last moment
             await self.report_damage(drive_id, shard)
 
     async def damaged(self, limit: int) -> tuple[tuple[DriveId, ShardId], ...]:
-        """See NodePort."""
         found: list[tuple[DriveId, ShardId]] = []
         for drive in list(self._drives.values()):
             for key in drive.index.damaged:
@@ -620,14 +647,15 @@ class Node:
                 found.append((drive.id, parse_shard_key(key)))
         return tuple(found)
 
-    # -- reports --------------------------------------------------------------------------------
+    # -- Reports --
 
     def reports(self) -> tuple[DriveReport, ...]:
-        """See NodePort."""
         return self._supervisor.reports()
 
     def stats(self) -> dict[str, Any]:
-        """Plain counters: of the committer, and of each drive by hex id."""
+        """Return the counters of the committer and of each drive. Drives are keyed by hexadecimal
+        id.
+        """
         committer = self._committer
         return {
             "groups": committer.groups,
@@ -653,8 +681,11 @@ def _version() -> str:
 async def _classify_missing_shard(
     drive: Drive, shard: ShardId, entry: IndexEntry, error: FileNotFoundError | ShardMismatch
 ) -> Outcome | None:
-    """What it means that a shard is not where its index entry says; None: compaction has moved it, and it
-    is to be looked for again."""
+    """Return the outcome for a shard that is not at its indexed location.
+
+    Returns None if compaction has moved the shard, in which case the caller should look it up
+    again.
+    """
     if not await drive.prove_apart():
         return Outcome.DRIVE_FAILED
     if drive.find(shard_key(shard.blob, shard.index)) != entry:

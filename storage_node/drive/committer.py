@@ -1,10 +1,15 @@
-"""Group commit: flushes everything that the drives of a node append together.
+"""Group commit for the drives of a node: appends records to segments and flushes them together.
 
-While one group is being flushed the next one gathers, and waits a little for those who wrote with the
-last ones (`placement.runtime.batch_delay`). A group writes each drive's records in a row, flushes all drives in
-one go, lets each drive prove that it is still itself, and only then enters the records into the
-indexes and answers. A drive whose write or flush fails is dropped, with all its part of the group;
-nothing is retried on it.
+While one group is being flushed, the next one accumulates and briefly waits for the writers of
+earlier groups (decision 0041). Each group passes through these stages:
+
+1. Append each drive's records with one write.
+2. Flush all drives concurrently.
+3. Check that each drive's directory and segment are still in place.
+4. Enter the records into the indexes and report the outcomes.
+
+If a write or flush fails, that drive fails together with all its records in the group. Nothing is
+retried on it.
 """
 
 import asyncio
@@ -26,22 +31,22 @@ from storage_node.io.flush_deadlines import FlushWatchdog
 
 log = logging.getLogger("ostraka.drive")
 
-_TOMBSTONE = RecordKind.TOMBSTONE  # a member of an Enum is slow to look up
+_TOMBSTONE = RecordKind.TOMBSTONE  # enum member lookups are slow
 
 GROUP_RECORDS_MAX = 2048
 GROUP_SIZE_BYTES_MAX = 8 << 20
 WAITING_SIZE_BYTES_MAX = 128 << 20
-"""Payload that may wait for a group; beyond it puts are refused as busy."""
+"""The most bytes that may be queued for commit. Beyond this, puts fail with NodeBusy."""
 MAKE_ROOM_TIMEOUT_SECONDS = 20.0
-"""A drive that takes longer to make room in its log has failed."""
+"""A drive fails if it takes longer than this to prewrite or start a segment."""
 
 
 class NodeBusy(Exception):
-    """Too much is waiting to be written. Try again, or elsewhere."""
+    """The node's write queue is full. The caller should retry or use another node."""
 
 
 class WriteTicket:
-    """A request's outcomes as they come in; calls back once, when all are there."""
+    """Collects the per-shard outcomes of one request, and calls `done` once all are known."""
 
     __slots__ = ("_left", "done", "outcomes")
 
@@ -51,7 +56,7 @@ class WriteTicket:
         self.done = done
 
     def settle(self, position: int, outcome: Outcome) -> None:
-        """One shard's outcome."""
+        """Record the outcome of the shard at `position`."""
         self.outcomes[position] = outcome
         self._left -= 1
         if self._left == 0:
@@ -59,7 +64,7 @@ class WriteTicket:
 
 
 def make_awaitable_ticket(count: int) -> tuple[WriteTicket, asyncio.Future[list[Outcome]]]:
-    """One whose outcomes are awaited."""
+    """Return a ticket for `count` records, and a future that resolves to their outcomes."""
     settled: asyncio.Future[list[Outcome]] = asyncio.get_running_loop().create_future()
     ticket = WriteTicket(count, lambda o: None if settled.done() else settled.set_result(o))
     return ticket, settled
@@ -95,9 +100,11 @@ class CommitTarget(Protocol):
 
 
 class PendingRecord(msgspec.Struct, gc=False, eq=False):
-    """One record to append, of `record_size_bytes`. `expected` (a copy made by compaction): of a
-    shard the index entry that must still stand when the copy is entered, empty for the copy of a
-    delete or mark."""
+    """A record that is queued for appending to a segment. `size_bytes` includes header and padding.
+
+    `expected` is set only on copies made by compaction. For a shard, it is the index entry that
+    must still be current when the copy is applied. For a tombstone or damage mark, it is empty.
+    """
 
     drive: CommitTarget
     kind: RecordKind
@@ -115,7 +122,7 @@ class PendingRecord(msgspec.Struct, gc=False, eq=False):
 
 
 class Committer:
-    """One for all drives of a node."""
+    """Appends and flushes queued records in groups. All drives of a node share one committer."""
 
     def __init__(
         self,
@@ -143,15 +150,18 @@ class Committer:
         self._task.add_done_callback(self._log_failure)
 
     def submit(self, parts: Sequence[PendingRecord]) -> None:
-        """Queue records for the next group; their tickets are settled later. Raises NodeBusy."""
+        """Queue records for the next group. Their tickets are settled later. Raises NodeBusy."""
         if self._waiting_bytes > WAITING_SIZE_BYTES_MAX:
-            raise NodeBusy(f"{self._waiting_bytes} bytes are waiting to be written")
+            raise NodeBusy(f"the write queue is full ({self._waiting_bytes} bytes)")
         self.submit_without_limit(parts)
 
     def submit_without_limit(self, parts: Sequence[PendingRecord]) -> None:
-        """The same however much waits: the sender bounds that. Raises NodeBusy when the committer has ended."""
+        """Queue records even if the queue is full, for callers that limit their own backlog.
+
+        Raises NodeBusy if the committer has stopped.
+        """
         if self._task.done():
-            raise NodeBusy("the committer has ended")
+            raise NodeBusy("the committer has stopped")
         self._waiting.extend(parts)
         size = 0
         for part in parts:
@@ -162,7 +172,7 @@ class Committer:
             self._delay.schedule(self._callers)
 
     async def close(self) -> None:
-        """Carry out what waits, then stop."""
+        """Commit all queued records, then stop."""
         self._closing = True
         self._send_batch()
         await self._task
@@ -175,7 +185,10 @@ class Committer:
     def _log_failure(task: "asyncio.Task[None]") -> None:
         error = None if task.cancelled() else task.exception()
         if error is not None:
-            log.critical("the committer broke: nothing can be written any more", exc_info=error)
+            log.critical(
+                "the committer crashed; this node cannot write until it is restarted",
+                exc_info=error,
+            )
 
     async def _run(self) -> None:
         while self._waiting or not self._closing:
@@ -188,12 +201,12 @@ class Committer:
             if self._waiting:
                 group = self._take_group()
                 self._delay.record_sent(self._callers)
-                if not self._waiting:  # otherwise the rest sets out at once, too
+                if not self._waiting:  # otherwise the remainder is sent without delay too
                     self._callers = 0
                 await self._commit(group)
 
     def _take_group(self) -> dict[CommitTarget, list[PendingRecord]]:
-        """The next group, by drive, within its bounds."""
+        """Remove the next group from the queue and return its records by drive."""
         group: dict[CommitTarget, list[PendingRecord]] = {}
         waiting = self._waiting
         size = count = 0
@@ -224,7 +237,8 @@ class Committer:
                 continue
             if _append(drive, accepted, size):
                 written.append((drive, accepted))
-                # A delete that a power cut undoes is made again. Who is to rebuild a shard would never know.
+                # Skip the flush if there are only tombstones: a lost delete is repeated. A lost
+                # damage mark would never be repaired.
                 if [part.kind for part in accepted].count(_TOMBSTONE) < len(accepted):
                     to_flush.append(drive)
         if to_flush:
@@ -238,7 +252,10 @@ class Committer:
 
     @staticmethod
     def _admit(drive: CommitTarget, parts: list[PendingRecord]) -> list[PendingRecord]:
-        """Settle what the drive, failed or full, does not take. A full one still takes deletes."""
+        """Reject the records that a failed or full drive cannot take, and return the rest.
+
+        A full drive rejects only new shards.
+        """
         if drive.failed:
             _settle(parts, Outcome.DRIVE_FAILED)
             return []
@@ -251,22 +268,24 @@ class Committer:
         return accepted
 
     async def _make_room(self, drive: CommitTarget, parts: list[PendingRecord], size: int) -> bool:
-        """Wait until so much may be appended; False when the parts were settled as failed."""
+        """Wait until `size` bytes can be appended. On failure, settle the records and return
+        False.
+        """
         room = self._loop.create_task(drive.log.make_room(size))
         self._making_room.add(room)
         room.add_done_callback(self._making_room.discard)
         try:
-            # Not cancelled when late: what a thread has begun it also ends.
+            # Do not cancel the task on timeout: its thread cannot be interrupted.
             done, _ = await asyncio.wait((room,), timeout=self._room_seconds)
             if not done:
-                drive.fail("its log stalled")
+                drive.fail("preparing a segment timed out")
                 room.add_done_callback(_forget_result)
             else:
                 room.result()
         except OSError as error:
             _settle(parts, drive.failed_by(error))
             return False
-        if drive.failed:  # while waiting
+        if drive.failed:  # it failed during the wait
             _settle(parts, Outcome.DRIVE_FAILED)
             return False
         return True
@@ -274,7 +293,7 @@ class Committer:
     async def _flush_all(self, drives: list[CommitTarget]) -> None:
         fds = []
         for drive in tuple(drives):
-            if drive.log.active is None:  # it failed meanwhile and was closed
+            if drive.log.active is None:  # the drive failed and was closed in the meantime
                 assert drive.failed
                 drives.remove(drive)
             else:
@@ -291,7 +310,7 @@ class Committer:
 
 
 def _append(drive: CommitTarget, parts: list[PendingRecord], size: int) -> bool:
-    """Write the parts in a row; False when they were settled as failed."""
+    """Append records to the drive's active segment. On failure, settle them and return False."""
     try:
         drive.log.append(_encode_records(drive, parts), size)
     except OSError as error:
@@ -303,7 +322,7 @@ def _append(drive: CommitTarget, parts: list[PendingRecord], size: int) -> bool:
 
 
 def _encode_records(drive: CommitTarget, parts: list[PendingRecord]) -> list[Buffer]:
-    """The group's bytes for one drive, and each part's place."""
+    """Assign each record its segment and offset, and return the buffers to append."""
     active = drive.log.active
     assert active is not None
     segment, offset = active.id, active.position

@@ -1,7 +1,7 @@
-"""Compaction: copies the live records of a mostly dead segment to the active one.
+"""Compaction: copies the live records of a mostly dead segment to the active segment.
 
-Deletes are kept as long as a segment lies on the drive that may hold what they delete, so that an
-index made anew does not bring it back.
+A tombstone is kept while any segment may still hold the shard that it deletes, so that rebuilding
+the index does not resurrect the shard.
 """
 
 import logging
@@ -31,11 +31,15 @@ from storage_node.io.offload import Offload
 log = logging.getLogger("ostraka.drive")
 
 SCAN_BATCH_SIZE = 128
-"""Each is looked for in the index by the loop's thread, and clients wait for that."""
+"""The number of records scanned per step. Each needs an index lookup on the event loop, which
+delays clients.
+"""
 DEAD_SHARE = 0.5
-"""Of a segment that is compacted."""
+"""A segment is compacted when more than this fraction of it is dead."""
 SCARCE_DEAD_SHARE = 0.25
-"""Of a segment that is compacted where space is scarce: three bytes are copied to free one."""
+"""The dead fraction that triggers compaction when space is low. Three bytes are then copied to free
+one.
+"""
 _CHUNK_SIZE_BYTES = 2 << 20
 _MISSING = Outcome.MISSING
 _COMPLETED = (Outcome.STORED, Outcome.DONE, _MISSING)
@@ -48,8 +52,11 @@ async def compact_one(
     room_bytes: int,
     dead_share: float = DEAD_SHARE,
 ) -> bool:
-    """Compact one segment of the drive, if one is worth it; whether one was. That is one of which more than
-    half is dead, or `dead_share` if what lives of it fits into `room_bytes`."""
+    """Compact at most one segment of the drive, and return whether one was compacted.
+
+    A segment qualifies if more than half of it is dead, or if more than `dead_share` is dead and
+    its live records fit into `room_bytes`.
+    """
     if drive.failed or drive.recovering:
         return False
     segment = _choose_segment(drive, room_bytes, dead_share)
@@ -58,7 +65,7 @@ async def compact_one(
     try:
         return await _compact(drive, committer, offload, segment, drive.facts[segment].scanned)
     except NodeBusy:
-        return False  # clients come first
+        return False  # client writes have priority
     except IndexDamaged as error:
         drive.index_failed(error)
         return False
@@ -68,7 +75,11 @@ async def compact_one(
 
 
 def _choose_segment(drive: Drive, room_bytes: int, dead_share: float) -> int | None:
-    """One whose copy has no room comes last: what it takes in vain others need, and each of them frees some."""
+    """Return the best segment to compact, or None.
+
+    Segments whose live records exceed `room_bytes` come last: a failed copy wastes space that the
+    others need, and compacting those frees more.
+    """
     best, best_share = None, dead_share
     least, least_living = None, 0
     for segment, facts in drive.sealed_segments():
@@ -118,20 +129,21 @@ async def _compact(
     finally:
         drive.close_apart(fd)
     drive.condemn_segment(segment)
-    # An index without room for that still names the segment. Killed then, the drive makes it anew.
+    # If the index is full, it still lists the segment. A crash in that state causes an index
+    # rebuild.
     await drive.write_back(durably=True)
     if drive.failed:
         return False
     await offload(lambda: remove_segment(files, drive.root, segment))
     drive.drop_segment(segment)
-    log.info("segment %d of %s was compacted", segment, drive.root)
+    log.info("compacted segment %d of drive %s", segment, drive.root)
     return True
 
 
 def _check_live(
     index: ShardIndex, record: ScannedRecord, segment: int, oldest: int
 ) -> tuple[bool, bytes | None]:
-    """Whether a record must live on, and (of a shard) the index entry that says so."""
+    """Return whether a record must be copied, and for a shard the index entry that refers to it."""
     if record.kind == RecordKind.PUT:
         data = index.find(record.key)
         if data is None:
@@ -139,12 +151,12 @@ def _check_live(
         entry = decode_entry(data)
         return (entry.segment, entry.offset) == (segment, record.offset), data
     if record.kind == RecordKind.TOMBSTONE:
-        # What it deletes lay in its target; older segments may hold earlier copies.
+        # The deleted shard was in the target segment, and older segments may hold earlier copies.
         needed = oldest <= record.target[0] and oldest < segment
         return needed and index.find(record.key) is None, None
     if record.kind in (RecordKind.DAMAGED, RecordKind.MARK):
         return record.key in index.damaged, None
-    # Of a large shard: until that is written back nothing else tells the index of its file.
+    # A FILE record is the only trace of a shard file until its index entry is written back.
     data = index.find(record.key)
     is_file = data is not None and not decode_entry(data).segment
     return is_file and not index.is_written(record.key), data
@@ -157,7 +169,9 @@ async def _copy(
     fd: int,
     wanted: list[tuple[ScannedRecord, bytes | None]],
 ) -> bool:
-    """Append copies of records and wait until they are durable and in the index."""
+    """Append copies of the records and wait until they are durable and indexed. Return whether all
+    succeeded.
+    """
     files = drive.files
     bodies = await offload(
         lambda: [
@@ -165,7 +179,7 @@ async def _copy(
             for record, _ in wanted
         ]
     )
-    # Those deleted meanwhile need no copy, which an index made anew could find after the delete.
+    # Skip shards deleted in the meantime: an index rebuild could find the copy after the tombstone.
     still = [
         (record, expected, body)
         for (record, expected), body in zip(wanted, bodies, strict=True)
@@ -188,7 +202,8 @@ async def _copy(
                 record.size_bytes,
                 envelope=body[HEADER_SIZE_BYTES:at],
                 payload=payload,
-                checksum=record.checksum,  # what has decayed is not to look whole
+                # keep the old checksum, so that corruption stays detectable
+                checksum=record.checksum,
                 target=OUT_OF_ORDER_LOG if record.kind == RecordKind.LOG else record.target,
                 expected=expected if expected is not None else b"",
             )
@@ -204,8 +219,10 @@ async def _copy(
 async def _invalidate_copies(
     drive: Drive, committer: Committer, copies: list[PendingRecord]
 ) -> None:
-    """These shards were deleted, or found damaged, while they were copied: an index made anew would find
-    the copies after that."""
+    """Append tombstones or damage marks for shards that were deleted or damaged while being copied.
+
+    Otherwise an index rebuild would find the copies and resurrect the shards.
+    """
     ticket, settled = make_awaitable_ticket(len(copies))
     damaged = drive.index.damaged
     committer.submit(

@@ -5,8 +5,10 @@ from dataclasses import dataclass
 
 @dataclass(slots=True)
 class DriveCounters:
-    """What a drive did since it was opened; read by the `stats` verb. Puts and deletes take as long
-    as the group they were part of; a flush is one of a group's."""
+    """A drive's activity since it was opened, as reported by the STATS request.
+
+    Each put and delete is charged the duration of its commit group. `flushes` counts group flushes.
+    """
 
     puts: int = 0
     put_seconds: float = 0.0

@@ -1,8 +1,8 @@
 """Disk space reserved on a drive, so that a full disk can still be opened and emptied.
 
-A file of zeros holds it; opening the index, the record of a delete and the copies of a compaction
-need little, but not nothing. It is given up when nothing else is free, and made again once the drive
-takes shards again. On filesystems that compress zeros it holds little.
+Opening the index, recording a delete and compacting a segment all need a little space. A file of
+zeros holds that space. It is deleted when nothing else is free, and recreated when the drive
+accepts shards again. On file systems that compress zeros, it reserves little.
 """
 
 import contextlib
@@ -18,7 +18,7 @@ _CHUNK = bytes(256 << 10)
 
 
 def has_reserve(files: FileLayer, root: str, size_bytes: int) -> bool:
-    """Whether it is there, whole. Raises OSError."""
+    """Return whether the drive's reserve file exists at its full size. Raises OSError."""
     try:
         return files.stat(f"{root}/{RESERVE_NAME}").st_size >= size_bytes
     except FileNotFoundError:
@@ -26,19 +26,22 @@ def has_reserve(files: FileLayer, root: str, size_bytes: int) -> bool:
 
 
 def is_scarce(free_bytes: int, size_bytes: int) -> bool:
-    """Whether the reserve is needed now."""
+    """Return whether free space is so low that a reserve of `size_bytes` should be released."""
     return free_bytes < size_bytes // 4
 
 
 def release_reserve(files: FileLayer, root: str) -> None:
-    """Give its space up. Raises OSError."""
+    """Delete the drive's reserve file. Raises OSError."""
     with contextlib.suppress(FileNotFoundError):
         files.unlink(f"{root}/{RESERVE_NAME}")
 
 
 def has_room(files: FileLayer, root: str, size_bytes: int = len(_CHUNK)) -> bool:
-    """Whether a new file can hold that much: what a quota or the inodes leave, the filesystem does not
-    tell otherwise. Raises OSError for a disk that refuses for another reason."""
+    """Return whether a file of `size_bytes` can be written to the drive.
+
+    Free space does not reflect quotas or inodes, so this writes a test file. Raises OSError for
+    other errors than lack of space.
+    """
     path = f"{root}/{TMP}/room"
     try:
         fd = files.open(path, os.O_WRONLY | os.O_CREAT)
@@ -56,7 +59,7 @@ def has_room(files: FileLayer, root: str, size_bytes: int = len(_CHUNK)) -> bool
 
 
 def make_reserve(files: FileLayer, root: str, size_bytes: int) -> None:
-    """Hold that much. Raises OSError; then nothing is held."""
+    """Create the drive's reserve file. If that raises OSError, no partial file remains."""
     path = f"{root}/{RESERVE_NAME}"
     fd = files.open(path, os.O_WRONLY | os.O_CREAT)
     try:

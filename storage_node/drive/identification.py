@@ -1,4 +1,4 @@
-"""Whose a drive's folder is: its identity is read, made, or restored from what the drive itself says."""
+"""Determines which drive a directory is, by reading, creating or restoring its identity file."""
 
 import contextlib
 import logging
@@ -37,12 +37,14 @@ from storage_node.io.files import FileLayer, fsync_directory
 log = logging.getLogger("ostraka.drive")
 
 SEGMENT_HEADERS_MAX = 16
-"""So many headers are read at most to learn whose a folder is."""
+"""The most segment headers that are read to find out which drive a directory is."""
 
 
 @dataclass(frozen=True, slots=True)
 class DriveDirectory:
-    """A folder that shall be the drive of a slot. `expected`: whom the cluster map names there."""
+    """A directory that is to serve as the drive of a slot. `expected` is the drive id in the
+    cluster map.
+    """
 
     path: str
     slot: Slot
@@ -55,8 +57,11 @@ class DriveDirectory:
 def identify(
     files: FileLayer, randomness: Randomness, folder: DriveDirectory
 ) -> DriveIdentity | None:
-    """Whose folder it is, making or adopting it where that is allowed; None when it is missing.
-    Blocks. Raises DriveRefused and OSError."""
+    """Return the identity of the drive in a directory, or None if the drive is missing.
+
+    Creates or restores the identity where that is allowed. Blocks. Raises DriveRejected and
+    OSError.
+    """
     try:
         identity = _read_and_check(files, folder)
     except LaterIncarnation:
@@ -65,7 +70,7 @@ def identify(
         restored = _restore_identity(files, folder)
         if restored is None:
             raise
-        log.warning("%s Its segments say whose it is: the file is written anew.", error)
+        log.warning("%s The identity file was restored from the drive's segments.", error)
         return restored
     if identity is not None:
         return identity
@@ -91,7 +96,7 @@ def _read_and_check(files: FileLayer, folder: DriveDirectory) -> DriveIdentity |
         raise IdentityUnverified(str(error)) from None
     unexpected = folder.expected not in (None, identity.drive, identity.replaces)
     if unexpected and not (folder.may_adopt and identity.adopted_by_drives_flag):
-        raise ForeignContent(f"{path} is not the drive that the cluster map names there.")
+        raise ForeignContent(f"{path} is not the drive that the cluster map expects at this path.")
     if unexpected and (restored := _restore_identity(files, folder)) is not None:
         return restored
     if identity.incarnation < folder.incarnation:
@@ -100,7 +105,9 @@ def _read_and_check(files: FileLayer, folder: DriveDirectory) -> DriveIdentity |
 
 
 def _restore_identity(files: FileLayer, folder: DriveDirectory) -> DriveIdentity | None:
-    """The identity of the expected drive, written anew, if the drive's segments name it."""
+    """Rewrite and return the expected drive's identity if the segments name that drive. Otherwise
+    return None.
+    """
     expected = folder.expected
     if expected is None or _read_id_from_segments(files, folder.path) != expected:
         return None
@@ -113,7 +120,7 @@ def _restore_identity(files: FileLayer, folder: DriveDirectory) -> DriveIdentity
 
 
 def _read_id_from_segments(files: FileLayer, root: str) -> DriveId | None:
-    """The drive that the headers of its segments name, if they all name one."""
+    """Return the drive id in the newest segment headers, or None unless they agree on one."""
     named: set[DriveId] = set()
     try:
         segments = list_segments(files, f"{root}/{SEGMENTS}")
@@ -133,8 +140,11 @@ def _read_id_from_segments(files: FileLayer, root: str) -> DriveId | None:
 def infer_identity(
     files: FileLayer, root: str, cluster_id: bytes, slot: Slot, *, is_managed: bool
 ) -> DriveIdentity | None:
-    """Whose drive it is where neither its identity file nor a map can say so: by its segments, and the mark
-    of the metadata that it served. None where they do not tell. Raises OSError."""
+    """Infer a drive's identity from its segments and metadata mark, without an identity file or a
+    cluster map.
+
+    Returns None if either source is missing. Raises OSError.
+    """
     drive = _read_id_from_segments(files, root)
     mark = read_newest_mark(files, [root], cluster_id)
     if drive is None or mark is None:
@@ -143,13 +153,15 @@ def infer_identity(
 
 
 def repair_identity(files: FileLayer, root: str, identity: DriveIdentity) -> bool:
-    """Write a drive's identity file anew if it is damaged, which it tells. In place, because a drive
-    in use fails when that file is replaced. Raises OSError."""
+    """Rewrite the identity file if it is damaged, and return whether it was. Raises OSError.
+
+    The file is rewritten in place, because replacing it would fail a drive that is in use.
+    """
     fd = files.open(f"{root}/{IDENTITY_NAME}", os.O_RDWR)
     try:
         if not _is_damaged(files.pread(fd, IDENTITY_SIZE_BYTES_MAX, 0), root):
             return False
-        log.warning("%s/%s was damaged: it is written anew", root, IDENTITY_NAME)
+        log.warning("%s/%s is damaged; rewriting it", root, IDENTITY_NAME)
         data = identity.encode()
         files.pwritev(fd, [data], 0)
         files.ftruncate(fd, len(data))
@@ -169,14 +181,16 @@ def _is_damaged(data: bytes, root: str) -> bool:
 
 
 def repair_segment_header(files: FileLayer, root: str, drive: DriveId, segment: int) -> bool:
-    """Write a damaged header of a segment anew: who restores the drive's identity asks for it. Whether it was
-    damaged. Raises OSError."""
+    """Rewrite a segment's header if it is damaged, and return whether it was. Raises OSError.
+
+    Segment headers are needed to restore a lost identity file.
+    """
     fd = files.open(f"{root}/{SEGMENTS}/{segment_name(segment)}", os.O_RDWR)
     try:
         header = files.pread(fd, SEGMENT_HEADER_SIZE_BYTES, 0)
         if len(header) < SEGMENT_HEADER_SIZE_BYTES or decode_segment_header(header) is not None:
             return False
-        log.warning("the header of segment %d of %s was damaged", segment, root)
+        log.warning("the header of segment %d on drive %s is damaged; rewriting it", segment, root)
         files.pwritev(fd, [encode_segment_header(drive, segment)], 0)
         return True
     finally:
@@ -198,15 +212,15 @@ def _create_or_adopt(
     if not ALLOWED_IN_EMPTY_DRIVE.issuperset(names):
         restored = _restore_identity(files, folder)
         if restored is None:
-            raise ForeignContent(f"{path} is not empty and no drive of Ostraka.")
-        log.warning("%s/%s was gone: it is written anew", path, IDENTITY_NAME)
+            raise ForeignContent(f"{path} is not empty and is not an Ostraka drive.")
+        log.warning("%s/%s was missing and has been restored", path, IDENTITY_NAME)
         return restored
     if folder.expected is not None and not folder.may_adopt:
-        # Most likely a mount that is not mounted: never to be written to, and no reason to
-        # refuse the other drives.
+        # This is probably an unmounted mount point. Never write to it, but still use the other
+        # drives.
         return None
     if folder.expected is not None:
-        log.warning("the drive %s came back empty: it gets a new identity", path)
+        log.warning("drive %s is empty; giving it a new identity", path)
     created = create_identity(
         files,
         randomness,
@@ -216,7 +230,7 @@ def _create_or_adopt(
         incarnation=folder.incarnation,
         adopted_by_drives_flag=folder.may_adopt,
     )
-    # Before anything else lies there: a crash must not leave a folder that is not empty and
-    # belongs to nobody.
+    # Flush before creating anything else, so that a crash cannot leave a non-empty directory
+    # without an identity.
     fsync_directory(files, path)
     return created

@@ -14,7 +14,7 @@ from storage_node.io.files import FileLayer, RealFiles
 
 
 class DriveLock:
-    """The lock of one drive. Its methods block."""
+    """An exclusive lock on one drive. All methods block."""
 
     def __init__(self, files: FileLayer, root: str) -> None:
         self._files = files
@@ -22,10 +22,10 @@ class DriveLock:
         self.descriptors: dict[str, int] = {}
 
     def acquire(self) -> None:
-        """Lock the directory and the identity file, as far as they exist.
+        """Lock the directory and the identity file, if they exist.
 
-        Call it again after the identity file was created or replaced. Raises OSError, with EBUSY if another
-        process holds the lock.
+        Call this again after the identity file was created or replaced. Raises OSError, with EBUSY
+        if another process holds the lock.
         """
         for path in self._paths:
             try:
@@ -38,16 +38,15 @@ class DriveLock:
                 return
 
     def release(self) -> None:
-        """Release whatever is held."""
         while self.descriptors:
             self._files.close(self.descriptors.popitem()[1])
 
 
 class PrelockedFiles(RealFiles):
-    """The real files, for a process that locked its drives before it opens them.
+    """A file layer for a process that locked its drives before opening them.
 
-    A node that is opened with these files shares the locks, so there is no moment in which another process could
-    take a drive.
+    A node opened with this file layer shares those locks, so that another process can never take a
+    drive in between.
     """
 
     def __init__(self, locks: Iterable[DriveLock]) -> None:
@@ -60,7 +59,7 @@ class PrelockedFiles(RealFiles):
         }
 
     def lock(self, path: str) -> int:
-        """Share the lock if this process holds it already."""
+        """Lock `path`, sharing the existing lock if this process already holds it."""
         named = self.stat(path)  # outside the guard, because the drive may hang
         with self._guard:
             held, status = self._held.get(path, (-1, None))
@@ -89,7 +88,7 @@ def is_in_use(root: str) -> bool:
 
 
 def in_use_message(root: str) -> str:
-    """Tell an operator that a drive is locked, and what to do."""
+    """Return the error message for a drive that another process has locked."""
     return (
         f"drive {root} is in use by another ostraka process: stop that process first. A copy of a store needs"
         " its own copies of the drives, and a new store needs empty drives"

@@ -1,9 +1,9 @@
-"""Opens a drive: checks its index, replays newer records, or rebuilds it.
+"""Opens a drive's index: checks it, replays newer records, or rebuilds it.
 
-Index and segments are written back and sealed in one order: an index that knows a segment has all
-that earlier ones hold. So only the last one that it knows, and later ones, are read. What they hold
-beyond the index is entered with the drive's next write-back. An index that cannot be believed
-(`index_trust`) is made anew from segments and files, while the drive already takes writes.
+Segments are sealed and written back in order, so an index that knows a segment also has everything
+from earlier segments. Only the last known segment and later ones are replayed, and the result is
+stored with the next write-back. An index that cannot be trusted (see `index.trust`) is rebuilt from
+the segments and shard files while the drive already accepts writes.
 """
 
 import contextlib
@@ -53,22 +53,28 @@ from storage_node.io.files import FileLayer, exists, fsync_directory
 log = logging.getLogger("ostraka.drive")
 
 _BATCH_COUNT = 5000
-"""Shards written at once. Each may change a page of its own, and the log of all must fit on a full disk."""
+"""The number of shards per transaction in a rebuild. Each may dirty its own page, and the
+write-ahead log must fit on a full disk.
+"""
 
 
 @dataclass(slots=True)
 class OpenedIndex:
-    """What opening found: the index, where to append, and whether it must be rebuilt first."""
+    """The result of opening a drive's index: the index, the segment to append to, and the replayed
+    records.
+    """
 
     index: ShardIndex
     facts: dict[int, SegmentStats]
     active: ActiveSegment | None
     next_segment: int
     trust: IndexTrust
-    """NONE: it is empty and to be rebuilt."""
+    """NONE means that the index is empty and must be rebuilt."""
     replay: ReplayResult
     was_damaged: bool = False
-    """Or gone, or of a drive that had failed: not because of a crash of the machine."""
+    """Whether the old index was corrupt, missing or suspect after a drive failure. False after a
+    mere machine crash.
+    """
 
 
 def open_index(
@@ -80,14 +86,14 @@ def open_index(
     trusted: bool,
     continue_segment: bool,
 ) -> OpenedIndex:
-    """Open the index of a drive and learn what it lacks (or make an empty one to be rebuilt). `boot`: see
-    `name_boot`.
+    """Open a drive's index and replay newer records, or create an empty index to be rebuilt.
 
-    Runs in a worker thread. Raises OSError for a drive that cannot be used.
+    `boot` comes from `make_boot_name`. Runs in a worker thread. Raises OSError if the drive is
+    unusable.
     """
     marker = f"{root}/{CLEAN_MARKER_NAME}"
     clean = exists(files, marker)
-    if clean:  # it holds for one opening only, and must not come back after a crash
+    if clean:  # the marker is valid for one opening and must not reappear after a crash
         files.unlink(marker)
         fsync_directory(files, root)
     path = files.sqlite_path(f"{root}/{INDEX_NAME}")
@@ -106,7 +112,7 @@ def open_index(
     try:
         index = ShardIndex(path)
     except IndexDamaged as error:
-        raise OSError(f"cannot make an index in {root}: {error}") from error
+        raise OSError(f"cannot create an index in {root}: {error}") from error
     next_segment = segments[-1] + 1 if segments else 1
     if not segments and not _has_shard_files(files, root):
         record_trust(index, boot, drive)
@@ -125,7 +131,7 @@ def _open_trusted(
     continue_segment: bool,
 ) -> OpenedIndex | None:
     if not os.path.exists(path):
-        raise IndexDamaged("it is gone")
+        raise IndexDamaged("the index file is missing")
     index = ShardIndex(path)
     keep = False
     try:
@@ -136,15 +142,15 @@ def _open_trusted(
         _finish_removals(files, root, index, facts, segments)
         last = max(facts, default=0)
         if any(segment not in segments for segment in facts):
-            raise IndexDamaged("it knows of segments that are not there")
+            raise IndexDamaged("the index lists segments that do not exist")
         unread = [s for s in segments if s >= last or s not in facts]
         if found is IndexTrust.WHOLE:
             record_trust(index, boot, drive)
         elif unread and unread[0] < last:
-            raise IndexDamaged("it does not know a segment that is there")
+            raise IndexDamaged("the index does not list an existing segment")
         elif not segments and not _has_shard_files(files, root):
-            return None  # a new one knows as much
-        # After a power cut the last segment may hold anything behind its last record.
+            return None  # the drive is empty, so a new index is just as good
+        # After a power cut, the last segment may contain garbage after its last record.
         active, replay = replay_segments(
             files, root, index, facts, unread, continue_segment and found is IndexTrust.WHOLE
         )
@@ -163,7 +169,7 @@ def _finish_removals(
     facts: dict[int, SegmentStats],
     segments: list[int],
 ) -> None:
-    """Remove segments whose compaction was over but for that."""
+    """Remove segments that were fully compacted but not deleted before the last shutdown."""
     condemned = [s for s, known in facts.items() if known.dead_bytes == CONDEMNED]
     for segment in condemned:
         if segment in segments:
@@ -177,9 +183,11 @@ def _finish_removals(
 def rebuild_index(
     drive: Drive, segments: list[int], stopping: Callable[[], bool]
 ) -> tuple[dict[int, SegmentStats], list[ShardId]] | None:
-    """Fill the empty index from segments and files (in a worker thread, the drive taking writes
-    into later segments meanwhile). What is known of the segments, and whose files were passed over; None
-    when it was stopped: the next start begins anew. Raises OSError and IndexDamaged.
+    """Fill an empty index from the given segments and the shard files.
+
+    Runs in a worker thread while the drive appends to later segments. Returns the segment
+    statistics and the shards whose files were skipped. Returns None if stopped, in which case the
+    next start rebuilds from scratch. Raises OSError and IndexDamaged.
     """
     files, root, index = drive.files, drive.root, drive.index
     facts: dict[int, SegmentStats] = {}
@@ -207,7 +215,7 @@ def _rebuild_segment(files: FileLayer, fd: int, segment: int, index: ShardIndex)
     for record in scan_segment(files, fd, segment, SEGMENT_HEADER_SIZE_BYTES, size):
         end = record.offset + record.size_bytes
         if record.kind == RecordKind.FILE:
-            continue  # the files themselves are looked at
+            continue  # shard files are scanned separately
         apply_record(record, segment, changes, marks, index)
         if len(changes) >= _BATCH_COUNT:
             index.write_back(changes, marks, {})
@@ -217,11 +225,11 @@ def _rebuild_segment(files: FileLayer, fd: int, segment: int, index: ShardIndex)
 
 
 def _rebuild_files(drive: Drive, stopping: Callable[[], bool]) -> list[ShardId] | None:
-    """Enter the shards that are files; those whose file is not to be read. None when it was stopped.
+    """Index the shard files. Return the shards whose files were skipped, or None if stopped.
 
-    Files are removed and put aside without a flush, so a power cut brings some back. One whose shard
-    was stored in a segment since then must not take its place, and one that was found damaged is
-    believed only when all of it is verified.
+    A power cut can bring back files that were removed or quarantined. Such a file must not replace
+    a shard that has since been stored in a segment, and a file once found damaged is accepted only
+    after full verification.
     """
     files, root, index = drive.files, drive.root, drive.index
     aside = {name: parse_file_name(name) for name in files.listdir(f"{root}/{QUARANTINE}")}
@@ -236,7 +244,9 @@ def _rebuild_files(drive: Drive, stopping: Callable[[], bool]) -> list[ShardId] 
         for name in files.listdir(f"{root}/{FILES}/{folder}"):
             shard = parse_file_name(name)
             if shard is None:
-                log.warning("%s/%s/%s/%s is no shard", root, FILES, folder, name)
+                log.warning(
+                    "%s/%s/%s/%s is not a shard file; ignoring it", root, FILES, folder, name
+                )
                 continue
             key = shard_key(shard.blob, shard.index)
             if index.find_stored(key) is not None:
@@ -247,7 +257,7 @@ def _rebuild_files(drive: Drive, stopping: Callable[[], bool]) -> list[ShardId] 
             if entry is not None:
                 changes[key] = entry
             else:
-                log.warning("the shard file %s/%s is damaged", folder, name)
+                log.warning("shard file %s/%s is damaged", folder, name)
                 strays.append(shard)
         index.write_back(changes, marks, {})
     lost = {}
@@ -261,7 +271,7 @@ def _rebuild_files(drive: Drive, stopping: Callable[[], bool]) -> list[ShardId] 
 
 
 def _read_file(drive: Drive, shard: ShardId, *, is_suspected: bool) -> bytes | None:
-    """The index entry of a shard's file; None when it is not to be read."""
+    """Return the index entry for a shard file, or None if the file is damaged or unreadable."""
     files, root = drive.files, drive.root
 
     def read() -> bytes | None:
@@ -274,7 +284,7 @@ def _read_file(drive: Drive, shard: ShardId, *, is_suspected: bool) -> bytes | N
 
 
 def _count_dead(index: ShardIndex, facts: dict[int, SegmentStats]) -> dict[int, SegmentStats]:
-    """Dead bytes of each segment: what no entry of the index points to."""
+    """Compute each segment's dead bytes, which are those that no index entry refers to."""
     live = dict.fromkeys(facts, 0)
     after = b""
     while rows := index.list_after(after, _BATCH_COUNT):
@@ -293,7 +303,7 @@ def _count_dead(index: ShardIndex, facts: dict[int, SegmentStats]) -> dict[int, 
 
 
 def mark_clean(files: FileLayer, root: str) -> None:
-    """Say that the index was closed whole. Raises OSError."""
+    """Create the marker file which records that the index was closed cleanly. Raises OSError."""
     files.close(files.open(f"{root}/{CLEAN_MARKER_NAME}", os.O_WRONLY | os.O_CREAT))
     fsync_directory(files, root)
 
@@ -305,7 +315,7 @@ def _has_shard_files(files: FileLayer, root: str) -> bool:
 
 
 def index_size_bytes(files: FileLayer, root: str) -> int:
-    """What the index of a drive takes."""
+    """Return the size of a drive's index, including its write-ahead log."""
     path, size = files.sqlite_path(f"{root}/{INDEX_NAME}"), 0
     for suffix in ("", "-wal"):
         with contextlib.suppress(FileNotFoundError):
@@ -314,7 +324,7 @@ def index_size_bytes(files: FileLayer, root: str) -> int:
 
 
 def _remove_index(files: FileLayer, root: str, path: str) -> None:
-    """Durably: no power cut may bring back what is not believed."""
+    """Delete the index durably, so that a power cut cannot bring back an untrusted index."""
     was_there = os.path.exists(path)
     for suffix in ("", "-wal", "-shm"):
         with contextlib.suppress(FileNotFoundError):
@@ -324,7 +334,7 @@ def _remove_index(files: FileLayer, root: str, path: str) -> None:
 
 
 def read_boot_id() -> str:
-    """Names this boot of the machine; "" where the system does not tell."""
+    """Return the kernel's id for the current boot, or "" if it is unavailable."""
     try:
         with open("/proc/sys/kernel/random/boot_id", encoding="ascii") as source:
             return source.read().strip()

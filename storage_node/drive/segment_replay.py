@@ -1,4 +1,4 @@
-"""Reads what a drive's segments hold beyond its index, or beyond what was read of them."""
+"""Replays the segment records that are newer than a drive's index."""
 
 import os
 from dataclasses import dataclass, field
@@ -36,19 +36,22 @@ from storage_node.io.files import FileLayer, exists
 
 _FILE = (0, 0)
 EARLIER_RUN = 0
-"""The run that shards of unknown age are said to be from."""
+"""The run token given to shards of unknown age."""
 
 
 @dataclass(slots=True)
 class ReplayResult:
-    """What the segments hold beyond the index. `removals`: shards whose files are not wanted any more, and
-    whether to put them aside."""
+    """The index changes found by replaying segments.
+
+    `removals` maps each shard whose file is obsolete to whether the file should be quarantined
+    instead of deleted.
+    """
 
     changes: dict[bytes, bytes] = field(default_factory=dict)
     marks: dict[bytes, bool] = field(default_factory=dict)
     removals: dict[ShardId, bool] = field(default_factory=dict)
     unquarantined: list[ShardId] = field(default_factory=list)
-    """Shards that have been stored again or deleted since their damaged files were put aside."""
+    """Shards that were stored again or deleted after their damaged files were quarantined."""
     segments: set[int] = field(default_factory=set)
 
 
@@ -60,7 +63,10 @@ def replay_segments(
     segments: list[int],
     continue_segment: bool,
 ) -> tuple[ActiveSegment | None, ReplayResult]:
-    """What the segments hold beyond the index; the last one may be continued."""
+    """Scan `segments` beyond their indexed offsets and return the resulting index changes.
+
+    With `continue_segment`, also return the last segment, open for appending, if it has room.
+    """
     replay = ReplayResult(segments=set(segments))
     had_files: set[bytes] = set()
     active = None
@@ -75,7 +81,7 @@ def replay_segments(
                 had_files.add(record.key)
             end = record.offset + record.size_bytes
         if end > known.scanned:
-            # Written by a process that died, perhaps before its flush.
+            # The process that wrote these records may have died before flushing them.
             files.fdatasync(fd)
         facts[segment] = SegmentStats(end, known.dead_bytes)
         if continue_segment and segment == segments[-1] and size > end:
@@ -100,7 +106,9 @@ def replay_segments(
 
 
 def _load_pending_renames(index: ShardIndex, replay: ReplayResult) -> set[bytes]:
-    """Large shards whose files may have got their names since the index was written, or never did."""
+    """Return the keys of shard files whose rename was pending at the last write-back, and add them
+    to `replay`.
+    """
     keys = index.meta(PENDING_RENAMES) or b""
     found = {keys[at : at + KEY_SIZE_BYTES] for at in range(0, len(keys), KEY_SIZE_BYTES)}
     for key in found - replay.changes.keys():
@@ -115,53 +123,56 @@ def apply_record(
     marks: dict[bytes, bool],
     index: ShardIndex,
 ) -> None:
-    """What a record found in a segment means for the index."""
+    """Apply a scanned record to the pending index `changes` and damage `marks`."""
     if record.kind == RecordKind.LOG:
         return
     key = record.key
     if not record.intact or record.kind == RecordKind.MARK:
-        # Torn or decayed. An earlier good record of the shard, if there is one, still counts.
+        # The record is torn or corrupt. An earlier intact record of the shard remains valid.
         known = changes.get(key)
         if not (index.find_stored(key) if known is None else known):
             marks[key] = True
         return
     if (
         record.kind in (RecordKind.TOMBSTONE, RecordKind.DAMAGED)
-        and record.target != (segment, record.offset)  # else it is aimed at all before it
+        and record.target != (segment, record.offset)  # else it covers all earlier records
     ):
         known = changes.get(key)
         if known is None:
             known = index.find_stored(key)
         if known and _is_superseded(record, segment, decode_entry(known)[:2]):
-            return  # it was stored again; this is a late copy of an earlier delete
+            return  # a compacted copy of an old delete; the shard was stored again since
     marks[key] = record.kind == RecordKind.DAMAGED
     if record.kind == RecordKind.PUT:
         changes[key] = encode_entry(
             segment, record.offset, record.envelope_length, record.payload_length, EARLIER_RUN, 0
         )
-    elif record.kind == RecordKind.FILE:  # settled from the file itself
+    elif record.kind == RecordKind.FILE:  # the real entry is read from the file later
         changes[key] = encode_entry(0, 0, 0, 0, EARLIER_RUN, 0)
     else:
         changes[key] = DELETED
 
 
 def _is_superseded(record: ScannedRecord, segment: int, place: tuple[int, int]) -> bool:
-    """Whether a delete or a mark of damage was aimed at what was there before the shard at `place`."""
+    """Return whether the shard at `place` was stored after the copy that a tombstone or damage mark
+    targets.
+    """
     if place > record.target:
         return True
-    # Where a file was noted is not known; but only deletes of shards in segments are copied.
+    # The position of a FILE record is unknown, but only tombstones for shards in segments are ever
+    # copied.
     return place == _FILE != record.target and record.target != (segment, record.offset)
 
 
 def _reconcile_file(files: FileLayer, root: str, key: bytes, replay: ReplayResult) -> None:
-    """Make what is known of a shard agree with its file."""
+    """Update the replayed state of a shard to match its file, or schedule the file's removal."""
     change = replay.changes.get(key)
     if change is None:
         return
     shard = parse_shard_key(key)
     if change == DELETED:
         replay.removals[shard] = replay.marks.get(key, False)
-    elif decode_entry(change).segment:  # stored there since the file was deleted or put aside
+    elif decode_entry(change).segment:  # stored in a segment after the file was removed
         replay.removals[shard] = False
     else:
         path = file_path(root, shard)
@@ -169,12 +180,14 @@ def _reconcile_file(files: FileLayer, root: str, key: bytes, replay: ReplayResul
         replay.changes[key] = entry if entry is not None else DELETED
         if entry is None and exists(files, path):
             replay.marks[key] = replay.removals[shard] = True
-        # The process may have died between renaming it and flushing its folder.
+        # The process may have died between renaming the file and flushing its directory.
         flush_shard_directory(files, file_directory(root, shard))
 
 
 def read_file_entry(files: FileLayer, path: str, shard: ShardId) -> bytes | None:
-    """The index entry of a shard's file, from its footer; None when it is no whole shard."""
+    """Build an index entry from a shard file's footer. Return None if the file is missing or not
+    that complete shard.
+    """
     try:
         fd = files.open(path, os.O_RDONLY)
     except FileNotFoundError:

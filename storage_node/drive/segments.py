@@ -1,8 +1,9 @@
-"""A drive's segments: one is appended to, with zeros written ahead of its write position.
+"""A drive's segment files. Records are appended to the active segment, into space prewritten with
+zeros.
 
-Prewriting makes a flush cheap: the file's size and extents are settled before the data comes, so
-fdatasync needs no journal commit. It happens off the loop, in steps that keep the disk's use near
-the data. A place is written by the prewriter strictly before the appender may use it.
+Prewriting makes flushes cheap: the file's size and extents are settled before the data arrives, so
+fdatasync needs no journal commit. It runs in a thread, in steps that keep disk usage close to the
+amount of data. A range is never appended to while it is being prewritten.
 """
 
 import asyncio
@@ -24,19 +25,21 @@ log = logging.getLogger("ostraka.drive")
 SEGMENT_SIZE_BYTES = 64 << 20
 PREWRITE_SIZE_BYTES = 4 << 20
 PREWRITE_SIZE_BYTES_MIN = 256 << 10
-"""In between it is as much as was appended: a drive that takes little has little written ahead."""
+"""The smallest prewrite step. Steps grow with the bytes appended, so that an idle drive prewrites
+little.
+"""
 
 _ZEROS = bytes(1 << 20)
 _SUFFIX = ".seg"
 
 
 def segment_name(segment: int) -> str:
-    """The file's name within `segments/`."""
+    """Return a segment's file name within `segments/`."""
     return f"{segment:08x}{_SUFFIX}"
 
 
 def list_segments(files: FileLayer, folder: str) -> list[int]:
-    """Ids of the segments in a folder, ascending."""
+    """Return the ids of the segments in a directory, in ascending order."""
     ids = []
     for name in files.listdir(folder):
         stem = name.removesuffix(_SUFFIX)
@@ -44,20 +47,24 @@ def list_segments(files: FileLayer, folder: str) -> list[int]:
             try:
                 ids.append(int(stem, 16))
             except ValueError:
-                log.warning("%s/%s is no segment", folder, name)
+                log.warning("%s/%s is not a segment file; ignoring it", folder, name)
     return sorted(ids)
 
 
 def remove_segment(files: FileLayer, root: str, segment: int) -> None:
-    """Remove a segment of the drive at `root`, durably: the index forgets it then, and could not be believed if
-    a power cut brought it back. Raises OSError."""
+    """Delete a segment file durably. Raises OSError.
+
+    The index forgets the segment next, and would be invalid if a power cut brought the file back.
+    """
     folder = f"{root}/{SEGMENTS}"
     files.unlink(f"{folder}/{segment_name(segment)}")
     fsync_directory(files, folder)
 
 
 class ActiveSegment:
-    """The segment being appended to. Bytes from `position` to `prewritten` are zeros on disk."""
+    """The segment that is being appended to. The bytes from `position` to `prewritten` are zeros on
+    disk.
+    """
 
     __slots__ = ("fd", "id", "position", "prewritten")
 
@@ -69,7 +76,9 @@ class ActiveSegment:
 
 
 class SegmentLog:
-    """Appends records to a drive's active segment and begins the next one when it is full."""
+    """Appends records to a drive's active segment, and starts a new segment when that one is
+    full.
+    """
 
     def __init__(
         self,
@@ -84,7 +93,9 @@ class SegmentLog:
         segment_size_bytes: int = SEGMENT_SIZE_BYTES,
         prewrite_size_bytes: int = PREWRITE_SIZE_BYTES,
     ) -> None:
-        """Append to `active`, if given; else the first append begins segment `next_segment`."""
+        """Continue appending to `active` if given. Otherwise the first append creates segment
+        `next_segment`.
+        """
         self.active = active
         self._files = files
         self._directory = folder
@@ -101,7 +112,7 @@ class SegmentLog:
         self.on_sealed: Callable[[int, int], None] = lambda segment, end: None
 
     def has_room(self, size_bytes: int) -> bool:
-        """Whether so many bytes may be appended right now."""
+        """Return whether `size_bytes` can be appended without waiting."""
         active = self.active
         if active is None:
             return False
@@ -111,17 +122,21 @@ class SegmentLog:
         return not self._prewriting or end <= active.prewritten
 
     async def make_room(self, size_bytes: int) -> None:
-        """Wait for the prewriter, or begin the next segment. Raises OSError."""
+        """Wait for prewriting or start a new segment, until `size_bytes` can be appended. Raises
+        OSError.
+        """
         while not self.has_room(size_bytes):
             active = self.active
             if self._prewriting:
-                # Also before rolling: the prewriter works on the file that would be cut.
+                # Also wait before sealing, which truncates the file that is being prewritten.
                 await self._wait_for_prewrite()
             elif active is None or active.position + size_bytes > self._segment_size_bytes:
                 await self._begin_next()
 
     def append(self, buffers: Sequence[Buffer], size_bytes: int) -> None:
-        """Write at the position and advance. Raises OSError; then nothing has advanced."""
+        """Append buffers to the active segment. If this raises OSError, the position is
+        unchanged.
+        """
         active = self.active
         assert active is not None
         self._files.pwritev(active.fd, buffers, active.position)
@@ -145,9 +160,8 @@ class SegmentLog:
         active.prewritten = start
 
         def work() -> None:
-            # By a descriptor of its own: Linux tells each descriptor once that the file could not be
-            # stored. Told here, by the group's, it would be hidden from the group whose records are
-            # among what was lost.
+            # Use a separate descriptor. Linux reports a writeback error once per descriptor, so an
+            # error consumed here would be hidden from the commit group whose records were lost.
             fd = self._files.open(f"{self._directory}/{segment_name(active.id)}", os.O_RDWR)
             try:
                 for at in range(start, end, len(_ZEROS)):
@@ -170,7 +184,7 @@ class SegmentLog:
         elif isinstance(error, OSError):
             if error.errno not in NO_SPACE_ERRNOS:
                 self._on_error(error)
-            # With a full disk appending goes on without prewriting, as far as it gets.
+            # On a full disk, appending continues without prewriting for as long as it can.
         else:
             raise error
         waiters, self._waiters = self._waiters, []
@@ -195,7 +209,7 @@ class SegmentLog:
             fd = self._files.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL)
             try:
                 self._files.pwritev(fd, [encode_segment_header(self._drive, segment)], 0)
-            except OSError:  # the disk is full: each try would leave a file
+            except OSError:  # on a full disk, each attempt would leave a file behind
                 self._files.close(fd)
                 self._files.unlink(path)
                 raise
@@ -206,15 +220,18 @@ class SegmentLog:
             self.active = None
             self.on_sealed(sealed.id, sealed.position)
         fd = await self._offload(work)
-        if self._closed:  # the drive failed while this was under way
+        if self._closed:  # the drive failed in the meantime
             self._files.close(fd)
-            raise OSError(errno.EBADF, "the log was closed")
+            raise OSError(errno.EBADF, "the segment log is closed")
         self.active = ActiveSegment(
             segment, fd, SEGMENT_HEADER_SIZE_BYTES, SEGMENT_HEADER_SIZE_BYTES
         )
 
     async def close(self, cut: Callable[[int], int] | None = None) -> None:
-        """Wait for the prewriter and give the descriptor back. `cut` tells of a segment where it shall end."""
+        """Wait for prewriting and close the active segment.
+
+        If `cut` is given, truncate the segment to the length that `cut` returns for its id.
+        """
         self._closed = True
         while self._prewriting:
             await self._wait_for_prewrite()
@@ -227,7 +244,9 @@ class SegmentLog:
                 if cut is not None:
                     self._files.ftruncate(fd, cut(segment))
             except OSError as error:
-                log.warning("%s/%s is not cut: %s", self._directory, segment_name(segment), error)
+                log.warning(
+                    "cannot truncate %s/%s: %s", self._directory, segment_name(segment), error
+                )
             finally:
                 self._files.close(fd)
 

@@ -11,9 +11,9 @@ from storage_node.interface import ShardId
 
 
 def verify_shard(drive: Drive, shard: ShardId, entry: IndexEntry) -> bool:
-    """Whether frame and fragments of a shard are as they were written (in a worker thread).
+    """Return whether a shard's header or footer and all its fragments are intact.
 
-    Raises OSError, FileNotFoundError when the file is not there.
+    Runs in a worker thread. Raises OSError, including FileNotFoundError if the file is missing.
     """
     if not entry.is_plausible:
         return False

@@ -1,4 +1,4 @@
-"""The state of one slot of a node, which outlives the drives that fail and return there."""
+"""The state of one drive slot of a node, which persists while its drive fails and is reopened."""
 
 import asyncio
 from collections import Counter
@@ -15,7 +15,7 @@ REOPEN_SECONDS_MIN = 0.5
 
 @dataclass(slots=True)
 class DriveSlot:
-    """One slot of a node, and the drive in use there, if any."""
+    """One drive slot of a node, and the drive that is open in it, if any."""
 
     slot: Slot
     path: str
@@ -39,10 +39,10 @@ class DriveSlot:
     identity_check_at: float = 0.0
     index_damaged: bool = False
     index_size_bytes: int = 0
-    """The size that an index may reach while it is being rebuilt."""
+    """The size that the index may reach while it is being rebuilt."""
     has_lost: bool = False
     boot: str = ""
-    """As `name_boot` named the time and device of the drive that was last in use."""
+    """The boot name (see `make_boot_name`) under which the slot's drive was last opened."""
     was_opened: bool = False
     holds_reserve: bool = False
     repairs: Counter[str] = field(default_factory=Counter)
@@ -52,7 +52,7 @@ class DriveSlot:
     maintenance: "asyncio.Task[None] | None" = field(default=None)
 
     def report(self) -> DriveReport:
-        """Describe the drive, whether it is in use or not."""
+        """Return a report on the slot's drive, whether or not the drive is open."""
         drive = self.drive
         mended = _format_repairs(self.repairs)
         if drive is not None and drive.recovering:

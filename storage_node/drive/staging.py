@@ -1,11 +1,12 @@
-"""Staged large shards: written to a temporary file, then committed by a rename.
+"""Stages large shards in temporary files and commits them by renaming.
 
-`open` makes `tmp/<token>`; the gateway writes the shard's bytes there itself. `commit` adds envelope
-and footer, flushes the file, notes it in the log, renames it to its name and flushes the directory.
-The note is durable before the rename, so that no file is ever left that nobody knows.
+`open` creates `tmp/<token>`, and the gateway writes the shard's bytes to it. `commit` appends the
+envelope and footer, flushes the file, appends a FILE record to the segment log, renames the file
+and flushes its directory. The record is durable before the rename, so a crash never leaves an
+unknown file.
 
-Each run of the process has tokens of its own. Otherwise a gateway that has not noticed a restart would
-write to, commit or drop the shard of another blob.
+Each run of the process uses different tokens. Otherwise a gateway that missed a restart could
+write, commit or abort another blob's shard.
 """
 
 import asyncio
@@ -34,15 +35,18 @@ from storage_node.io.flush_deadlines import FlushWatchdog
 
 STAGED_COUNT_MAX = 4096
 _RUN_SHIFT = 32
-"""The upper half of a token is the run's, the lower half counts."""
+"""A token's upper 32 bits identify the node run, and the lower bits are a counter."""
 REMOVAL_TIMEOUT_SECONDS = 20.0
-"""Waiting for an older file of the same name to be removed; a drive that takes longer has failed."""
+"""A drive fails if removing an older file of the same name takes longer than this."""
 
 
 @dataclass(slots=True)
 class StagedFile:
-    """A temporary file. `length` counts what `append` wrote; `remainder`, after that, is still to be
-    written."""
+    """The temporary file of a staged shard.
+
+    `length` is the number of bytes that `append` has written. `remainder` follows them and is not
+    written yet.
+    """
 
     drive: Drive
     shard: ShardId
@@ -65,7 +69,7 @@ class _PendingCommit:
 
 
 class ShardStager:
-    """The staged shards of a node, by token."""
+    """Manages a node's staged shards, which are identified by token."""
 
     def __init__(
         self,
@@ -86,17 +90,19 @@ class ShardStager:
         self._removals: set[asyncio.Task[None]] = set()
 
     async def close(self) -> None:
-        """Wait for files that are being removed."""
+        """Wait for pending removals of temporary files."""
         while self._removals:
             await asyncio.wait(list(self._removals))
 
     @property
     def count(self) -> int:
-        """Shards begun and not yet committed."""
+        """Return the number of shards that are staged but not committed."""
         return len(self._staged)
 
     async def open(self, drive: Drive, shard: ShardId) -> tuple[int, str] | Outcome:
-        """Make the temporary file: its token and path."""
+        """Create a temporary file for a shard. Return its token and path, or the failure
+        outcome.
+        """
         if drive.failed:
             return Outcome.DRIVE_FAILED
         if drive.full or len(self._staged) + self._opening >= STAGED_COUNT_MAX:
@@ -110,20 +116,18 @@ class ShardStager:
 
         self._opening += 1
         try:
-            await drive.apart("making a file", work, lambda _: self._remove(drive, path))
+            await drive.apart("creating a file", work, lambda _: self._remove(drive, path))
         except OSError as error:
             return drive.failed_by(error)
         finally:
             self._opening -= 1
-        if _has_failed(
-            drive
-        ):  # meanwhile: it is closed, and empties the folder when it is opened again
+        if _has_failed(drive):  # its temporary files are deleted when it is reopened
             return Outcome.DRIVE_FAILED
         self._staged[token] = StagedFile(drive, shard, path)
         return token, path
 
     async def append(self, token: int, payload: Buffer) -> Outcome:
-        """Add bytes at the end (for gateways that cannot reach the file)."""
+        """Append bytes to a staged shard, for gateways that cannot write to the file directly."""
         staged = self._staged.get(token)
         if staged is None:
             return Outcome.MISSING
@@ -137,7 +141,7 @@ class ShardStager:
             try:
                 staged.remainder = await drive.apart("writing to a file", work)
             except OSError as error:
-                # What the file holds is not known: it is no shard any more.
+                # The file's contents are unknown after the error, so discard it.
                 if self._staged.pop(token, None) is not None:
                     self._remove(drive, path)
                 return drive.failed_by(error)
@@ -145,18 +149,20 @@ class ShardStager:
         return Outcome.DONE
 
     def abort(self, tokens: Sequence[int]) -> None:
-        """Drop staged shards; unknown tokens are ignored."""
+        """Discard staged shards. Unknown tokens are ignored."""
         dropped = [self._staged.pop(t) for t in tokens if t in self._staged]
         for staged in dropped:
             self._remove(staged.drive, staged.path)
 
     def drop_drive(self, drive: Drive) -> None:
-        """A drive is gone: so are its staged shards."""
+        """Forget the staged shards of a drive that has failed."""
         for token in [t for t, s in self._staged.items() if s.drive is drive]:
             del self._staged[token]
 
     async def commit(self, requests: Sequence[tuple[int, bytes, int]]) -> tuple[Outcome, ...]:
-        """(token, envelope, length) of each: durable when STORED. Raises NodeBusy."""
+        """Commit staged shards, given as (token, envelope, length). STORED means durable. Raises
+        NodeBusy.
+        """
         outcomes = [Outcome.MISSING] * len(requests)
         items = []
         for position, (token, envelope, length) in enumerate(requests):
@@ -178,7 +184,9 @@ class ShardStager:
         return tuple(outcomes)
 
     async def _run_commit_steps(self, items: list[_PendingCommit], outcomes: list[Outcome]) -> None:
-        """The steps in their order; each goes on with those that passed the one before."""
+        """Run the commit steps in order. Each step handles only the shards that passed the previous
+        one.
+        """
         loop = asyncio.get_running_loop()
         began = loop.time()
         items = await self._run_step(self._finish_file, items, outcomes)
@@ -189,7 +197,7 @@ class ShardStager:
         items = await self._run_step(self._rename, items, outcomes)
         for item in await self._flush_directories(items, outcomes):
             drive = item.staged.drive
-            # Right after a flush: it answers.
+            # The drive has just completed a flush, so this blocking check is safe.
             if drive.failed or not drive.prove():
                 outcomes[item.position] = Outcome.DRIVE_FAILED
             else:
@@ -210,7 +218,7 @@ class ShardStager:
         items: list[_PendingCommit],
         outcomes: list[Outcome],
     ) -> list[_PendingCommit]:
-        """Take a step with all at once, each on its drive's threads; those that passed."""
+        """Run one commit step for all shards concurrently, and return the shards that passed."""
         kept = []
         results = await asyncio.gather(*[step(item) for item in items])
         for item, refused in zip(items, results, strict=True):
@@ -221,7 +229,9 @@ class ShardStager:
         return kept
 
     async def _finish_file(self, item: _PendingCommit) -> Outcome | None:
-        """Add envelope and footer; None when that is done."""
+        """Append the envelope and footer to a staged file. Return None on success, or the failure
+        outcome.
+        """
         staged, files = item.staged, self._files
         if staged.drive.failed:
             return Outcome.DRIVE_FAILED
@@ -248,13 +258,15 @@ class ShardStager:
             )
         except OSError as error:
             return staged.drive.failed_by(error)
-        # Else the writer said less or more than it wrote: not to be trusted.
+        # A file whose size differs from the declared length cannot be trusted.
         return None if whole else Outcome.DAMAGED
 
     async def _append_file_records(
         self, items: list[_PendingCommit], outcomes: list[Outcome]
     ) -> list[_PendingCommit]:
-        """Append a FILE record for each to its drive's log."""
+        """Append a FILE record for each shard to its drive's segment log, and return the shards
+        that succeeded.
+        """
         if not items:
             return []
         ticket, done = make_awaitable_ticket(len(items))
@@ -282,7 +294,9 @@ class ShardStager:
         return [item for item in items if outcomes[item.position] is Outcome.STORED]
 
     async def _rename(self, item: _PendingCommit) -> Outcome | None:
-        """Give it its name, and open its folder to be flushed; None when that is done."""
+        """Rename a staged file into place and open its directory for flushing. Return None on
+        success.
+        """
         staged, files = item.staged, self._files
         drive = staged.drive
         path, folder = file_path(drive.root, staged.shard), file_directory(drive.root, staged.shard)
@@ -297,7 +311,7 @@ class ShardStager:
             async with asyncio.timeout(REMOVAL_TIMEOUT_SECONDS):
                 await drive.free_path(path)
         except TimeoutError:
-            drive.fail("removing an older file stalled")
+            drive.fail("removing an older file timed out")
             return Outcome.DRIVE_FAILED
         try:
             item.directory_fd = await drive.apart("renaming a file", work, drive.close_apart)
@@ -310,13 +324,16 @@ class ShardStager:
         return None
 
     async def _restore_previous_entry(self, item: _PendingCommit, path: str) -> None:
-        """A file got no name: the index is to tell of the one that has it, if any, or again that the shard is to
-        be rebuilt."""
+        """Restore a shard's index entry after a failed rename.
+
+        The entry refers to the older file at `path`, if there is one. Otherwise it is removed, and
+        any earlier damage mark is restored.
+        """
         drive, shard = item.staged.drive, item.staged.shard
         key = shard_key(shard.blob, shard.index)
         try:
             older = await drive.apart(
-                "looking at a file", lambda: read_file_entry(self._files, path, shard)
+                "reading a file's footer", lambda: read_file_entry(self._files, path, shard)
             )
         except OSError as error:
             drive.failed_by(error)
@@ -325,17 +342,17 @@ class ShardStager:
             drive.index.remove(key)
             if item.was_damaged:
                 drive.index.mark(key)
-        elif drive.find(key) is not None:  # else it was deleted meanwhile
+        elif drive.find(key) is not None:  # else it was deleted in the meantime
             drive.index.put(key, older)
 
     def _remove(self, drive: Drive, path: str) -> None:
-        """Soon: nobody waits for it."""
+        """Delete a temporary file in the background."""
         task = asyncio.get_running_loop().create_task(self._unlink(drive, path))
         self._removals.add(task)
         task.add_done_callback(self._removals.discard)
 
     async def _unlink(self, drive: Drive, path: str) -> None:
-        if drive.failed:  # perhaps stuck; the folder is emptied when the drive is opened again
+        if drive.failed:  # it may hang; temporary files are deleted when it is reopened
             return
         try:
             await drive.apart("removing a file", lambda: self._files.unlink(path))
@@ -353,7 +370,7 @@ def _has_failed(drive: Drive) -> bool:
 def _without_failed(
     items: list[_PendingCommit], errors: Sequence[OSError | None], outcomes: list[Outcome]
 ) -> list[_PendingCommit]:
-    """Drop the drives whose flush failed, and their items."""
+    """Fail the drives whose flush failed, and return the shards on the other drives."""
     kept = []
     for item, error in zip(items, errors, strict=True):
         if error is None:

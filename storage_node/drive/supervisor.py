@@ -1,7 +1,7 @@
 """Opens, monitors, adopts and reopens the drives of a node.
 
-A drive that errs or vanishes leaves the set in use at once (`Drive.fail`); here it is closed in good
-order, reported, and taken back when its folder is itself again.
+A drive that fails or disappears is taken out of use immediately (`DriveHealth.fail`). The
+supervisor then closes it, reports it, and reopens it once its directory is back.
 """
 
 import asyncio
@@ -63,45 +63,52 @@ log = logging.getLogger("ostraka.drive")
 
 WRITE_BACK_TICK_SECONDS = 0.1
 MAINTENANCE_TICKS = 10
-"""Care of the drives' state every so many ticks: once a second."""
+"""The number of write-back ticks between maintenance rounds, which gives one round per second."""
 REOPEN_SECONDS_MAX = 60.0
 SCARCE_SHARE = 0.1
-"""Of a disk: with less free space, more is done to get some back."""
+"""Compaction becomes more aggressive when less than this fraction of a disk is free."""
 INDEX_SHARE = 0.1
-"""What an index takes at most, mostly, of the size of the segments."""
+"""An estimate of the largest size of an index, as a fraction of the size of its segments."""
 SPACE_PROBE_SECONDS = 10.0
-"""How often it is tried whether a drive that refused a write has room again."""
+"""The interval between test writes to a drive that rejected a write for lack of space."""
 IDENTITY_CHECK_SECONDS = 3600.0
-"""How often what says whose a drive is gets looked at: longer than it stays in memory unread."""
+"""The interval between checks of a drive's identity file and last segment header. It is long enough
+for them to leave the page cache.
+"""
 STABLE_SECONDS = 120.0
-"""A drive that was in use for so long and then fails is tried again soon."""
+"""The reopen backoff is reset for a drive that worked this long before it failed."""
 OPEN_TIMEOUT_SECONDS = 10.0
-"""How long a start waits for a drive that it can do without."""
+"""How long startup waits for a drive that the node can run without."""
 ROUND_TIMEOUT_SECONDS = 10.0
-"""How long a round of care waits for its drives; one that stalls goes on by itself."""
+"""How long to wait for a maintenance round. A stalled drive's round continues in the background."""
 
 NOT_RESPONDING = "it has not responded since the start"
 
 OnAdopted = Callable[[Slot, DriveId, DriveId], Awaitable[None]]
-"""Told that the drive of a slot has a new identity in the place of an old one."""
+"""A callback that receives (slot, old id, new id) when a slot's drive gets a new identity."""
 
 
 class DriveAdmission(Protocol):
-    """An additional check of each drive that is opened. Both methods block, and run while the drive is locked."""
+    """An additional check of each drive that is opened. Both methods block and run while the drive
+    is locked.
+    """
 
     def check(self, root: str, slot: Slot) -> None:
         """Raise DriveRefused if the drive must not be used. Nothing on the drive has been changed yet."""
         ...
 
     def record(self, root: str) -> None:
-        """Note on the drive that it was admitted, before it takes any write. Raises OSError."""
+        """Record on the drive that it was admitted, before it accepts any write. Raises OSError."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class DriveConfig:
-    """One drive of a node. `expected` is whom the cluster map names; None for a drive that is to
-    be made. `may_adopt`: a folder that comes back empty gets a new identity by itself."""
+    """The configuration of one drive of a node.
+
+    `expected` is the drive id in the cluster map, or None for a drive that is yet to be created.
+    With `may_adopt`, a directory that is found empty automatically gets a new identity.
+    """
 
     slot: Slot
     path: str
@@ -111,23 +118,29 @@ class DriveConfig:
 
 @dataclass(frozen=True, slots=True)
 class NodeConfig:
-    """What a node serves. `reserve_bytes`: free space below which a drive counts as full."""
+    """The configuration of a storage node. A drive with less than `reserve_bytes` free counts as
+    full.
+    """
 
     cluster_id: bytes
     incarnation: int
     drives: tuple[DriveConfig, ...]
     reserve_bytes: int = 64 << 20
     reserve_file_size_bytes: int = RESERVE_SIZE_BYTES
-    """Of that so much is held by a file, and given up when the disk is full to the last byte."""
+    """The part of the reserve that a file holds. The file is deleted when the disk is completely
+    full.
+    """
     segment_size_bytes: int = SEGMENT_SIZE_BYTES
     prewrite_size_bytes: int = PREWRITE_SIZE_BYTES
     optional_drives: int = 0
-    """How many drives the node may start without. It waits for a drive that hangs only if it needs that drive."""
+    """The number of drives that the node may start without. Startup waits for a hung drive only if
+    it is needed.
+    """
     admission: DriveAdmission | None = None
 
 
 class DriveSupervisor:
-    """Opens, watches and closes drives. `drives` are those in use, by id."""
+    """Opens, monitors and closes a node's drives. `drives` holds the drives in use, by id."""
 
     def __init__(
         self,
@@ -168,12 +181,14 @@ class DriveSupervisor:
         lock = DriveLock(self._files, config.path)
         return DriveSlot(config.slot, config.path, config.may_adopt, config.expected, lock)
 
-    # -- the life of it -------------------------------------------------------------------------
+    # -- Lifecycle --
 
     async def open(self) -> None:
-        """Open every drive that is there. Raises DriveRefused for one that must not be used. One whose
-        identity is damaged stays out, as does one that the map names where something else lies, unless
-        that is all there is."""
+        """Open all drives that are present. Raises DriveRejected if the node must not start.
+
+        A drive with a damaged identity, or with foreign content in place of an expected drive,
+        merely stays offline, unless that applies to all drives.
+        """
         openings = [
             asyncio.ensure_future(self._open_slot(p, first=True)) for p in self._drive_slots
         ]
@@ -183,7 +198,9 @@ class DriveSupervisor:
         out: list[DriveRejected] = []
         for place, opening in zip(self._drive_slots, openings, strict=True):
             if not opening.done():
-                log.warning("drive %s does not respond: it is used as soon as it does", place.path)
+                log.warning(
+                    "drive %s is not responding; it will be used once it responds", place.path
+                )
                 place.condition, place.reason = DriveCondition.FAILED, NOT_RESPONDING
                 place.maintenance = asyncio.ensure_future(self._finish_opening(place, opening))
                 place.maintenance.add_done_callback(_log_task_failure)
@@ -192,7 +209,7 @@ class DriveSupervisor:
             if isinstance(error, IdentityDamaged) or (
                 isinstance(error, ForeignContent) and place.expected is not None
             ):
-                log.warning("drive %s stays out: %s", place.path, error)
+                log.warning("drive %s stays offline: %s", place.path, error)
                 self._mark_offline(place, DriveCondition.FAILED, str(error))
                 out.append(error)
             elif error is not None:
@@ -206,7 +223,7 @@ class DriveSupervisor:
             raise out[0]
 
     async def _await_openings(self) -> None:
-        """Wait until all drives are open, or until the node can do without those that take too long."""
+        """Wait until all drives are open, or until the node can start without the slow ones."""
         timeout = OPEN_TIMEOUT_SECONDS if self._config.optional_drives else None
         while pending := {
             p.maintenance: p
@@ -215,12 +232,12 @@ class DriveSupervisor:
         }:
             _, late = await asyncio.wait(pending, timeout=timeout)
             unusable = sum(place.drive is None for place in self._drive_slots)
-            # A new drive has no id yet, so nobody could be told that it is missing.
+            # A new drive has no id yet, so it cannot be reported as missing.
             are_known = all(pending[opening].expected is not None for opening in late)
             if not late or (are_known and unusable <= self._config.optional_drives):
                 return
             paths = ", ".join(sorted(pending[opening].path for opening in late))
-            log.warning("the start waits for drives that do not respond: %s", paths)
+            log.warning("startup is waiting for drives that are not responding: %s", paths)
 
     async def _finish_opening(self, place: DriveSlot, opening: "asyncio.Task[None]") -> None:
         try:
@@ -231,7 +248,9 @@ class DriveSupervisor:
             place.maintenance = None
 
     async def add_drive(self, config: DriveConfig) -> str:
-        """One drive more, from now on; why it cannot be used, or ""."""
+        """Add a drive to the running node. Return "" on success, or the reason why the drive cannot
+        be used.
+        """
         place = self._new_slot(config)
         opening = asyncio.ensure_future(self._open_slot(place, first=True))
         place.maintenance = opening
@@ -250,7 +269,7 @@ class DriveSupervisor:
         return "" if place.drive is not None else place.reason
 
     async def remove_drive(self, slot: Slot) -> None:
-        """Close the drive of that slot for good: it may be pulled out."""
+        """Close a slot's drive permanently, so that it can be unplugged."""
         for place in [place for place in self._drive_slots if place.slot == slot]:
             self._drive_slots.remove(place)
             if place.maintenance is not None:
@@ -259,7 +278,9 @@ class DriveSupervisor:
 
     @property
     def slots(self) -> dict[Slot, DriveId | None]:
-        """The drive of each slot, be it there or not; None: it was never made."""
+        """Return the drive id of each slot, including offline drives. The id is None if the drive
+        was never created.
+        """
         return {
             place.slot: place.expected if place.drive is None else place.drive.id
             for place in self._drive_slots
@@ -301,9 +322,11 @@ class DriveSupervisor:
                 self._begin_round()
 
     async def run_maintenance(self) -> None:
-        """One round: what failed is closed, what came back is opened, space is measured, and a
-        segment that is mostly dead is compacted. Rounds of a drive never overlap, and a drive that
-        stalls holds up only its own."""
+        """Run one maintenance round on all drives.
+
+        A round closes failed drives, reopens returned ones, measures free space and compacts one
+        segment. Rounds of one drive never overlap, and a stalled drive delays only its own.
+        """
         self._begin_round()
         cares = [place.maintenance for place in self._drive_slots if place.maintenance is not None]
         done, _ = await asyncio.wait(cares, timeout=ROUND_TIMEOUT_SECONDS)
@@ -334,12 +357,15 @@ class DriveSupervisor:
             place.maintenance = None
 
     async def _compact(self, place: DriveSlot, drive: Drive) -> None:
-        """Where space is scarce also segments of which less is dead: else of a drive full of small shards nearly
-        half could be deleted, and it would stay full. One drive at a time then, for several may lie on a disk,
-        and what lives on is copied before anything is free."""
+        """Compact one segment, with a lower threshold if the disk is nearly full.
+
+        Otherwise a drive full of small shards could stay full after almost half of them were
+        deleted. Only one drive at a time uses the lower threshold, because drives may share a disk
+        and compaction copies data before it frees any.
+        """
         room_bytes = max(0, place.free_bytes - 2 * self._config.reserve_file_size_bytes)
         if drive.full and self._has_enough_space(place):
-            room_bytes = 0  # a quota is used up, of which the free space says nothing
+            room_bytes = 0  # a quota is exhausted, which free space does not show
         is_others_turn = (
             self._compacting_for_space is not None and not self._compacting_for_space.failed
         )
@@ -360,13 +386,18 @@ class DriveSupervisor:
         place.identity_check_at = now + IDENTITY_CHECK_SECONDS
         try:
             await drive.apart(
-                "a look at its names", lambda: self._repair_identity_files(place, drive.identity)
+                "checking its identity files",
+                lambda: self._repair_identity_files(place, drive.identity),
             )
-        except OSError as error:  # whatever ails the drive, its own writes will meet it
-            log.warning("drive %s: what names it cannot be looked at: %s", drive.root, error)
+        except OSError as error:  # if the drive is failing, its regular writes will detect that
+            log.warning("drive %s: cannot check its identity files: %s", drive.root, error)
 
     def _repair_identity_files(self, place: DriveSlot, identity: DriveIdentity) -> None:
-        """What says whose a drive is only starts read: damage there would add up until nothing names it."""
+        """Repair the drive's identity file and last segment header.
+
+        Only startup reads them otherwise, so damage could accumulate until nothing identifies the
+        drive.
+        """
         root = place.path
         if repair_identity(self._files, root, identity):
             place.repairs[interface.IDENTITY_REPAIRED] += 1
@@ -380,10 +411,10 @@ class DriveSupervisor:
         ):
             place.repairs[interface.SEGMENT_HEADER_REPAIRED] += 1
 
-    # -- opening --------------------------------------------------------------------------------
+    # -- Opening --
 
     async def _open_slot(self, place: DriveSlot, *, first: bool) -> None:
-        """Try to bring a drive into use; leave its condition and reason in the place."""
+        """Try to open a slot's drive. On failure, record the condition and reason in the slot."""
         try:
             identity = await self._offload(lambda: self._lock_and_identify(place))
             if identity is None:
@@ -397,13 +428,13 @@ class DriveSupervisor:
             if first:
                 raise
             if str(error) != place.reason:
-                log.warning("drive %s stays out: %s", place.path, error)
+                log.warning("drive %s stays offline: %s", place.path, error)
             self._mark_offline(place, DriveCondition.FAILED, str(error))
             return
         except (OSError, IndexDamaged) as error:
             if not place.reason:
                 log.warning("drive %s cannot be opened: %s", place.path, error)
-            # It may show only now: the next try makes the index anew.
+            # Index damage may surface only here. The next attempt rebuilds the index.
             place.index_damaged |= isinstance(error, IndexDamaged)
             self._mark_offline(place, DriveCondition.FAILED, str(error))
             return
@@ -417,13 +448,14 @@ class DriveSupervisor:
             try:
                 await self._on_adopted(place.slot, old, identity.drive)
             except PlacementError as error:
-                drive.fail(f"the cluster map could not be told of its new identity: {error}")
-                place.drive = drive  # the next round closes it and tries again
+                drive.fail(f"cannot record its new identity in the cluster map: {error}")
+                place.drive = drive  # the next round closes the drive and retries
                 return
-        # Reported and in use from the same moment on: nothing may be awaited in between.
+        # Do not await between these lines: the drive must be reported and usable at the same
+        # moment.
         place.expected, place.drive = identity.drive, drive
         self.drives[drive.id] = drive
-        log.info("drive %s is in use", place.path)
+        log.info("drive %s is online", place.path)
         if rebuild:
             place.rebuild = asyncio.ensure_future(self._rebuild(place, drive, segments))
         if place.count is not None:
@@ -468,7 +500,7 @@ class DriveSupervisor:
             if not identity.has_checksum:
                 identity = rewrite_identity(self._files, place.path, identity)
                 fsync_directory(self._files, place.path)
-            place.lock.acquire()  # the identity file may be a new one
+            place.lock.acquire()  # the identity file may have been replaced
             return self._open_drive(place, identity)
         except BaseException:
             place.lock.release()
@@ -477,7 +509,9 @@ class DriveSupervisor:
     def _open_drive(
         self, place: DriveSlot, identity: DriveIdentity
     ) -> tuple[Drive, list[int], bool]:
-        """Open log and index (in a worker thread). Raises OSError and IndexDamaged."""
+        """Open a drive's segments and index. Runs in a worker thread. Raises OSError and
+        IndexDamaged.
+        """
         files, root, config = self._files, place.path, self._config
         status = files.stat(f"{root}/{IDENTITY_NAME}")
         place.holds_reserve = has_reserve(files, root, config.reserve_file_size_bytes)
@@ -489,7 +523,7 @@ class DriveSupervisor:
             self._release_reserve(place)
         if config.admission is not None:
             config.admission.record(root)
-        if place.was_opened:  # else it would hold up writes once more
+        if place.was_opened:  # a drive that is still stalled would delay writes again
             probe_drive(files, root)
         segments = list_segments(files, f"{root}/{SEGMENTS}")
         if identity.is_restored:
@@ -501,7 +535,8 @@ class DriveSupervisor:
             index_size_bytes(files, root),
             int(INDEX_SHARE * len(segments) * config.segment_size_bytes),
         )
-        # Of a disk that did not take all the page cache may still show it, unless it is another device since.
+        # After lost writes, the page cache may show data that is not on disk, unless the device has
+        # changed.
         is_doubtful = place.has_lost and boot == place.boot
         opened = open_index(
             files,
@@ -509,7 +544,7 @@ class DriveSupervisor:
             identity.drive,
             boot,
             trusted=not (place.index_damaged or is_doubtful),
-            # After a failure of this drive the page cache may hold what the disk does not.
+            # After a drive failure, the page cache may hold data that is not on disk.
             continue_segment=not place.was_opened,
         )
         if opened.was_damaged:
@@ -563,16 +598,17 @@ class DriveSupervisor:
             place.count = place.counting = None
 
     async def _rebuild(self, place: DriveSlot, drive: Drive, segments: list[int]) -> None:
-        log.warning("the index of %s is being rebuilt from %d segments", drive.root, len(segments))
+        log.warning("rebuilding the index of drive %s from %d segments", drive.root, len(segments))
         try:
             found = await self._offload(
                 lambda: rebuild_index(drive, segments, lambda: self._stopping)
             )
-            if found is None:  # the drive is well, and may still have writes to answer
-                log.warning("the index of %s is rebuilt at the next start", drive.root)
+            # stopped; the drive is healthy and may still have writes to acknowledge
+            if found is None:
+                log.warning("the index of drive %s will be rebuilt at the next start", drive.root)
                 return
             drive.recovered(*found, self._boot_name(drive))
-            log.warning("the index of %s is rebuilt: %d shards", drive.root, drive.index.count)
+            log.warning("rebuilt the index of drive %s: %d shards", drive.root, drive.index.count)
         except IndexDamaged as error:
             drive.index_failed(error)
         except OSError as error:
@@ -583,24 +619,24 @@ class DriveSupervisor:
     def _boot_name(self, drive: Drive) -> str:
         return make_boot_name(self._boot_id, self._files.stat(drive.root))
 
-    # -- watching -------------------------------------------------------------------------------
+    # -- Monitoring --
 
     async def _measure(self, place: DriveSlot, drive: Drive) -> None:
         now, read_seconds = self._clock.monotonic(), drive.counters.get_seconds
-        # Time spent by reads, a second: the mean number of those under way (Little's law).
+        # Read time per second equals the mean number of reads in progress (Little's law).
         since, before = place.measured_at, min(place.read_seconds, read_seconds)
         place.busy = (read_seconds - before) / (now - since) if now > since > 0 else 0.0
         place.measured_at, place.read_seconds = now, read_seconds
         try:
-            space = await drive.apart("measuring its space", lambda: self._files.space(drive.root))
+            space = await drive.apart("measuring free space", lambda: self._files.space(drive.root))
         except OSError as error:
-            drive.fail(f"its space cannot be measured: {error}")
+            drive.fail(f"cannot measure its free space: {error}")
             return
         place.capacity_bytes, place.free_bytes = space.capacity_bytes, space.free_bytes
-        # The index that was given up leaves room, which new shards must not take from the next one.
+        # Keep the space that the discarded index freed for the rebuilt one.
         kept_bytes = place.index_size_bytes if drive.recovering else 0
         if space.free_bytes < self._config.reserve_bytes + kept_bytes:
-            drive.filled(f"{space.free_bytes} bytes are free")
+            drive.filled(f"only {space.free_bytes} bytes are free")
         elif (
             drive.full
             and self._has_enough_space(place)
@@ -611,15 +647,18 @@ class DriveSupervisor:
         await self._maintain_reserve(place, drive)
 
     def _has_enough_space(self, place: DriveSlot) -> bool:
-        """Only well above the reserve a drive takes shards again, else its state would flicker."""
+        """Return whether a full drive may accept shards again. The margin above the reserve
+        prevents flapping.
+        """
         return place.free_bytes >= self._config.reserve_bytes * 5 // 4
 
     async def _probe_for_space(self, place: DriveSlot, drive: Drive) -> None:
-        """Take shards again if there is room for more than the reserve. Of a quota that is used up, and
-        of inodes, the free space says nothing."""
+        """Make a full drive writable again if a test write succeeds. Free space does not reflect
+        quotas or inodes.
+        """
         files, size = self._files, self._config.reserve_file_size_bytes
         try:
-            if await drive.apart("a trial write", lambda: has_room(files, drive.root, 2 * size)):
+            if await drive.apart("a test write", lambda: has_room(files, drive.root, 2 * size)):
                 drive.full, drive.reason = False, ""
                 return
             place.space_probe_at = self._clock.monotonic() + SPACE_PROBE_SECONDS
@@ -628,7 +667,9 @@ class DriveSupervisor:
             drive.failed_by(error)
 
     async def _maintain_reserve(self, place: DriveSlot, drive: Drive) -> None:
-        """Give the reserve up when it is needed, and make it once there is space for it."""
+        """Release the reserve file when the disk is full, and recreate it when there is space
+        again.
+        """
         size, free_bytes = self._config.reserve_file_size_bytes, place.free_bytes
         try:
             if place.holds_reserve and is_scarce(free_bytes, size):
@@ -644,19 +685,21 @@ class DriveSupervisor:
 
     def _release_reserve(self, place: DriveSlot) -> None:
         if place.holds_reserve:
-            log.warning("drive %s has no free byte: its reserve is given up", place.path)
+            log.warning("drive %s is completely full; releasing its reserved space", place.path)
         release_reserve(self._files, place.path)
         place.holds_reserve = False
 
     def _reserve_before_close(self, place: DriveSlot) -> None:
-        """Before the drive is closed: what is free now others may take before the next start."""
+        """Create the reserve file before closing, because other programs may fill the disk before
+        the next start.
+        """
         root, size = place.path, self._config.reserve_file_size_bytes
         if not place.holds_reserve and self._files.space(root).free_bytes >= size + size // 4:
             make_reserve(self._files, root, size)
             place.holds_reserve = True
 
     def _on_drive_failed(self, drive: Drive) -> None:
-        if self.drives.get(drive.id) is drive:  # else it was closed, and is in use anew
+        if self.drives.get(drive.id) is drive:  # else it was already closed and reopened
             del self.drives[drive.id]
         self._on_dropped(drive)
 
@@ -679,9 +722,9 @@ class DriveSupervisor:
                 await self._offload(lambda: mark_clean(self._files, drive.root))
                 await self._offload(lambda: self._reserve_before_close(place))
         except OSError as error:
-            log.warning("drive %s could not be closed in order: %s", drive.root, error)
+            log.warning("drive %s could not be closed cleanly: %s", drive.root, error)
         finally:
-            # Only now: a write-back that was under way may have found it out last.
+            # Read this last, because a running write-back may have found damage during the close.
             place.index_damaged = place.index_damaged or drive.index_damaged
             place.has_lost = place.has_lost or drive.has_lost
             await self._offload(place.lock.release)
@@ -693,4 +736,4 @@ class DriveSupervisor:
 def _log_task_failure(task: "asyncio.Task[Any]") -> None:
     error = None if task.cancelled() else task.exception()
     if error is not None:
-        log.critical("looking after the drives failed", exc_info=error)
+        log.critical("drive maintenance failed", exc_info=error)

@@ -1,8 +1,8 @@
-"""Tells a place that a disk cannot read from a disk that fails.
+"""Distinguishes a bad sector from a failing disk.
 
-Disks lose single sectors while all else on them is well. What lies there is damaged, like what fails its
-checksum: it is rebuilt from other drives. A drive that were given up for it would fail again whenever
-somebody reads there, and nobody would ever mend the place.
+A healthy disk can lose single sectors. Their data is treated like a checksum failure and rebuilt
+from other drives. If the drive were failed instead, it would fail again at every read of that
+sector, and the data would never be repaired.
 """
 
 import contextlib
@@ -17,19 +17,23 @@ from storage_node.io.files import FileLayer
 
 BLOCK_SIZE_BYTES = 4096
 UNREADABLE_BLOCKS_MAX = 16
-"""Of one run of bytes. Where more cannot be read, it is the disk that fails."""
+"""The most unreadable blocks that one read tolerates. With more, the disk is considered to be
+failing.
+"""
 
 T = TypeVar("T")
 
 
 def may_be_bad_sector(error: OSError) -> bool:
-    """Whether that may be the trouble of a single place."""
+    """Return whether a single bad sector could have caused `error`."""
     return error.errno == errno.EIO
 
 
 def probe_drive(files: FileLayer, root: str) -> None:
-    """Write a few bytes, flush them and read them. A drive without space may still be read. Raises OSError;
-    on a drive that stalls it just takes its time."""
+    """Check that a drive works by writing, flushing and reading one block. A full drive passes.
+
+    Raises OSError. On a stalled drive the call blocks.
+    """
     path = f"{root}/{TMP}/try"
     fd = files.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC)
     try:
@@ -42,13 +46,14 @@ def probe_drive(files: FileLayer, root: str) -> None:
         files.pread(fd, BLOCK_SIZE_BYTES, 0)
     finally:
         files.close(fd)
-    with contextlib.suppress(FileNotFoundError):  # another thread tries it, too
+    with contextlib.suppress(FileNotFoundError):  # another thread is probing too
         files.unlink(path)
 
 
 def read_unless_unreadable(files: FileLayer, root: str, read: Callable[[], T]) -> T | None:
-    """What `read` makes of a file of the drive; None where only that file cannot be read, also not a second
-    time. Raises OSError."""
+    """Return the result of `read`, or None if it hits a bad sector twice on an otherwise working
+    drive. Raises OSError.
+    """
     for _ in range(2):
         try:
             return read()
@@ -60,7 +65,9 @@ def read_unless_unreadable(files: FileLayer, root: str, read: Callable[[], T]) -
 
 
 def pread_skipping_bad_blocks(files: FileLayer, fd: int, length: int, offset: int) -> bytes:
-    """As `FileLayer.pread`, with zeros for what cannot be read. Raises OSError where that is much."""
+    """Read like `FileLayer.pread`, but return zeros for unreadable blocks. Raises OSError if there
+    are too many.
+    """
     try:
         return files.pread(fd, length, offset)
     except OSError as error:

@@ -1,4 +1,4 @@
-"""Small files of JSON that a person can read, with a checksum over all their fields."""
+"""Checksums for small, human-readable JSON files. The checksum covers all other fields."""
 
 import json
 from collections.abc import Mapping
@@ -10,18 +10,18 @@ _NAME = "checksum"
 
 
 def with_checksum(fields: Mapping[str, Any]) -> dict[str, Any]:
-    """The fields, and their checksum as the last one."""
+    """Return a copy of `fields` with their checksum added as the last field."""
     covered = {name: value for name, value in fields.items() if name != _NAME}
     return covered | {_NAME: _checksum_of(covered)}
 
 
 def has_checksum(fields: Mapping[str, Any]) -> bool:
-    """Earlier versions wrote none."""
+    """Return whether `fields` include a checksum. Files from earlier versions do not."""
     return _NAME in fields
 
 
 def is_intact(fields: Mapping[str, Any]) -> bool:
-    """Whether the checksum is there and right."""
+    """Return whether the checksum in `fields` is present and correct."""
     covered = {name: value for name, value in fields.items() if name != _NAME}
     return fields.get(_NAME) == _checksum_of(covered)
 

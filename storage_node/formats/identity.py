@@ -1,4 +1,4 @@
-"""A drive's identity file: cluster, slot and drive id."""
+"""A drive's identity file, which records its cluster, slot and drive id."""
 
 import json
 from dataclasses import dataclass, field, replace
@@ -11,39 +11,51 @@ from storage_node.io.files import FileLayer, read_small_file, write_atomically
 
 IDENTITY_NAME = "ostraka.drive"
 ALLOWED_IN_EMPTY_DRIVE = frozenset({"lost+found", f"{IDENTITY_NAME}.new"})
-"""What may lie in the folder of a new drive."""
+"""The names that a directory may contain and still count as an empty drive."""
 FORMAT_VERSION = 1
 IDENTITY_SIZE_BYTES_MAX = 64 << 10
 
 
 class DriveRejected(Exception):
-    """The folder may not be used as this drive; the message is one sentence for the operator."""
+    """A directory must not be used as the requested drive. The message is a sentence for the
+    operator.
+    """
 
 
 class IdentityDamaged(DriveRejected):
-    """What the identity file says cannot be relied on: the drive stays out, the others do not."""
+    """A drive's identity file is corrupt. That drive stays offline, and the others are still
+    used.
+    """
 
 
 class IdentityUnverified(IdentityDamaged):
-    """The file has no checksum, and says what a flipped bit may have made of it: if many drives say the
-    same, it is true."""
+    """An identity file without a checksum has a suspicious value that a bit flip could explain.
+
+    If many drives report the same problem, the value is taken as true.
+    """
 
 
 class ForeignContent(DriveRejected):
-    """Another drive, or files of somebody else, lie in the folder: where the map names the drive that is
-    missed there, that one stays out, the others do not."""
+    """A drive's directory contains another drive or unrelated files.
+
+    If the cluster map expects a drive there, only that drive stays offline.
+    """
 
 
 class LaterIncarnation(DriveRejected):
-    """The drive has served a later life of the metadata than the one that is there."""
+    """The drive was used with a later incarnation of the metadata than the current one."""
 
 
 @dataclass(frozen=True, slots=True)
 class DriveIdentity:
-    """What `ostraka.drive` says. `adopted_by_drives_flag`: made by `--drives N`, so that the folder
-    may be adopted again, under a new identity, when it comes back empty. `replaces`: the drive whose
-    place this one takes, by an operator's word. `has_checksum`: the file has a checksum, which held; those
-    that version 0.1.0 wrote have none. `is_restored`: the file was damaged or gone, and is written anew."""
+    """The contents of a drive's `ostraka.drive` file.
+
+    - `adopted_by_drives_flag`: `--drives N` created the directory, so it may get a new identity if
+      it is found empty.
+    - `replaces`: the drive that an operator replaced with this one.
+    - `has_checksum`: the file had a valid checksum. Version 0.1.0 wrote none.
+    - `is_restored`: the file was damaged or missing and has been rewritten.
+    """
 
     cluster_id: bytes
     drive: DriveId
@@ -55,7 +67,7 @@ class DriveIdentity:
     is_restored: bool = field(default=False, compare=False)
 
     def encode(self) -> bytes:
-        """JSON, so that a person can read it, with a checksum over all of it."""
+        """Encode the identity as human-readable JSON with a checksum."""
         fields: dict[str, Any] = {
             "format_version": FORMAT_VERSION,
             "min_reader_version": FORMAT_VERSION,
@@ -71,7 +83,9 @@ class DriveIdentity:
 
 
 def decode_identity(data: bytes, path: str) -> DriveIdentity:
-    """Raises DriveRefused for what is not an identity this program can read, IdentityDamaged among it."""
+    """Parse an identity file. Raises IdentityDamaged if it is corrupt, and DriveRejected if its
+    format is too new.
+    """
     damaged = IdentityDamaged(f"{path}/{IDENTITY_NAME} is damaged and cannot be read.")
     try:
         fields: dict[str, Any] = json.loads(data)
@@ -98,7 +112,9 @@ def decode_identity(data: bytes, path: str) -> DriveIdentity:
 
 
 def read_identity(files: FileLayer, path: str) -> DriveIdentity | None:
-    """The identity in that folder; None when there is no such file (or folder)."""
+    """Return the identity of the drive at `path`, or None if the file or the directory is
+    missing.
+    """
     try:
         data = read_small_file(files, f"{path}/{IDENTITY_NAME}", IDENTITY_SIZE_BYTES_MAX)
     except (FileNotFoundError, NotADirectoryError):
@@ -117,7 +133,9 @@ def create_identity(
     adopted_by_drives_flag: bool,
     replaces: DriveId | None = None,
 ) -> DriveIdentity:
-    """Give an existing folder a new identity; durable once the folder is flushed."""
+    """Write a new identity into an existing directory. It is durable once the directory is
+    flushed.
+    """
     identity = DriveIdentity(
         cluster_id,
         DriveId(randomness.token(16)),
@@ -131,7 +149,7 @@ def create_identity(
 
 
 def rewrite_identity(files: FileLayer, path: str, identity: DriveIdentity) -> DriveIdentity:
-    """Write an identity down anew, with its checksum; durable once the folder is flushed."""
+    """Replace the identity file, adding a checksum. It is durable once the directory is flushed."""
     write_atomically(files, path, IDENTITY_NAME, identity.encode())
     return replace(identity, has_checksum=True)
 
@@ -139,22 +157,25 @@ def rewrite_identity(files: FileLayer, path: str, identity: DriveIdentity) -> Dr
 def raise_incarnation(
     files: FileLayer, path: str, identity: DriveIdentity, incarnation: int
 ) -> DriveIdentity:
-    """Write down that the drive has seen a later life of the metadata: an earlier one refuses it."""
+    """Record a later metadata incarnation on the drive, so that older metadata rejects the
+    drive.
+    """
     return rewrite_identity(files, path, replace(identity, incarnation=incarnation))
 
 
 def check_identity(
     identity: DriveIdentity, path: str, *, cluster_id: bytes, slot: Slot, incarnation: int
 ) -> None:
-    """Raise DriveRefused unless the drive belongs to this cluster and this slot."""
+    """Raise DriveRejected unless the identity matches this cluster, slot and incarnation."""
     if identity.cluster_id != cluster_id:
         raise ForeignContent(f"The drive {path} belongs to another cluster.")
     if identity.slot != slot:
         raise ForeignContent(
-            f"The drive {path} is drive {identity.slot + 1} of this store, not drive {slot + 1}: "
-            "it seems that drives were swapped."
+            f"The drive {path} is drive {identity.slot + 1} of this store, not drive {slot + 1}. "
+            "Check whether the drives were swapped."
         )
     if identity.incarnation > incarnation:
         raise LaterIncarnation(
-            f"The drive {path} has seen a later incarnation of the metadata than this one."
+            f"The drive {path} was used with a later incarnation of the metadata than the current "
+            "one."
         )

@@ -1,4 +1,4 @@
-"""Names of the folders and files on a drive."""
+"""The names of the directories and files on a drive."""
 
 import contextlib
 import logging
@@ -19,23 +19,23 @@ CLEAN_MARKER_NAME = "index.clean"
 
 
 def file_path(root: str, shard: ShardId) -> str:
-    """Where a large shard lies."""
+    """Return the path of a large shard's file."""
     name = shard.blob.hex()
     return f"{root}/{FILES}/{name[:2]}/{name}.{shard.index}"
 
 
 def file_directory(root: str, shard: ShardId) -> str:
-    """The directory of that file."""
+    """Return the directory that contains a large shard's file."""
     return f"{root}/{FILES}/{shard.blob.hex()[:2]}"
 
 
 def quarantine_path(root: str, shard: ShardId) -> str:
-    """Where its file is put aside when it cannot be trusted."""
+    """Return the path to which a damaged shard file is moved."""
     return f"{root}/{QUARANTINE}/{shard.blob.hex()}.{shard.index}"
 
 
 def parse_file_name(name: str) -> ShardId | None:
-    """The shard that a file name stands for."""
+    """Return the shard that a file name denotes, or None if the name is not a shard's."""
     blob, _, index = name.partition(".")
     try:
         shard = ShardId(BlobId(bytes.fromhex(blob)), int(index))
@@ -45,7 +45,7 @@ def parse_file_name(name: str) -> ShardId | None:
 
 
 def make_directories(files: FileLayer, root: str) -> None:
-    """Make what is missing, durably."""
+    """Create a drive's missing top-level directories, durably."""
     present = set(files.listdir(root))
     for name in (SEGMENTS, FILES, TMP, QUARANTINE):
         if name not in present:
@@ -54,34 +54,38 @@ def make_directories(files: FileLayer, root: str) -> None:
 
 
 class ShardDirectories:
-    """The folders of a drive's files. Each is made with its first file, and stays."""
+    """The subdirectories that hold a drive's shard files. Each is created on first use and never
+    removed.
+    """
 
     def __init__(self, files: FileLayer, root: str) -> None:
-        """Those that are there become durable. Raises OSError."""
+        """Make the existing subdirectories durable. Raises OSError."""
         self._files = files
         self._parent = f"{root}/{FILES}"
         fsync_directory(files, self._parent)
         self._durable = {f"{self._parent}/{name}" for name in files.listdir(self._parent)}
 
     def make(self, folder: str) -> None:
-        """Durably, before a file goes there; in any thread. Raises OSError."""
+        """Create a subdirectory durably if it does not exist. Thread-safe. Raises OSError."""
         if folder in self._durable:
             return
-        with contextlib.suppress(FileExistsError):  # another thread makes it, too
+        with contextlib.suppress(FileExistsError):  # another thread created it
             self._files.mkdir(folder)
         fsync_directory(self._files, self._parent)
         self._durable.add(folder)
 
 
 def flush_shard_directory(files: FileLayer, folder: str) -> None:
-    """Make the entries of a folder of files durable; one that was never made has none. Raises OSError."""
+    """Flush a directory of shard files. A directory that was never created is skipped. Raises
+    OSError.
+    """
     try:
         fsync_directory(files, folder)
     except FileNotFoundError:
-        files.stat(os.path.dirname(folder))  # else the drive is gone
+        files.stat(os.path.dirname(folder))  # raises if the whole drive is missing
 
 
 def empty_tmp(files: FileLayer, root: str) -> None:
-    """Drop what a dead process had begun to write."""
+    """Delete the temporary files that an earlier process left on the drive."""
     for name in files.listdir(f"{root}/{TMP}"):
         files.unlink(f"{root}/{TMP}/{name}")

@@ -1,5 +1,6 @@
-"""The keys of records of the metadata's log in segments: the revisions that a record leads from and to, and its
-term."""
+"""The keys of metadata log records in segments. A key holds the record's revision range and
+term.
+"""
 
 from typing import NamedTuple
 
@@ -7,7 +8,9 @@ _BEFORE, _TERM = 6, 12
 
 
 class LogKey(NamedTuple):
-    """`is_first`: of a term's first record, which changes nothing."""
+    """The revisions and term of a log record. `is_first` marks a term's first record, which changes
+    nothing.
+    """
 
     before: int
     term: int
@@ -16,7 +19,7 @@ class LogKey(NamedTuple):
 
 
 def encode_log_key(key: LogKey) -> bytes:
-    """17 bytes, as every record's key."""
+    """Encode a log key in 17 bytes, the size of every segment record's key."""
     return b"".join(
         (
             key.before.to_bytes(_BEFORE, "big"),
@@ -28,7 +31,6 @@ def encode_log_key(key: LogKey) -> bytes:
 
 
 def decode_log_key(data: bytes) -> LogKey:
-    """The other way."""
     before = int.from_bytes(data[:_BEFORE], "big")
     return LogKey(
         before,
@@ -39,6 +41,8 @@ def decode_log_key(data: bytes) -> LogKey:
 
 
 def is_needed(key: bytes, covered: int | None) -> bool:
-    """Whether a record must be kept where the copy of the metadata leads up to that revision; None: nobody
-    needs the log."""
+    """Return whether a log record must be kept, given a metadata snapshot up to revision `covered`.
+
+    `covered` is None if the store has no log.
+    """
     return covered is not None and decode_log_key(key).after >= covered

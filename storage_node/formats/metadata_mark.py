@@ -1,11 +1,13 @@
-"""What a drive remembers of the metadata it served: whose it was, and how new at least.
+"""The metadata mark: a file on each drive that records which metadata it last served, and how
+recent that was.
 
-Metadata that is older than any drive remembers was restored from a backup, cut, or is another store's:
-nothing may be deleted by it. A mark is written a second after the metadata has changed, without a flush
-of its own, and flushed every few seconds. So it may lag behind, and never names a revision that was not
-durable: it raises no false alarm.
+Metadata that is older than some drive's mark was restored from a backup, was truncated, or belongs
+to another store, so nothing may be deleted on its authority. A mark is written one second after the
+metadata changes and flushed every few seconds. It may lag, but it never names a revision that was
+not durable, so it causes no false alarms.
 
-The file holds two marks, a block apart, that are written in turn: so one whole mark outlives a torn write.
+The file holds two marks in separate blocks. They are written alternately, so that one survives a
+torn write.
 """
 
 import contextlib
@@ -27,18 +29,23 @@ from storage_node.io.files import FileLayer, fsync_directory, read_small_file
 MARK_NAME = "ostraka.metadata"
 FLUSH_SECONDS = 5.0
 STOP_TIMEOUT_SECONDS = 2.0
-"""How long a stop waits for the last marks: a stuck drive must not hold it up."""
+"""How long shutdown waits for the final marks, so that a hung drive cannot block it."""
 _BLOCK_SIZE_BYTES = 4096
 _FIELDS = struct.Struct("<4sH2x16sQQQI4x")
-"""Magic, version, cluster, incarnation, revision, snapshot, part; an xxh3-64 of it follows."""
+"""The mark's layout: magic, version, cluster, incarnation, revision, snapshot and part. An xxh3-64
+follows.
+"""
 _MAGIC, _VERSION = b"OmdM", 1
 
 log = logging.getLogger("ostraka.metadata")
 
 
 class MetadataMark(NamedTuple):
-    """`snapshot` and `part` tell how far the copy of the metadata on the drives was: they only grow within
-    an incarnation, also where an etcd was restored with its revisions raised."""
+    """The state of the metadata that a drive last served.
+
+    `snapshot` and `part` give the progress of the metadata snapshots on the drives. Within an
+    incarnation they only increase, even if etcd was restored with raised revisions.
+    """
 
     cluster_id: bytes
     incarnation: int
@@ -47,7 +54,7 @@ class MetadataMark(NamedTuple):
     part: int = 0
 
     def is_newer_than(self, present: "MetadataMark") -> bool:
-        """Whether metadata of the same cluster that is at `present` is older than this mark."""
+        """Return whether this mark is ahead of the same cluster's metadata at `present`."""
         if self.incarnation != present.incarnation:
             return self.incarnation > present.incarnation
         place = (present.snapshot, present.part)
@@ -55,13 +62,13 @@ class MetadataMark(NamedTuple):
 
 
 def encode_mark(mark: MetadataMark) -> bytes:
-    """The bytes of one place."""
+    """Encode a mark, followed by its checksum."""
     fields = _FIELDS.pack(_MAGIC, _VERSION, *mark)
     return fields + xxhash.xxh3_64_digest(fields)
 
 
 def decode_marks(data: bytes) -> list[MetadataMark]:
-    """The marks in a file; damaged ones, and those of a later version, are left out."""
+    """Return the marks in a mark file, skipping those that are damaged or have a newer format."""
     marks = []
     for start in (0, _BLOCK_SIZE_BYTES):
         fields = data[start : start + _FIELDS.size]
@@ -76,8 +83,9 @@ def decode_marks(data: bytes) -> list[MetadataMark]:
 def read_newest_mark(
     files: FileLayer, roots: Iterable[str], cluster_id: bytes
 ) -> MetadataMark | None:
-    """The newest that these drives remember of a cluster; None where none does. Drives that cannot be
-    read remember nothing."""
+    """Return the cluster's newest mark on the given drives, or None. Unreadable drives are
+    skipped.
+    """
     found: list[MetadataMark] = []
     for root in roots:
         with contextlib.suppress(OSError):
@@ -87,13 +95,16 @@ def read_newest_mark(
 
 
 def usable_drives_by_path(reports: Iterable[DriveReport]) -> dict[str, DriveId]:
-    """The drives that can remember anything, by path."""
+    """Return the ids of the drives that are neither failed nor missing, keyed by path."""
     return {report.path: report.drive for report in reports if report.condition not in LOST}
 
 
 class MetadataMarkWriter:
-    """Writes the marks of a node's drives. Each drive has a thread of its own, and one at a time: a
-    stuck one holds up neither the others nor the loop."""
+    """Writes metadata marks to a node's drives.
+
+    Each drive has at most one writer thread, so a hung drive blocks neither the others nor the
+    event loop.
+    """
 
     def __init__(
         self, files: FileLayer, is_in_place: Callable[[DriveId], bool] = lambda _: True
@@ -106,12 +117,14 @@ class MetadataMarkWriter:
         self._last_block: dict[str, int] = {}
         self._flushed_at: dict[str, float] = {}
         self.flushed: dict[DriveId, MetadataMark] = {}
-        """The newest mark on stable storage, by drive. The writing threads update it."""
+        """The newest mark on stable storage, by drive. The writer threads update it."""
 
     def write(
         self, mark: MetadataMark, drives: Mapping[str, DriveId], *, last: bool = False
     ) -> None:
-        """Have it written to these drives, by path, where it is news."""
+        """Start writing `mark` to each drive that does not have it yet. `drives` is keyed by
+        path.
+        """
         for root, drive in drives.items():
             writing = self._writing.get(root)
             if writing is not None and writing.is_alive():
@@ -128,7 +141,7 @@ class MetadataMarkWriter:
             thread.start()
 
     def finish(self, mark: MetadataMark, drives: Mapping[str, DriveId]) -> None:
-        """At an orderly stop: the marks are exact, and flushed."""
+        """Write and flush the final mark during a clean shutdown."""
         end = time.monotonic() + STOP_TIMEOUT_SECONDS
         self._join(end)
         self.write(mark, drives, last=True)
@@ -157,11 +170,15 @@ class MetadataMarkWriter:
                 self._files.close(fd)
             self._written[root] = mark
         except (OSError, DriveRejected) as error:
-            # Whatever ails the drive, its own writes will meet it.
-            log.info("drive %s: the metadata's age is not written: %s", root, error)
+            # If the drive is failing, its regular writes will detect that.
+            log.info("drive %s: cannot write the metadata mark: %s", root, error)
 
     def _open(self, root: str, drive: DriveId) -> int | None:
-        """The drive's file, made where it is this drive: a folder whose mount has gone must stay empty."""
+        """Open the drive's mark file, creating it if necessary.
+
+        Returns None if the directory is not that drive, because an unmounted mount point must stay
+        empty.
+        """
         path = f"{root}/{MARK_NAME}"
         try:
             return self._files.open(path, os.O_WRONLY)

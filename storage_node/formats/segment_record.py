@@ -1,14 +1,14 @@
-"""Segment records: encoding, and scanning of torn or damaged files.
+"""Encodes segment records, and scans segments that may be torn or damaged.
 
-A segment is a file header and then records, each padded to 8 bytes:
+A segment is a file header followed by records, each padded to 8 bytes:
 
     magic 4 · version 1 · kind 1 · shard index 2 · segment 4 · offset 4 · blob 16
-    envelope length 4 · payload length 4 · target segment 4 · target offset 4 · payload xxh3 8 · header xxh3 8
-    envelope · payload · padding
+    envelope length 4 · payload length 4 · target segment 4 · target offset 4
+    payload xxh3 8 · header xxh3 8 · envelope · payload · padding
 
-The header's checksum covers the header (the payload's checksum among it) and the envelope. As it
-covers segment and offset too, bytes left over from another life of that place are never taken.
-All numbers are little-endian.
+The header checksum covers the header (including the payload checksum) and the envelope. Because the
+header contains the segment id and offset, stale bytes from an earlier use of the same disk blocks
+are never accepted. All numbers are little-endian.
 """
 
 import struct
@@ -41,38 +41,49 @@ _SEGMENT_MAGIC = b"OSTRAKAs"
 _WINDOW_SIZE_BYTES = 4 << 20
 _KIND_MAX = 6
 LOG_RECORD_PREFIX = MAGIC + bytes([RECORD_VERSION, _KIND_MAX])
-"""How each piece of the metadata's log begins."""
+"""The bytes with which every metadata log record in a segment starts."""
 PADDING = tuple(bytes(n) for n in range(ALIGNMENT))
 
 ALL_EARLIER_RECORDS = (0xFFFF_FFFF, 0)
-"""As a target: all that was written before the record."""
+"""A record target that covers everything written before the record."""
 
 _checksum = xxhash.xxh3_64_intdigest
 OUT_OF_ORDER_LOG = (0, 1)
-"""As the target of a piece of the metadata's log: compaction moved it, so later ones may lie before it."""
+"""The target of a metadata log record that was moved or resent, so that newer log records may
+precede it.
+"""
 NO_PAYLOAD_CHECKSUM = _checksum(b"")
 
 
 class RecordKind(IntEnum):
-    """What a record says of its shard."""
+    """The types of record in a segment."""
 
     PUT = 1
-    """Here it is."""
+    """The record contains a shard."""
     TOMBSTONE = 2
-    """It was deleted: what lies at `target` (segment, offset; 0, 0: a file) or before. A copy made by
-    compaction keeps the target: it may come after a shard that was stored again."""
+    """The shard was deleted.
+
+    This applies to copies at or before `target`, a (segment, offset) pair; (0, 0) means a shard
+    file. Compaction preserves the target, because its copy may follow a newer PUT of the shard.
+    """
     FILE = 3
-    """It is a file of its own; the payload tells its length and its envelope's (FILE_FACTS)."""
+    """The shard is a separate file. The payload holds the shard and envelope lengths
+    (`FILE_LENGTHS`).
+    """
     DAMAGED = 4
-    """What lies at `target` or before is not to be trusted; to be rebuilt."""
+    """The shard's copies at or before `target` are damaged, and the shard must be rebuilt."""
     MARK = 5
-    """To be rebuilt, unless it is there (it was missing; or a compacted DAMAGED)."""
+    """The shard must be rebuilt unless it exists. Written for a missing shard, and for a compacted
+    DAMAGED record.
+    """
     LOG = 6
-    """Of no shard: a piece of a record of the metadata's log (see `metadata_log`). No index knows it."""
+    """The record is a piece of the metadata log (see `metadata_log`). It is not indexed."""
 
 
 class ScannedRecord(NamedTuple):
-    """A record found by scanning. `intact` is false when only its payload fails its `checksum`."""
+    """A record found by scanning a segment. `intact` is false if the header is valid but the
+    payload fails its checksum.
+    """
 
     kind: RecordKind
     key: bytes
@@ -86,30 +97,34 @@ class ScannedRecord(NamedTuple):
 
 
 def shard_key(blob: bytes, index: int) -> bytes:
-    """17 bytes that order shards by (blob, index)."""
+    """Return a shard's 17-byte key. Keys sort by (blob, index)."""
     return blob + index.to_bytes(1, "big")
 
 
 def parse_shard_key(key: bytes) -> ShardId:
-    """The other way."""
     return ShardId(BlobId(key[:16]), key[16])
 
 
 def encode_record_prefix(segment: int, offset: int, key: bytes, envelope_length: int) -> bytes:
-    """How the record begins that holds that shard at that place."""
+    """Return the bytes with which a shard's PUT record at the given segment and offset must
+    start.
+    """
     return _PREFIX.pack(
         MAGIC, RECORD_VERSION, RecordKind.PUT, key[16], segment, offset, key[:16], envelope_length
     )
 
 
 def has_record_prefix(data: Buffer, expected: bytes) -> bool:
-    """Whether bytes read at a record's place begin with `expected` (see `encode_record_prefix`)."""
+    """Return whether `data` starts with `expected`, a result of `encode_record_prefix`."""
     return bytes(memoryview(data)[: len(expected)]) == expected
 
 
 def envelope_of_record(data: Buffer, segment: int, offset: int, key: bytes) -> bytes | None:
-    """The envelope from a record's header and envelope, verified by their checksum; None when it is not
-    the record that holds that shard at that place."""
+    """Return the verified envelope from the start of a record.
+
+    Returns None if the checksum fails, or if `data` is not the record of shard `key` at that
+    segment and offset.
+    """
     view = memoryview(data)
     length = len(view) - HEADER_SIZE_BYTES
     if length < 0 or not has_record_prefix(
@@ -122,7 +137,7 @@ def envelope_of_record(data: Buffer, segment: int, offset: int, key: bytes) -> b
 
 
 def record_size_bytes(envelope_length: int, payload_length: int) -> int:
-    """Bytes a record takes in its segment."""
+    """Return the size of a record in its segment, including header and padding."""
     size = HEADER_SIZE_BYTES + envelope_length + payload_length
     return size + -size % ALIGNMENT
 
@@ -137,7 +152,7 @@ def encode_head(
     payload_checksum: int,
     target: tuple[int, int] = (0, 0),
 ) -> bytes:
-    """Header and envelope of a record; the payload and its padding follow."""
+    """Encode a record's header and envelope. The caller appends the payload and padding."""
     head = _HEAD.pack(
         MAGIC,
         RECORD_VERSION,
@@ -156,13 +171,15 @@ def encode_head(
 
 
 def encode_segment_header(drive: DriveId, segment: int) -> bytes:
-    """The first 64 bytes of a segment file."""
+    """Encode the 64-byte header of a segment file."""
     head = _SEGMENT_HEADER.pack(_SEGMENT_MAGIC, RECORD_VERSION, drive, segment, 0)[:-8]
     return head + _checksum(head).to_bytes(8, "little")
 
 
 def decode_segment_header(data: bytes) -> tuple[DriveId, int] | None:
-    """Drive and segment id; None when the header is not intact."""
+    """Return the drive id and segment id from a segment header, or None if the header is
+    damaged.
+    """
     if len(data) < SEGMENT_HEADER_SIZE_BYTES:
         return None
     magic, version, drive, segment, checksum = _SEGMENT_HEADER.unpack(
@@ -175,8 +192,10 @@ def decode_segment_header(data: bytes) -> tuple[DriveId, int] | None:
 
 
 def parse_record(view: Buffer, at: int, segment: int, offset: int) -> ScannedRecord | None:
-    """The record at view[at:], said to lie at `offset` of `segment`; None when it is none, or when
-    the view ends before it does."""
+    """Parse the record at `view[at:]`, which was read from `offset` in `segment`.
+
+    Returns None if there is no valid record or if it extends past the end of `view`.
+    """
     if at + HEADER_SIZE_BYTES > len(view):
         return None
     (
@@ -224,14 +243,16 @@ def parse_record(view: Buffer, at: int, segment: int, offset: int) -> ScannedRec
 def scan_segment(
     files: FileLayer, fd: int, segment: int, start: int, end: int
 ) -> Iterator[ScannedRecord]:
-    """Every record between two offsets, in order; what is torn, damaged or unreadable is skipped."""
+    """Yield the records between two offsets in order, skipping torn, damaged and unreadable
+    ones.
+    """
     position = start + -start % ALIGNMENT
     window = memoryview(b"")
     raw = b""
     base = position
     while position + HEADER_SIZE_BYTES <= end:
         at = position - base
-        # A window must hold any record whole, or end where the segment does.
+        # The window must be able to hold the largest record, or reach the end of the segment.
         if at + RECORD_SIZE_BYTES_MAX > len(window) and base + len(window) < end:
             wanted = min(_WINDOW_SIZE_BYTES, end - position)
             raw = pread_skipping_bad_blocks(files, fd, wanted, position)
@@ -250,7 +271,7 @@ def scan_segment(
 
 
 def _next_magic(raw: bytes, at: int) -> int:
-    """Where the next aligned magic stands in the window; -1 for nowhere."""
+    """Return the position of the next aligned magic number in `raw`, or -1."""
     found = raw.find(MAGIC, at)
     while found >= 0 and found % ALIGNMENT:
         found = raw.find(MAGIC, found + 1)
@@ -258,7 +279,9 @@ def _next_magic(raw: bytes, at: int) -> int:
 
 
 def _resume_offset(base: int, raw: bytes) -> int:
-    """Where to go on after a window without a magic: its last aligned place, which a magic may
-    straddle."""
+    """Return the offset at which to resume scanning after a window without a magic number.
+
+    This is the window's last aligned offset, because a magic number may straddle its end.
+    """
     end = base + len(raw)
     return end - end % ALIGNMENT

@@ -1,7 +1,8 @@
-"""The shard format: envelope, geometry, and the file of a large shard.
+"""The shard format: envelope, geometry, and the footer of a large shard's file.
 
-The envelope travels with each shard and can tell the story alone (which blob, which stripe geometry,
-which object it was written for). Layout of a shard: see storage_node/interface.py.
+The envelope is stored with each shard and describes it without the metadata store: its blob, its
+stripe geometry and the object it was written for. `storage_node.interface` describes a shard's
+layout.
 """
 
 import struct
@@ -21,10 +22,10 @@ _checksum = xxhash.xxh3_64_intdigest
 
 
 class ShardEnvelope(msgspec.Struct, array_like=True, frozen=True):
-    """What lies beside a shard's bytes. New fields are added at the end, with a default.
+    """The description that is stored with each shard. Add new fields at the end, with a default.
 
-    `size_bytes` is the plain size of the blob; `record` the object record as first written under
-    the metadata key `owner_key`; `cipher` 0 means that stripes are not encrypted.
+    `size_bytes` is the blob's plaintext size. `record` is the object record as first written under
+    the metadata key `owner_key`. A `cipher` of 0 means that the stripes are not encrypted.
     """
 
     group: bytes
@@ -45,31 +46,36 @@ _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(ShardEnvelope)
 _VERSION_BYTE = bytes([ENVELOPE_VERSION])
 _INDEX_OFFSET = 6
-"""Before the index come the version, the head of the array, and group and blob with two bytes each."""
+"""The overhead before the index in an encoded envelope: version, array header, and two bytes each
+for group and blob.
+"""
 _INDICES = tuple(bytes([index]) for index in range(128))
 
 
 def encode_envelope(envelope: ShardEnvelope) -> bytes:
-    """Version byte, then MessagePack."""
+    """Encode an envelope as a version byte followed by MessagePack."""
     return _VERSION_BYTE + _encoder.encode(envelope)
 
 
 def make_envelope_encoder(envelope: ShardEnvelope) -> Callable[[int], bytes]:
-    """The encoded envelope of each index of a blob whose envelopes differ in nothing else: the rest is
-    encoded once. For indices below 128, which MessagePack writes as one byte."""
+    """Return a function that encodes `envelope` with a different shard index.
+
+    The other fields are encoded only once. The index must be below 128, so that MessagePack stores
+    it in one byte.
+    """
     encoded = encode_envelope(envelope)
     at = _INDEX_OFFSET + len(envelope.group) + len(envelope.blob)
-    assert encoded[at] == envelope.index, "group and blob are shorter than 256 bytes"
+    assert encoded[at] == envelope.index, "group and blob must be shorter than 256 bytes"
     before, after = encoded[:at], encoded[at + 1 :]
     return lambda index: b"".join((before, _INDICES[index], after))
 
 
 def decode_envelope(data: Buffer) -> ShardEnvelope:
-    """Raises ValueError for what is not an envelope this code reads."""
+    """Decode an envelope. Raises ValueError if it is empty, malformed or of an unknown version."""
     if not data:
-        raise ValueError("the envelope is damaged, or another shard lies there")
+        raise ValueError("the envelope is damaged or belongs to another shard")
     if len(data) < 2 or data[0] != ENVELOPE_VERSION:
-        raise ValueError("unknown version of a shard envelope")
+        raise ValueError("unknown shard envelope version")
     try:
         return _decoder.decode(memoryview(data)[1:])
     except msgspec.MsgspecError as error:
@@ -77,7 +83,7 @@ def decode_envelope(data: Buffer) -> ShardEnvelope:
 
 
 def shard_size_bytes(size_bytes: int, k: int, stripe_size_bytes: int) -> int:
-    """Length of each shard of a blob, checksums included."""
+    """Return the size of each shard of a blob, including checksums."""
     whole, rest = divmod(size_bytes, stripe_size_bytes)
     size = whole * (CHECKSUM_SIZE_BYTES + -(-stripe_size_bytes // k))
     if rest:
@@ -86,9 +92,9 @@ def shard_size_bytes(size_bytes: int, k: int, stripe_size_bytes: int) -> int:
 
 
 def is_intact(envelope: ShardEnvelope, length: int, read: Callable[[int, int], bytes]) -> bool:
-    """Whether every fragment of a shard of `length` bytes is there and passes its checksum.
+    """Return whether a shard of `length` bytes is complete and all its fragment checksums match.
 
-    `read(offset, length)` gives the shard's bytes; one fragment is held at a time.
+    `read(offset, length)` supplies the shard's bytes. Only one fragment is in memory at a time.
     """
     k, stripe_size = envelope.k, envelope.stripe_size_bytes
     if not (k > 0 and stripe_size > 0 and envelope.size_bytes >= 0):
@@ -120,7 +126,7 @@ _FOOTER_VERSION = 1
 
 
 class ShardFooter(NamedTuple):
-    """The end of a shard file: its body's length, its envelope, whose it is."""
+    """The decoded end of a shard file: the shard's id, the length of its body, and its envelope."""
 
     shard: ShardId
     body_length: int
@@ -129,9 +135,9 @@ class ShardFooter(NamedTuple):
 
 
 def encode_footer(shard: ShardId, envelope: Buffer, body_length: int) -> bytes:
-    """What follows a body in its file: the envelope, then a fixed footer.
+    """Encode the end of a shard file: the envelope followed by a fixed-size footer.
 
-    The footer's checksum covers itself and the envelope; the body carries its own checksums.
+    The footer's checksum covers the footer and the envelope. The body has its own checksums.
     """
     head = encode_footer_prefix(shard, len(envelope), body_length)
     checksum = _checksum(b"".join((envelope, head)))
@@ -139,15 +145,18 @@ def encode_footer(shard: ShardId, envelope: Buffer, body_length: int) -> bytes:
 
 
 def encode_footer_prefix(shard: ShardId, envelope_length: int, body_length: int) -> bytes:
-    """How the footer begins of that shard's file."""
+    """Encode a shard file's footer without its trailing checksum."""
     return _FOOTER.pack(
         _FOOTER_MAGIC, _FOOTER_VERSION, envelope_length, body_length, shard.blob, shard.index, 0
     )[:-8]
 
 
 def decode_footer(tail: bytes, file_size_bytes: int) -> ShardFooter | None:
-    """Read the footer from a file's last bytes (the envelope among them, if `tail` is long enough:
-    see `tail_length`). None when the file is no whole shard."""
+    """Decode the footer from a shard file's last bytes, or return None if the file is incomplete or
+    damaged.
+
+    `tail` must include the envelope. `tail_length` gives the required size.
+    """
     if len(tail) < FOOTER_SIZE_BYTES:
         return None
     fixed = tail[-FOOTER_SIZE_BYTES:]
@@ -165,6 +174,6 @@ def decode_footer(tail: bytes, file_size_bytes: int) -> ShardFooter | None:
 
 
 def tail_length(fixed: bytes) -> int:
-    """How many last bytes of the file hold envelope and footer, from the footer alone."""
+    """Return the combined size of envelope and footer, given the fixed-size footer."""
     length: int = _FOOTER.unpack(fixed[-FOOTER_SIZE_BYTES:])[2] if len(fixed) >= _FOOTER.size else 0
     return min(length, ENVELOPE_SIZE_BYTES_MAX) + FOOTER_SIZE_BYTES

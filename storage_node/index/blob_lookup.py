@@ -1,8 +1,8 @@
-"""Finds the shards of many blobs in a drive's index without holding up the event loop.
+"""Looks up many blobs in a drive's index without blocking the event loop.
 
-Duties ask for whole pages of blobs. One statement looks for all of them in a worker thread, through a
-connection of its own: two threads that use one wait for each other. It answers in one row, so that the
-thread asks for the interpreter once.
+Background jobs query whole pages of blobs. One SQL statement finds them all in a worker thread. It
+uses a separate connection, because threads that share one wait for each other, and returns a single
+row, so that the thread acquires the GIL only once.
 """
 
 import asyncio
@@ -20,16 +20,16 @@ from storage_node.index.index import (
 from storage_node.io.offload import Offload
 
 LOOKUP_BLOBS_MAX = 128
-"""A hard disk may need a seek for each."""
+"""The most blobs in one lookup. A hard disk may need a seek for each."""
 _BLOB_SIZE_BYTES = 16
 _ROW_SIZE_BYTES = KEY_SIZE_BYTES + ENTRY_SIZE_BYTES
-# Parameter 1 holds the first and the last key that each blob may have, parameter 2 its length.
+# Parameter 1 holds the lowest and highest possible key of each blob. Parameter 2 is its length.
 _FIND = """
 WITH RECURSIVE n(at) AS (SELECT 1 UNION ALL SELECT at + 34 FROM n WHERE at + 34 <= ?2)
 SELECT count(*), group_concat(hex(key) || hex(entry), '') FROM n CROSS JOIN shards
 WHERE key BETWEEN substr(?1, at, 17) AND substr(?1, at + 17, 17)
 """
-# The same without the entries, of which only the form is looked at.
+# Like _FIND, but returns only keys. Entries are checked for their length.
 _KEYS = _FIND.replace("hex(key) || hex(entry)", "iif(length(entry) = 28, hex(key), '')")
 _AFTER = """
 SELECT count(*), group_concat(hex(key) || hex(entry), '')
@@ -44,12 +44,14 @@ IndexRows = list[tuple[bytes, bytes]]
 
 
 def encode_key_ranges(blobs: Collection[bytes]) -> bytes:
-    """The first and the last key that each of these blobs may have, in order."""
+    """Return the lowest and highest possible shard key of each blob, sorted and concatenated."""
     return b"".join([blob + b"\x00" + blob + b"\xff" for blob in sorted(blobs)])
 
 
 class BlobLookup:
-    """That of one drive. Belongs to the loop's thread."""
+    """Runs bulk queries on one drive's index in a worker thread. Call it only from the event
+    loop.
+    """
 
     def __init__(self, index: ShardIndex, offload: Offload) -> None:
         self._index = index
@@ -59,11 +61,13 @@ class BlobLookup:
         self.is_closed = False
 
     async def find(self, blobs: Collection[bytes]) -> dict[bytes, IndexRows]:
-        """(key, entry) of every shard of these blobs, at most `LOOKUP_BLOBS_MAX`, by blob. Raises
-        IndexDamaged."""
+        """Return the (key, entry) pairs of the shards of up to `LOOKUP_BLOBS_MAX` blobs, by blob.
+        Raises IndexDamaged.
+        """
         bounds = encode_key_ranges(blobs)
         async with self._lock:
-            # Taken first: what is written back while the file is read could be missed in both.
+            # Read the in-memory changes first. Otherwise a concurrent write-back could hide a
+            # change from both reads.
             recent = self._index.unwritten_changes(blobs)
             rows = dict(await self._offload(lambda: self._read(_FIND, bounds, len(bounds))))
         rows.update(recent)
@@ -74,10 +78,13 @@ class BlobLookup:
         return found
 
     async def keys(self, blobs: Collection[bytes], bounds: bytes) -> bytes:
-        """The keys of every shard of these blobs, at most `LOOKUP_BLOBS_MAX`, joined. `bounds` are those of the
-        blobs: who asks several drives makes them once. Raises IndexDamaged."""
+        """Return the concatenated shard keys of up to `LOOKUP_BLOBS_MAX` blobs. Raises
+        IndexDamaged.
+
+        `bounds` is `encode_key_ranges(blobs)`, which the caller computes once for all drives.
+        """
         async with self._lock:
-            recent = self._index.unwritten_changes(blobs)  # first, as above
+            recent = self._index.unwritten_changes(blobs)  # must come first, as in `find`
             keys = await self._offload(
                 lambda: self._query_joined(_KEYS, KEY_SIZE_BYTES, bounds, len(bounds))
             )
@@ -88,13 +95,17 @@ class BlobLookup:
         return b"".join(sorted([*found, *(key for key, entry in recent.items() if entry)]))
 
     async def list_after(self, key: bytes, limit: int) -> IndexRows:
-        """The next (key, entry) in order, as far as they are written back. Raises IndexDamaged."""
+        """Return the (key, entry) pairs after `key`, ignoring changes not yet written back. Raises
+        IndexDamaged.
+        """
         async with self._lock:
             return await self._offload(lambda: self._read(_AFTER, key, limit))
 
     async def find_by_suffix(self, mark: bytes) -> IndexRows:
-        """(key, entry) of all blobs whose ids end like that, as far as they are written back: looks at the
-        whole index. Raises IndexDamaged."""
+        """Scan the whole index for shards whose blob id ends with `mark`.
+
+        Changes not yet written back are ignored. Raises IndexDamaged.
+        """
         async with self._lock:
             return await self._offload(lambda: self._read(_BY_SUFFIX, mark, len(mark)))
 
@@ -106,7 +117,7 @@ class BlobLookup:
         ]
 
     def _query_joined(self, statement: str, size_bytes: int, *parameters: object) -> bytes:
-        """What the statement finds, so many bytes for each row."""
+        """Run a query and return its rows concatenated. Each row must have `size_bytes` bytes."""
         try:
             if self._connection is None:
                 self._connection = open_reader(self._index.path)
@@ -114,15 +125,17 @@ class BlobLookup:
         except CORRUPTION_ERRORS as error:
             raise IndexDamaged(str(error)) from error
         finally:
-            if self.is_closed:  # the disk may be about to be taken out
+            if self.is_closed:  # keep no file open on a disk that may be unmounted
                 self._disconnect()
         data = bytes.fromhex(text or "")
         if len(data) != count * size_bytes:
-            raise IndexDamaged("an entry has the wrong form")
+            raise IndexDamaged("an index entry is malformed")
         return data
 
     async def close(self) -> None:
-        """Keep nothing open from now on, also for those who have yet to look."""
+        """Close the connection. Lookups that are still queued close their own connection when they
+        finish.
+        """
         async with self._lock:
             self.is_closed = True
             self._disconnect()

@@ -1,10 +1,12 @@
-"""A drive's index of shard locations: SQLite, with recent changes in memory.
+"""A drive's index of shard locations, stored in SQLite with recent changes in memory.
 
-The index can always be rebuilt from the segments and files, so no write waits for its flushes; how far
-it is believed when it is opened is told in index_trust.py. Changes gather in memory and are written in bulk, by one statement that takes all rows
-in one blob: SQLite then works without holding up the event loop's thread.
+The index can always be rebuilt from the segments and shard files, so no write waits for it to be
+flushed. `trust` decides whether an existing index can be used. Changes accumulate in memory and are
+written in bulk by one statement that takes all rows as a single blob, so that SQLite runs without
+holding the GIL.
 
-Threads: `write_back` runs in a worker thread, one at a time; everything else in the loop's thread.
+`write_back` runs in a worker thread, one call at a time. Everything else runs on the event loop
+unless it says otherwise.
 """
 
 import contextlib
@@ -24,18 +26,24 @@ _ENTRY = struct.Struct("<IIIQII")
 ENTRY_SIZE_BYTES = _ENTRY.size
 SCHEMA_VERSION = 1
 DAMAGED_COUNT_MAX = 1 << 16
-"""Marks kept in memory a drive; further reports wait until some are rebuilt."""
+"""The most damage marks that a drive keeps. Further reports are ignored until some shards are
+rebuilt.
+"""
 
 _FILE_SIZE_BYTES_MAX = 1 << 48
 
 PENDING_RENAMES = "unnamed"
-"""The name of the fact that says which large shards may lack their files: their keys, joined."""
+"""The name of the `meta` row that lists the keys of large shards whose files may not have been
+renamed into place.
+"""
 
 DELETED = b""
-"""Stands for a deleted shard among the recent changes."""
+"""The entry that represents a deleted shard among the in-memory changes."""
 
 CORRUPTION_ERRORS = (sqlite3.Error, UnicodeDecodeError)
-"""What a damaged database file makes of a statement; messages may quote its bytes."""
+"""The exceptions that a corrupt database can raise. SQLite's messages may quote bytes that are not
+UTF-8.
+"""
 
 _SCHEMA = """
 CREATE TABLE IF NOT EXISTS meta (name TEXT PRIMARY KEY, value BLOB NOT NULL) WITHOUT ROWID;
@@ -45,7 +53,8 @@ CREATE TABLE IF NOT EXISTS segments (
     segment INTEGER PRIMARY KEY, scanned INTEGER NOT NULL, dead_bytes INTEGER NOT NULL
 );
 """
-# Parameter 1 holds all rows in a row, parameter 2 its length; `n` counts through it.
+# Parameter 1 holds all rows concatenated, and parameter 2 is its length. `n` steps through the
+# rows.
 _ADD = """
 WITH RECURSIVE n(at) AS (SELECT 1 UNION ALL SELECT at + 45 FROM n WHERE at + 45 <= ?2)
 INSERT OR IGNORE INTO shards (key, entry)
@@ -62,34 +71,37 @@ DELETE FROM damaged WHERE key IN (SELECT substr(?1, at, 17) FROM n)
 """
 _SET_META = "INSERT OR REPLACE INTO meta VALUES (?, ?)"
 _COUNT = "shards"
-"""The name of the fact that says how many there are."""
-assert (KEY_SIZE_BYTES, ENTRY_SIZE_BYTES) == (17, 28), "the statements above name the sizes"
+"""The name of the `meta` row that holds the number of shards."""
+assert (KEY_SIZE_BYTES, ENTRY_SIZE_BYTES) == (17, 28), "the SQL above hard-codes these sizes"
 
 
 CONDEMNED = -1
-"""In place of a segment's dead bytes: everything in it was copied, its file is being removed."""
+"""A `dead_bytes` value that marks a segment as fully compacted, with only its file left to
+remove.
+"""
 
 
 class IndexFull(OSError):
-    """There is no space to write to, on the disk or in a quota; the index itself is well, and is
-    kept."""
+    """The index cannot be written because the disk or quota is full. The index itself is intact."""
 
 
 class IndexDamaged(Exception):
-    """SQLite cannot read the index: rebuild it."""
+    """The index is corrupt and must be rebuilt."""
 
 
 def _translate_error(error: Exception, path: str) -> IndexFull | IndexDamaged:
-    """What an error of SQLite says about the index at `path`."""
+    """Convert an SQLite error on the index at `path` to IndexFull or IndexDamaged."""
     if is_out_of_space(error, path):
         return IndexFull(errno.ENOSPC, str(error))
     return IndexDamaged(str(error))
 
 
 class IndexEntry(NamedTuple):
-    """Where a shard lies: in `segment` (0: a file of its own) the record at `offset`.
+    """The location of a shard: the record at `offset` in `segment`, or a separate file if `segment`
+    is 0.
 
-    `run` and `stored_seconds` tell its age: seconds since that run of the node began.
+    `stored_seconds` is the time at which the shard was stored, counted from the start of the node
+    run `run`.
     """
 
     segment: int
@@ -101,7 +113,7 @@ class IndexEntry(NamedTuple):
 
     @property
     def is_plausible(self) -> bool:
-        """Whether a shard can be that long. What is read there tells the rest."""
+        """Return whether the entry's lengths are within the format's limits."""
         if self.envelope_length > ENVELOPE_SIZE_BYTES_MAX:
             return False
         return self.length <= (
@@ -113,14 +125,14 @@ encode_entry = _ENTRY.pack
 
 
 def decode_entry(data: bytes) -> IndexEntry:
-    """Read a stored entry. Raises IndexDamaged."""
+    """Decode a stored index entry. Raises IndexDamaged."""
     if not isinstance(data, bytes) or len(data) != ENTRY_SIZE_BYTES:
-        raise IndexDamaged("an entry has the wrong form")
+        raise IndexDamaged("an index entry is malformed")
     return IndexEntry._make(_ENTRY.unpack(data))
 
 
 class SegmentStats(NamedTuple):
-    """How far a segment's records are in the index, and how much of it is dead."""
+    """The offset up to which a segment is indexed, and the number of its bytes that are dead."""
 
     scanned: int
     dead_bytes: int
@@ -132,7 +144,7 @@ def _connect(path: str) -> sqlite3.Connection:
         connection.execute("PRAGMA journal_mode=WAL")
         connection.execute("PRAGMA synchronous=OFF")
         connection.execute("PRAGMA cache_size=-4096")
-        # Each checkpoint may wait for two flushes: seldom, then, and many pages at once.
+        # A checkpoint may wait for two flushes, so make checkpoints rare and large.
         connection.execute("PRAGMA wal_autocheckpoint=8000")
         connection.execute("PRAGMA journal_size_limit=33554432")
     except sqlite3.Error:
@@ -150,10 +162,10 @@ def open_reader(path: str, timeout_seconds: float = 5.0) -> sqlite3.Connection:
 
 
 class ShardIndex:
-    """Where each shard of a drive lies, and which are damaged."""
+    """Maps the shards of one drive to their locations, and tracks which shards are damaged."""
 
     def __init__(self, path: str) -> None:
-        """Open or create; raises IndexDamaged and IndexFull."""
+        """Open or create the index. Raises IndexDamaged and IndexFull."""
         self.path = path
         self._after_close = contextlib.ExitStack()
         opened: list[sqlite3.Connection] = []
@@ -167,7 +179,7 @@ class ShardIndex:
             if version is None:
                 self.set_meta("schema", bytes([SCHEMA_VERSION]))
             elif version != bytes([SCHEMA_VERSION]):
-                raise IndexDamaged("unknown schema of the index")
+                raise IndexDamaged("unknown index schema version")
             self._read_count()
         except (*CORRUPTION_ERRORS, IndexDamaged, IndexFull) as error:
             for connection in opened:
@@ -177,7 +189,9 @@ class ShardIndex:
                 raise _translate_error(error, self.path) from error
             raise
         self.has_ordered_writes = False
-        """Whether SQLite orders its writes, so that no power cut damages the file."""
+        """Whether SQLite orders its writes with flushes, so that a power cut cannot corrupt the
+        file.
+        """
         self.damaged: dict[bytes, None] = {}
         self._stored = 0
         self._stored_change = 0
@@ -189,26 +203,33 @@ class ShardIndex:
         self.reload()
 
     def _read_count(self) -> None:
-        """SQLite counts rows by reading them all, so the file tells their number. One of an earlier
-        version does not: until `adjust_count`, all that is known is whether there are any."""
+        """Load the stored shard count, which avoids a full table scan.
+
+        An index from an earlier version has no count. Until `adjust_count` is called, it is known
+        only whether the index is empty.
+        """
         told = self.meta(_COUNT)
         self._recorded_count = None if told is None else int.from_bytes(told, "big")
         self.written_count = self._recorded_count or 0
-        """Shards in the file, as far as it is known."""
+        """The number of shards in the database file, as far as it is known."""
         self.is_counted = told is not None
         if told is None:
             self.written_count = len(self._run("SELECT 1 FROM shards LIMIT 1"))
             self.is_counted = not self.written_count
 
     def adjust_count(self, difference: int) -> None:
-        """There are so many shards more than `count` says. Not during a write-back."""
+        """Add `difference` to the shard count and mark the count as exact. No write-back may be
+        running.
+        """
         assert not self._flushing
         self.written_count += difference
         self._stored += difference
         self.is_counted = True
 
     def reload(self) -> None:
-        """Take over what was written behind the memory's back."""
+        """Reload the shard count and damage marks after a rebuild has written directly to the
+        file.
+        """
         self._stored = self.written_count
         try:
             rows = self._reader.execute("SELECT key FROM damaged LIMIT ?", (DAMAGED_COUNT_MAX,))
@@ -221,10 +242,10 @@ class ShardIndex:
             else:
                 self.damaged.pop(key, None)
 
-    # -- looking up -----------------------------------------------------------------------------
+    # -- Lookups --
 
     def find(self, key: bytes) -> bytes | None:
-        """The stored entry of a shard; None when there is none. Raises IndexDamaged."""
+        """Return a shard's encoded entry, or None if the shard is unknown. Raises IndexDamaged."""
         entry = self._recent.get(key)
         if entry is None:
             entry = self._flushing.get(key)
@@ -233,7 +254,9 @@ class ShardIndex:
         return entry or None
 
     def find_stored(self, key: bytes) -> bytes | None:
-        """The same, looking only at what was written back. Any thread may call it."""
+        """Return a shard's encoded entry from the database file, ignoring in-memory changes.
+        Thread-safe.
+        """
         try:
             row = self._reader.execute("SELECT entry FROM shards WHERE key = ?", (key,)).fetchone()
         except CORRUPTION_ERRORS as error:
@@ -241,22 +264,26 @@ class ShardIndex:
         if row is None:
             return None
         if not isinstance(row[0], bytes) or len(row[0]) != ENTRY_SIZE_BYTES:
-            raise IndexDamaged("an entry has the wrong form")
+            raise IndexDamaged("an index entry is malformed")
         return row[0]
 
     def is_written(self, key: bytes) -> bool:
-        """Whether the file has what is known of a shard. An older entry of it may be there otherwise."""
+        """Return whether all changes to a shard's entry have been written back to the database
+        file.
+        """
         return key not in self._recent and key not in self._flushing
 
     def read_damaged_keys(self) -> set[bytes]:
-        """The keys of damaged shards, as far as they are written back. Any thread may call it."""
+        """Return the keys of damaged shards from the database file, ignoring in-memory changes.
+        Thread-safe.
+        """
         try:
             return {key for (key,) in self._reader.execute("SELECT key FROM damaged")}
         except CORRUPTION_ERRORS as error:
             raise IndexDamaged(str(error)) from error
 
     def find_blob(self, blob: bytes) -> list[tuple[bytes, bytes]]:
-        """(key, entry) of every shard of a blob."""
+        """Return the (key, entry) pairs of all shards of a blob."""
         try:
             rows: dict[bytes, bytes] = dict(
                 self._reader.execute(
@@ -267,7 +294,7 @@ class ShardIndex:
         except CORRUPTION_ERRORS as error:
             raise IndexDamaged(str(error)) from error
         if self._flushing or self._recent:
-            for index in range(64):  # schemes are at most 48 wide
+            for index in range(64):  # a scheme has at most 48 shards
                 key = blob + bytes((index,))
                 recent = self._recent.get(key)
                 if recent is None:
@@ -277,8 +304,9 @@ class ShardIndex:
         return [(key, rows[key]) for key in sorted(rows) if rows[key]]
 
     def unwritten_changes(self, blobs: Collection[bytes]) -> dict[bytes, bytes]:
-        """What is not written back yet of these blobs' shards: entries by key, `DELETED` for deleted
-        ones."""
+        """Return the in-memory entries of these blobs' shards, by key. Deleted shards map to
+        `DELETED`.
+        """
         return {
             key: entry
             for changes in (self._flushing, self._recent)
@@ -287,7 +315,7 @@ class ShardIndex:
         }
 
     def list_after(self, key: bytes, limit: int) -> list[tuple[bytes, bytes]]:
-        """The next (key, entry) in order, as far as they are written back."""
+        """Return up to `limit` (key, entry) pairs after `key`, ignoring in-memory changes."""
         try:
             return self._reader.execute(
                 "SELECT key, entry FROM shards WHERE key > ? ORDER BY key LIMIT ?", (key, limit)
@@ -297,47 +325,50 @@ class ShardIndex:
 
     @property
     def count(self) -> int:
-        """Shards present. One that was put again counts twice until it is written back."""
+        """Return the number of shards. A shard that was stored again counts twice until the next
+        write-back.
+        """
         known = self._stored + self._flushing_change + self._recent_change
         return max(0 if self.is_counted else 1, known)
 
     @property
     def unwritten_count(self) -> int:
-        """Changes that are only in memory yet."""
+        """Return the number of changes that exist only in memory."""
         return len(self._recent) + len(self._marks)
 
-    # -- changing -------------------------------------------------------------------------------
+    # -- Changes --
 
     def put(self, key: bytes, entry: bytes) -> None:
-        """A shard is there (again): that also ends a mark of damage."""
+        """Add or replace a shard's entry, and clear its damage mark."""
         self._recent[key] = entry
         self._recent_change += 1
         if key in self.damaged:
             self.unmark(key)
 
     def move(self, key: bytes, entry: bytes) -> None:
-        """A shard that is there lies elsewhere now."""
+        """Update the location of an existing shard."""
         self._recent[key] = entry
 
     def remove(self, key: bytes) -> None:
-        """A shard is there no longer."""
         self._recent[key] = DELETED
         self._recent_change -= 1
 
     def mark(self, key: bytes) -> None:
-        """A shard is to be rebuilt."""
+        """Mark a shard as damaged, so that it will be rebuilt."""
         if len(self.damaged) < DAMAGED_COUNT_MAX and key not in self.damaged:
             self.damaged[key] = None
             self._marks[key] = True
 
     def unmark(self, key: bytes) -> None:
-        """It was rebuilt or deleted."""
+        """Clear the damage mark of a shard that was rebuilt or deleted."""
         if self.damaged.pop(key, key) is None:
             self._marks[key] = False
 
     def begin_write_back(self) -> tuple[dict[bytes, bytes], dict[bytes, bool]]:
-        """Take the recent changes; they stay visible until `end_write_back`."""
-        assert not self._flushing, "one write-back at a time"
+        """Return the entries and marks to write. The entries stay visible to lookups until
+        `end_write_back`.
+        """
+        assert not self._flushing, "a write-back is already running"
         self._flushing, self._recent = self._recent, {}
         self._flushing_change, self._recent_change = self._recent_change, 0
         marks, self._marks = self._marks, {}
@@ -351,8 +382,11 @@ class ShardIndex:
         dropped_segments: Iterable[int] = (),
         pending_renames: bytes | None = None,
     ) -> None:
-        """Write changes in one transaction (in a worker thread); `pending_renames` is the new value of that fact.
-        Raises IndexDamaged, and IndexFull when nothing was written for want of space."""
+        """Write changes to the database in one transaction. Runs in a worker thread.
+
+        `pending_renames`, if given, replaces the `PENDING_RENAMES` row. Raises IndexDamaged, or
+        IndexFull if nothing was written for lack of space.
+        """
         stored = b"".join([k + e for k, e in sorted(changes.items()) if e])
         removed = b"".join(sorted(k for k, e in changes.items() if not e))
         unmarked = b"".join(k for k, marked in marks.items() if not marked)
@@ -362,7 +396,8 @@ class ShardIndex:
             write.execute("BEGIN IMMEDIATE")
             try:
                 if stored:
-                    # Nearly always all are new; how many were, the count of shards must know.
+                    # Insert first: nearly all keys are new, and the shard count needs to know how
+                    # many.
                     before = write.total_changes
                     write.execute(_ADD, (stored, len(stored)))
                     added = write.total_changes - before
@@ -404,37 +439,38 @@ class ShardIndex:
         self._stored_change = change
 
     def abort_write_back(self, marks: dict[bytes, bool]) -> None:
-        """What was taken could not be written: it is among the recent changes again."""
+        """Return the changes of a failed write-back to the in-memory changes."""
         self._recent = {**self._flushing, **self._recent}
         self._marks = {**marks, **self._marks}
         self._recent_change += self._flushing_change
         self._flushing, self._flushing_change = {}, 0
 
     def end_write_back(self) -> None:
-        """What was taken is in the file now."""
+        """Drop the in-memory changes that the finished write-back has stored."""
         self._flushing = {}
         self._stored += self._stored_change
         self._stored_change = self._flushing_change = 0
 
-    # -- facts ----------------------------------------------------------------------------------
+    # -- Segments and settings --
 
     def segments(self) -> dict[int, SegmentStats]:
-        """What is known of each segment. Raises IndexDamaged."""
+        """Return the stored statistics of each segment. Raises IndexDamaged."""
         rows = self._run("SELECT segment, scanned, dead_bytes FROM segments")
         return {segment: SegmentStats(scanned, dead) for segment, scanned, dead in rows}
 
     def meta(self, name: str) -> bytes | None:
-        """A fact about the index itself. Raises IndexDamaged."""
+        """Return a value from the `meta` table, or None. Raises IndexDamaged."""
         rows = self._run("SELECT value FROM meta WHERE name = ?", (name,))
         return rows[0][0] if rows else None
 
     def set_meta(self, name: str, value: bytes) -> None:
-        """Remember a fact about the index itself, at once. Raises IndexDamaged and IndexFull."""
+        """Write a value to the `meta` table immediately. Raises IndexDamaged and IndexFull."""
         self._run(_SET_META, (name, value))
 
     def enable_ordered_writes(self) -> None:
-        """From now on SQLite waits for the disk before it changes what it may need after a power cut.
-        Raises IndexDamaged."""
+        """Make SQLite flush before it overwrites data that recovery from a power cut needs. Raises
+        IndexDamaged.
+        """
         self._run("PRAGMA synchronous=NORMAL")
         self.has_ordered_writes = True
 
@@ -445,9 +481,9 @@ class ShardIndex:
             raise _translate_error(error, self.path) from error
 
     def close(self) -> None:
-        """Checkpoint and close, durably: what was written back is on stable storage then.
+        """Checkpoint and close the index, so that all write-backs are on stable storage.
 
-        Raises IndexDamaged and IndexFull; it is closed all the same.
+        The index is closed even if this raises IndexDamaged or IndexFull.
         """
         try:
             self._writer.execute("PRAGMA synchronous=FULL")
@@ -459,11 +495,11 @@ class ShardIndex:
             self.abandon()
 
     def abandon(self) -> None:
-        """Close without a checkpoint, whatever state it is in."""
+        """Close the index without a checkpoint, ignoring errors."""
         for connection in (self._reader, self._writer):
             try:
                 connection.close()
-            except sqlite3.Error:  # the drive is gone: there is nothing to save
+            except sqlite3.Error:  # the drive is lost, so there is nothing to save
                 continue
         with contextlib.suppress(OSError):  # the descriptors are read-only
             self._after_close.close()

@@ -1,8 +1,8 @@
-"""Counts the shards of an index: of one that does not tell their number, since an earlier version wrote it,
-or to see after a power cut whether it has as many as it tells.
+"""Counts the shards in an index in the background.
 
-SQLite has to read every row for that. So it is done beside the drive's work, and half of the time the disk
-is left alone.
+This is needed for an index from an earlier version, which stores no count, and after a power cut,
+to check the stored count. SQLite must read every row, so the count pauses for half of the time to
+leave the disk to clients.
 """
 
 import os
@@ -18,10 +18,10 @@ READ_SIZE_BYTES = 4 << 20
 
 
 class ShardCounter:
-    """The shards of an index as it is when this is made: later changes are not seen."""
+    """Counts the shards in a snapshot of an index, taken when the counter is created."""
 
     def __init__(self, index: ShardIndex) -> None:
-        """Raises IndexDamaged. No write-back may be under way."""
+        """Take the snapshot. No write-back may be running. Raises IndexDamaged."""
         self._expected = index.written_count
         self._index = index
         self._fd: int | None = None
@@ -38,8 +38,9 @@ class ShardCounter:
             raise IndexDamaged(str(error)) from error
 
     async def run(self, offload: Offload, clock: Clock) -> int | None:
-        """How many there are more than the index knew of; None when it was stopped. Raises
-        IndexDamaged."""
+        """Return the actual shard count minus the expected count, or None if stopped. Raises
+        IndexDamaged.
+        """
         try:
             for step in (self._prefetch_next, self._count_page):
                 while not self._stopping:
@@ -49,16 +50,22 @@ class ShardCounter:
                     await clock.sleep(clock.monotonic() - began)
             return None if self._stopping else self._found - self._expected
         finally:
-            # An open reader keeps the index's log from beginning anew.
+            # An open reader prevents SQLite from resetting the write-ahead log.
             self._connection.close()
 
     def stop(self) -> None:
-        """Come to an end with the present page. Not by cancelling: a thread may be reading."""
+        """Stop after the current page. Cancelling `run` is unsafe, because a thread may be
+        reading.
+        """
         self._stopping = True
 
     def _prefetch_next(self) -> bool:
-        """Whether all of the file was read. Its rows come in another order, in which a hard disk would seek for
-        each page that is not in memory."""
+        """Read the next chunk of the index file into the page cache, and return whether the end was
+        reached.
+
+        Counting visits pages in key order, which would make a hard disk seek for each uncached
+        page.
+        """
         if self._fd is None:
             self._fd = os.open(self._index.path, os.O_RDONLY)
             self._index.call_after_close(partial(os.close, self._fd))
@@ -67,7 +74,7 @@ class ShardCounter:
         return not size
 
     def _count_page(self) -> bool:
-        """Whether that was the last page of rows."""
+        """Count the next page of rows, and return whether it was the last."""
         try:
             found, last = self._connection.execute(
                 "SELECT count(*), max(key) FROM"

@@ -1,8 +1,8 @@
-"""Where a shard's bytes lie by its index entry, and proof that what lies there is that shard.
+"""Locates a shard's bytes from its index entry, and verifies that they belong to that shard.
 
-A checksum says that bytes are whole, not whose they are. Where an index entry is wrong, or a file lies
-under another's name, whole bytes of another shard are found. So the place is believed only when the
-header of the record, or the footer of the file, names the shard.
+A checksum shows that bytes are intact, but not which shard they are. A wrong index entry or a
+misnamed file would yield intact bytes of another shard. A location is therefore trusted only if the
+record header or the file footer names the shard.
 """
 
 from collections.abc import Callable
@@ -19,16 +19,19 @@ from storage_node.index.index import IndexEntry
 from storage_node.interface import Buffer, ShardId
 
 Pread = Callable[[int, int], Buffer | None]
-"""Reads (length, offset) of a file; None when that would have to wait."""
+"""A function that reads (length, offset) from a file, or returns None if the read would block."""
 
 
 class ShardMismatch(Exception):
-    """What lies at a shard's place is not that shard."""
+    """The bytes at a shard's indexed location do not belong to that shard."""
 
 
 class ShardSpan(NamedTuple):
-    """Bytes of a shard in its file: `length` of them, `skip` bytes after `offset`. They are the shard's if
-    `proof` stands at `proof_at`; in a segment that is where the span begins."""
+    """A byte range of a shard within a file: `length` bytes starting at `offset + skip`.
+
+    The bytes belong to the shard if the file contains `proof` at `proof_at`. In a segment,
+    `proof_at` equals `offset`.
+    """
 
     path: str
     offset: int
@@ -38,7 +41,9 @@ class ShardSpan(NamedTuple):
     proof_at: int
 
     def read(self, pread: Pread) -> Buffer | None:
-        """The bytes, or None when reading them has to wait. Raises NotTheShard and OSError."""
+        """Return the span's bytes, or None if the read would block. Raises ShardMismatch and
+        OSError.
+        """
         size = self.skip + self.length
         data = pread(size, self.offset)
         if data is None:
@@ -55,8 +60,10 @@ class ShardSpan(NamedTuple):
 def locate_span(
     path: str, shard: ShardId, entry: IndexEntry, offset: int, length: int
 ) -> ShardSpan:
-    """Where [offset, offset + length) of the shard lies in its file, cut to what it has. Raises
-    NotTheShard for an entry that can be no shard's."""
+    """Return the file span for a byte range of a shard, clipped to the shard's length.
+
+    Raises ShardMismatch if the index entry is implausible.
+    """
     if not entry.is_plausible:
         raise ShardMismatch(path)
     length = max(0, min(length, entry.length - offset))
@@ -70,8 +77,11 @@ def locate_span(
 
 
 def read_envelope(shard: ShardId, entry: IndexEntry, pread: Pread) -> bytes | None:
-    """The shard's envelope, or None when reading it has to wait. Raises NotTheShard when it fails its
-    checksum or is another's, and OSError."""
+    """Return the shard's envelope, or None if the read would block.
+
+    Raises ShardMismatch if the envelope fails its checksum or belongs to another shard, and
+    OSError.
+    """
     envelope = None
     if entry.is_plausible:
         in_segment = entry.segment != 0

@@ -1,14 +1,14 @@
-"""What a drive's index can be believed of when it is opened.
+"""Decides how far a drive's index can be trusted when it is opened.
 
-At first SQLite never waits for the disk, and a power cut may leave anything. Once all of the file was
-flushed, SQLite orders what it writes by flushes: then a power cut leaves the index as it was after some
-earlier write-back, and the segments tell the rest. Its log is flushed every few seconds, which bounds
-how much that is.
+A new index is written without flushes, so a power cut may leave it in any state. Once the whole
+file has been flushed, SQLite orders its writes. A power cut then leaves the index as it was after
+some earlier write-back, and the rest is replayed from the segments. The write-ahead log is flushed
+every few seconds, which bounds that replay.
 
-The row `boot` of the index names the boot of the machine whose page cache has all that was written
-and, once the file is ordered, the drive. Earlier programs take such a row for another boot's. Where the
-disk may not have taken all of it, `SUSPECT_PREFIX` stands before: in that boot the page cache may show what is not
-there.
+The `boot` row names the machine boot whose page cache holds all writes to the index. Once writes
+are ordered it also names the drive; earlier releases read such a row as another boot's. If the disk
+may have lost writes, the row starts with `SUSPECT_PREFIX`, because during that boot the page cache
+may show data that is not on the disk.
 """
 
 import logging
@@ -22,7 +22,9 @@ from storage_node.index.index import IndexDamaged, IndexFull, ShardIndex
 from storage_node.io.files import FileLayer, FileStatus
 
 FLUSH_SECONDS = 4.0
-"""After a power cut about as much is read again as was written in this time."""
+"""The interval between index flushes. After a power cut, about this many seconds of writes are
+replayed.
+"""
 _ROW = "boot"
 SUSPECT_PREFIX = "!"
 
@@ -30,31 +32,39 @@ log = logging.getLogger("ostraka.drive")
 
 
 class IndexTrust(Enum):
-    """How much of what was written to an index is there."""
+    """How much of the data written to an index can be assumed to be present."""
 
     NONE = 0
     EARLIER = 1
-    """What was written up to some moment; its entries are to be counted, should the disk have lied."""
+    """The index is complete up to some earlier write-back. Its entries must be counted, in case the
+    disk ignored flushes.
+    """
     WHOLE = 2
 
 
 def make_boot_name(boot_id: str, root: FileStatus) -> str:
-    """What names the time for which the page cache of a drive lives: the machine's boot, and the device
-    that the folder is on. A disk that dropped out and came back is another device, mostly."""
+    """Return a name for the lifetime of a drive's page cache: the machine's boot id and the device
+    number.
+
+    A disk that disconnects and returns usually gets a new device number.
+    """
     return f"{boot_id} {root.st_dev}" if boot_id else ""
 
 
 def assess_trust(index: ShardIndex, boot: str, drive: DriveId, *, clean: bool) -> IndexTrust:
-    """How far to believe an index that is there; NONE: not after a crash of the machine. `clean`: it was closed
-    whole. Raises IndexDamaged."""
+    """Return how far an existing index can be trusted. Raises IndexDamaged.
+
+    `clean` means that the index was closed cleanly. The result is NONE if the machine crashed
+    before writes were ordered.
+    """
     written = index.meta(_ROW)
     if written is None:
-        raise IndexDamaged("it was emptied, or never finished")
+        raise IndexDamaged("the index was emptied or never completed")
     its_boot, _, its_drive = written.decode("ascii", "replace").partition("/")
     if its_drive not in ("", drive.hex()):
-        raise IndexDamaged("it is another drive's")
+        raise IndexDamaged("the index belongs to another drive")
     if boot and its_boot == SUSPECT_PREFIX + boot:
-        raise IndexDamaged("some of it may never have been stored")
+        raise IndexDamaged("some writes to the index may not have reached the disk")
     if its_drive:
         index.enable_ordered_writes()
     if clean or _is_same_boot(its_boot, boot):
@@ -63,20 +73,23 @@ def assess_trust(index: ShardIndex, boot: str, drive: DriveId, *, clean: bool) -
 
 
 def _is_same_boot(written: str, boot: str) -> bool:
-    """Version 0.1.0 wrote the machine's boot alone."""
+    """Compare a stored boot name with the current one. Version 0.1.0 stored no device number."""
     return bool(written) and written in (boot, boot.partition(" ")[0])
 
 
 def record_trust(index: ShardIndex, boot: str, drive: DriveId) -> None:
-    """Have the index believed: wholly for the rest of this boot, and later if its file is ordered. Raises
-    IndexDamaged and IndexFull."""
+    """Record that the index is valid for the rest of this boot, and beyond it if writes are
+    ordered.
+
+    Raises IndexDamaged and IndexFull.
+    """
     index.set_meta(
         _ROW, f"{boot}/{drive.hex()}".encode() if index.has_ordered_writes else boot.encode()
     )
 
 
 class IndexFlusher:
-    """Those of one drive's index. For the thread that writes it back."""
+    """Flushes one drive's index. Use it only from the thread that runs the write-back."""
 
     def __init__(
         self, files: FileLayer, root: str, index: ShardIndex, drive: DriveId, clock: Clock
@@ -90,8 +103,11 @@ class IndexFlusher:
         self._index_fd: int | None = None
 
     def after_write_back(self, boot: str | None, *, at_once: bool) -> None:
-        """`boot`: from now on the index is to be believed, in this boot at least. `at_once`: what was
-        written back must be on stable storage. Raises IndexDamaged and IndexFull."""
+        """Flush the index after a write-back if a flush is due, or if `at_once` is set.
+
+        If `boot` is given, first record the index as valid for that boot. Raises IndexDamaged and
+        IndexFull.
+        """
         index = self._index
         if boot is not None:
             record_trust(index, boot, self._drive)
@@ -112,13 +128,16 @@ class IndexFlusher:
         record_trust(index, boot.decode("ascii", "replace"), self._drive)
 
     def flush(self) -> None:
-        """Put all that was written to the index on stable storage. Raises IndexDamaged."""
+        """Flush the index and its write-ahead log to stable storage. Raises IndexDamaged."""
         self._flush(f"{self._path}-wal")
         self._flush(self._path)
 
     def flush_after_failure(self, boot: str, *, is_suspect: bool) -> bool:
-        """The drive has failed: whether all of the index is on stable storage. Otherwise it tells the next process
-        of this boot. `is_suspect`: that is known already."""
+        """Flush the index of a failed drive, and return whether it is all on stable storage.
+
+        If the flush fails or `is_suspect` is set, mark the index as suspect for later processes of
+        this boot.
+        """
         try:
             if not is_suspect:
                 self.flush()
@@ -141,8 +160,8 @@ class IndexFlusher:
             finally:
                 files.close(fd)
         except OSError as error:
-            # What it was to store may be lost, and no later flush would tell.
-            raise IndexDamaged(f"it could not be flushed: {error}") from error
+            # The data may be lost, and a later flush would not report that.
+            raise IndexDamaged(f"the index could not be flushed: {error}") from error
 
     def _open_index(self) -> int:
         """Return a descriptor of the index file that stays open as long as the index."""

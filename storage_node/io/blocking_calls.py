@@ -1,9 +1,9 @@
-"""Runs a drive's blocking calls in threads: a few at a time, each with a deadline.
+"""Runs a drive's blocking calls in threads, with a concurrency limit and a timeout.
 
-A disk that is stuck (a dead device, a network filesystem without its server) answers no call, and a
-call from the loop's thread would hold up every other drive with it. Here it holds at most a few
-threads, and the drive has failed when a call is late. Time in the queue does not count while calls end: then
-the disk is busy, and to drop it for that would leave its work to the others.
+A hung disk (a dead device, or a network file system without its server) never returns from a call,
+which would block every other drive if the call ran on the event loop. Here it blocks only a few
+threads, and a timeout fails the drive. Queueing time does not count while other calls are
+completing: such a disk is merely busy, and failing it would shift its load to the other drives.
 """
 
 import asyncio
@@ -16,11 +16,13 @@ from storage_node.io.offload import Offload
 T = TypeVar("T")
 
 CALLS_MAX = 4
-"""Threads that one drive may hold with such calls: with reads, and as many with others."""
+"""The number of threads that one `BlockingCalls` may occupy. A drive has one instance for reads and
+one for other calls.
+"""
 
 
 class BlockingCalls:
-    """The door of one drive. Belongs to the loop's thread."""
+    """Runs one drive's blocking calls in threads, with timeouts. Use it only on the event loop."""
 
     def __init__(
         self, offload: Offload, on_stalled: Callable[[str], None], call_seconds: float
@@ -31,20 +33,20 @@ class BlockingCalls:
         self._slots = asyncio.Semaphore(CALLS_MAX)
         self._is_stalled = False
         self._last_progress_at = 0.0
-        """When a call last began or ended."""
+        """The time at which a call last started or finished."""
 
     async def __call__(
         self, what: str, work: Callable[[], T], unwanted: Callable[[T], None] | None = None
     ) -> T:
-        """The result of `work`. One that comes when nobody waits any more goes to `unwanted`.
+        """Run `work` in a thread and return its result.
 
-        Raises what `work` raises, and TimeoutError (an OSError) when it is late or something else
-        of this drive was.
+        If the caller has stopped waiting, the result is passed to `unwanted` for cleanup. Raises
+        TimeoutError (an OSError) if this call or an earlier one timed out.
         """
         if not self._is_stalled:
             await self._acquire_slot(what)
         if self._is_stalled:
-            raise OSError(errno.ETIMEDOUT, f"{what}: the drive stalls")
+            raise OSError(errno.ETIMEDOUT, f"{what} failed: the drive is stalled")
         self._last_progress_at = asyncio.get_running_loop().time()
         running = self._offload(work)
         running.add_done_callback(self._release_slot)
@@ -60,10 +62,10 @@ class BlockingCalls:
         return running.result()
 
     def run_detached(self, work: Callable[[], object]) -> None:
-        """Run it some time; nobody waits, and errors do not matter (closing of descriptors)."""
+        """Run `work` in the background and ignore its errors, for example to close a descriptor."""
         try:
             running = self._offload(work)
-        except RuntimeError:  # the node is closed, and its threads are gone
+        except RuntimeError:  # the node is closed and its thread pool is shut down
             return
         running.add_done_callback(lambda ended: _dispose(ended, None))
 

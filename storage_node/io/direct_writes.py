@@ -1,6 +1,6 @@
-"""Appends to a file in whole blocks with direct I/O, for bytes that arrive in pieces.
+"""Appends data that arrives in pieces to a file, in whole blocks and with direct I/O.
 
-Why past the page cache: see shard_file.py, which does the same for writers on this host.
+`shard_file` does the same for writers on this host, and explains why the page cache is bypassed.
 """
 
 import errno
@@ -13,21 +13,27 @@ from storage_node.io.files import FileLayer
 from storage_node.io.shard_file import BLOCK_SIZE_BYTES, O_DIRECT
 
 DIRECT_SIZE_BYTES_MIN = 256 << 10
-"""Shorter pieces go through the page cache: they are of blobs that one flush takes to the disk."""
+"""The smallest piece that is written with direct I/O. Smaller pieces belong to blobs that a single
+flush writes out.
+"""
 _COPY_SIZE_BYTES = 1 << 20
 
 
 class DirectWriter:
-    """Writes pieces of files. Threads may share one; each that writes takes a buffer of 1 MiB, which
-    is kept for the next."""
+    """Appends pieces to files with direct I/O. Thread-safe: each write borrows a pooled 1 MiB
+    buffer.
+    """
 
     def __init__(self, files: FileLayer) -> None:
         self._files = files
         self._buffers: deque[memoryview] = deque()
 
     def append(self, path: str, carried: bytes, payload: Buffer, offset: int) -> bytes:
-        """Write `carried`, which belongs at `offset`, and the payload after it; what does not fill a
-        block is given back, to be carried to the next piece. Raises OSError."""
+        """Write `carried` at `offset`, followed by `payload`. Raises OSError.
+
+        Returns the trailing bytes that do not fill a block. Pass them as `carried` in the next
+        call.
+        """
         total = len(carried) + len(payload)
         if not O_DIRECT or len(payload) < DIRECT_SIZE_BYTES_MIN or offset % BLOCK_SIZE_BYTES:
             self._write(path, [carried, payload], offset)
@@ -35,7 +41,7 @@ class DirectWriter:
         try:
             fd = self._files.open(path, os.O_WRONLY | O_DIRECT)
         except OSError as error:
-            if error.errno != errno.EINVAL:  # a filesystem without direct I/O
+            if error.errno != errno.EINVAL:  # EINVAL: the file system has no direct I/O
                 raise
             self._write(path, [carried, payload], offset)
             return b""
@@ -43,7 +49,7 @@ class DirectWriter:
             whole = total - total % BLOCK_SIZE_BYTES
             self._write_blocks(fd, carried, memoryview(payload), whole, offset)
         except OSError as error:
-            if error.errno != errno.EINVAL:  # a device with larger blocks
+            if error.errno != errno.EINVAL:  # EINVAL: the device has larger blocks
                 raise
             self._write(path, [carried, payload], offset)
             return b""

@@ -6,28 +6,32 @@ from storage_node.io.files import FileLayer
 
 
 class FdCache:
-    """Read-only descriptors by path, at most so many. For one thread."""
+    """An LRU cache of read-only file descriptors, keyed by path. Not thread-safe."""
 
     def __init__(
         self, files: FileLayer, count_max: int, close: Callable[[int], None] | None = None
     ) -> None:
-        """`close`: what closes a descriptor that is not needed any more (default: at once)."""
+        """Use `close` to close evicted descriptors. By default they are closed synchronously."""
         self._files = files
         self._count_max = count_max
         self._close = files.close if close is None else close
         self._fds: dict[str, int] = {}
         self.drop_count = 0
-        """How often a path was dropped by name: its descriptors of before must not come back."""
+        """The number of calls to `drop`. A descriptor opened before a drop may be stale and must
+        not be cached.
+        """
 
     def get(self, path: str) -> int:
-        """A descriptor, valid until the next call; -1 when the file is not open."""
+        """Return the cached descriptor of `path`, or -1. The descriptor is valid until the next
+        call.
+        """
         fd = self._fds.pop(path, -1)
         if fd >= 0:
             self._fds[path] = fd
         return fd
 
     def add(self, path: str, fd: int) -> None:
-        """Take over a descriptor that was opened elsewhere."""
+        """Cache a descriptor and take ownership of it."""
         if path in self._fds:
             self._close(fd)
             return
@@ -39,20 +43,20 @@ class FdCache:
             self._close(self._fds.pop(next(iter(self._fds))))
 
     def drop(self, path: str) -> None:
-        """Close that file, if it is open."""
+        """Close and evict the descriptor of `path`, if one is cached."""
         self.drop_count += 1
         fd = self._fds.pop(path, -1)
         if fd >= 0:
             self._close(fd)
 
     def take_deleted(self) -> list[int]:
-        """Descriptors of files that have no name any more: their space is free once the caller has
-        closed them. Raises OSError."""
+        """Evict and return the descriptors of deleted files. The caller closes them to free the
+        space. Raises OSError.
+        """
         fds = self._fds
         deleted = [path for path, fd in fds.items() if not self._files.fstat(fd).st_nlink]
         return [fds.pop(path) for path in deleted]
 
     def close(self) -> None:
-        """Close all."""
         for path in list(self._fds):
             self.drop(path)

@@ -1,8 +1,8 @@
-"""The file layer: every system call of a drive, as a port.
+"""The file layer: an interface for every system call that a drive makes.
 
-The real implementation is thin. The test double (tests/sim/disk.py) forgets at a crash what was not
-flushed, and can fail or damage what it is told to. SQLite does its own I/O on the drive's index,
-which is why nothing depends on that file: it can be rebuilt.
+The real implementation is a thin wrapper. The test double (tests/sim/disk.py) loses unflushed data
+in a crash, and can inject errors and corruption. SQLite does its own I/O on the drive's index, so
+nothing depends on that file: it can be rebuilt.
 """
 
 import errno
@@ -16,129 +16,111 @@ from storage_node.interface import Buffer
 from storage_node.io.uninitialized_memory import allocate_buffer
 
 JOIN_SIZE_BYTES_MAX = 64 << 10
-"""Buffers of so little in all are joined before they are written."""
+"""Buffers up to this total size are concatenated and written with a single `pwrite`."""
 IOVECS_MAX = 1024
-"""Buffers one pwritev takes on Linux (IOV_MAX)."""
+"""The maximum number of buffers in one `pwritev` call on Linux (IOV_MAX)."""
 
 
 class FileStatus(Protocol):
-    """The part of a stat result that drives look at."""
+    """The fields of a stat result that drives use."""
 
     @property
-    def st_dev(self) -> int:
-        """Device."""
-        ...
+    def st_dev(self) -> int: ...
 
     @property
-    def st_ino(self) -> int:
-        """Inode."""
-        ...
+    def st_ino(self) -> int: ...
 
     @property
-    def st_nlink(self) -> int:
-        """Names left; 0 once unlinked."""
-        ...
+    def st_nlink(self) -> int: ...
 
     @property
-    def st_size(self) -> int:
-        """Length in bytes."""
-        ...
+    def st_size(self) -> int: ...
 
 
 @dataclass(frozen=True, slots=True)
 class DiskSpace:
-    """What a filesystem has, in bytes."""
+    """The capacity and free space of a file system."""
 
     capacity_bytes: int
     free_bytes: int
 
 
 class FileLayer(Protocol):
-    """POSIX files by descriptor and path. Everything raises OSError, as the os module does."""
+    """POSIX file operations. Like the `os` module, all methods raise OSError."""
 
     def open(self, path: str, flags: int) -> int:
-        """Open (and with O_CREAT make, mode 0600) a file or a directory."""
+        """Open a file or directory. O_CREAT creates files with mode 0600."""
         ...
 
-    def close(self, fd: int) -> None:
-        """Give the descriptor back."""
-        ...
+    def close(self, fd: int) -> None: ...
 
     def lock(self, path: str) -> int:
-        """Open a file or a directory that nobody else may lock until the descriptor is closed."""
+        """Open a file or directory and hold an exclusive lock on it until the descriptor is
+        closed.
+        """
         ...
 
     def pread(self, fd: int, length: int, offset: int) -> bytes:
-        """Read up to that many bytes; fewer only at the end of the file."""
+        """Read `length` bytes. The result is shorter only at the end of the file."""
         ...
 
     def pread_cached(self, fd: int, length: int, offset: int) -> Buffer | None:
-        """Exactly that many bytes where it needs no disk; None when not all are in memory, or the
-        file ends before."""
+        """Read exactly `length` bytes from the page cache. Return None if that needs disk I/O or
+        the file is too short.
+        """
         ...
 
     def pwritev(self, fd: int, buffers: Sequence[Buffer], offset: int) -> None:
-        """Write all buffers in a row; a write that cannot be completed raises."""
+        """Write all buffers contiguously at `offset`. An incomplete write raises OSError."""
         ...
 
-    def ftruncate(self, fd: int, length: int) -> None:
-        """Cut or extend to that length."""
-        ...
+    def ftruncate(self, fd: int, length: int) -> None: ...
 
     def fdatasync(self, fd: int) -> None:
-        """Put the file's bytes, and the size needed to read them, on stable storage."""
+        """Flush the file's data, and the size needed to read it, to stable storage."""
         ...
 
     def fsync(self, fd: int) -> None:
-        """Everything about the file; for a directory its entries (fdatasync may skip those)."""
+        """Flush data and metadata. Use this for directories, whose entries fdatasync may skip."""
         ...
 
     def rename(self, source: str, target: str) -> None:
-        """Rename, replacing the target."""
+        """Rename `source`, replacing `target` if it exists."""
         ...
 
-    def unlink(self, path: str) -> None:
-        """Remove a name."""
-        ...
+    def unlink(self, path: str) -> None: ...
 
     def mkdir(self, path: str) -> None:
-        """Make a directory; its parent must exist."""
+        """Create a directory. Its parent must exist."""
         ...
 
     def listdir(self, path: str) -> list[str]:
-        """Names in a directory, in any order."""
+        """Return the names in a directory, in arbitrary order."""
         ...
 
-    def stat(self, path: str) -> FileStatus:
-        """What the name leads to."""
-        ...
+    def stat(self, path: str) -> FileStatus: ...
 
-    def fstat(self, fd: int) -> FileStatus:
-        """What the descriptor leads to."""
-        ...
+    def fstat(self, fd: int) -> FileStatus: ...
 
     def space(self, path: str) -> DiskSpace:
-        """Capacity and free bytes of the filesystem under that path."""
+        """Return the capacity and free space of the file system that holds `path`."""
         ...
 
     def sqlite_path(self, path: str) -> str:
-        """Where SQLite shall keep the database of that name."""
+        """Return the real path at which SQLite should store the database named `path`."""
         ...
 
 
 class RealFiles:
-    """The operating system's files."""
+    """The `FileLayer` implementation that calls the operating system."""
 
     def open(self, path: str, flags: int) -> int:
-        """See FileLayer."""
         return os.open(path, flags | os.O_CLOEXEC, 0o600)
 
     def close(self, fd: int) -> None:
-        """See FileLayer."""
         os.close(fd)
 
     def lock(self, path: str) -> int:
-        """See FileLayer."""
         try:
             fd = os.open(path, os.O_RDWR | os.O_CLOEXEC)  # NFS locks only what is open for writing
         except IsADirectoryError:
@@ -148,18 +130,17 @@ class RealFiles:
         except OSError as error:
             os.close(fd)
             if isinstance(error, BlockingIOError):
-                raise OSError(errno.EBUSY, "another process uses it", path) from None
+                raise OSError(errno.EBUSY, "locked by another process", path) from None
             raise
         return fd
 
     def pread(self, fd: int, length: int, offset: int) -> bytes:
-        """See FileLayer."""
         data = os.pread(fd, length, offset)
         if len(data) == length or not data:
             return data
         pieces = [data]
         got = len(data)
-        while got < length:  # a signal or the kernel's 2 GiB bound may cut a read short
+        while got < length:  # a signal or the kernel's 2 GiB limit can shorten a read
             data = os.pread(fd, length - got, offset + got)
             if not data:
                 break
@@ -168,7 +149,9 @@ class RealFiles:
         return b"".join(pieces)
 
     def pread_into(self, fd: int, buffer: bytearray | memoryview, offset: int) -> int:
-        """Fill the buffer; fewer bytes only at the end of the file."""
+        """Read into `buffer` and return the byte count, which is short only at the end of the
+        file.
+        """
         view, got = memoryview(buffer), 0
         while got < len(view):
             count = os.preadv(fd, (view[got:],), offset + got)
@@ -178,7 +161,6 @@ class RealFiles:
         return got
 
     def pread_cached(self, fd: int, length: int, offset: int) -> Buffer | None:
-        """See FileLayer."""
         buffer = allocate_buffer(length)
         try:
             got = os.preadv(fd, (buffer,), offset, os.RWF_NOWAIT)
@@ -187,15 +169,14 @@ class RealFiles:
         except OSError as error:
             if error.errno not in (errno.EOPNOTSUPP, errno.EINVAL):
                 raise
-            # A filesystem that cannot tell (tmpfs, overlay).
+            # This file system does not support RWF_NOWAIT (tmpfs, overlay).
             data = self.pread(fd, length, offset)
             return data if len(data) == length else None
         return buffer if got == length else None
 
     def pwritev(self, fd: int, buffers: Sequence[Buffer], offset: int) -> None:
-        """See FileLayer."""
         if sum(map(len, buffers)) <= JOIN_SIZE_BYTES_MAX:
-            # A short copy costs less than an entry for each buffer.
+            # Copying a little data is cheaper than an iovec for each buffer.
             data = b"".join(buffers)
             written = os.pwrite(fd, data, offset)
             if written != len(data):
@@ -218,48 +199,37 @@ class RealFiles:
             written += count
 
     def ftruncate(self, fd: int, length: int) -> None:
-        """See FileLayer."""
         os.ftruncate(fd, length)
 
     def fdatasync(self, fd: int) -> None:
-        """See FileLayer."""
         os.fdatasync(fd)
 
     def fsync(self, fd: int) -> None:
-        """See FileLayer."""
         os.fsync(fd)
 
     def rename(self, source: str, target: str) -> None:
-        """See FileLayer."""
         os.rename(source, target)
 
     def unlink(self, path: str) -> None:
-        """See FileLayer."""
         os.unlink(path)
 
     def mkdir(self, path: str) -> None:
-        """See FileLayer."""
         os.mkdir(path, 0o700)
 
     def listdir(self, path: str) -> list[str]:
-        """See FileLayer."""
         return os.listdir(path)
 
     def stat(self, path: str) -> os.stat_result:
-        """See FileLayer."""
         return os.stat(path)
 
     def fstat(self, fd: int) -> os.stat_result:
-        """See FileLayer."""
         return os.fstat(fd)
 
     def space(self, path: str) -> DiskSpace:
-        """See FileLayer."""
         facts = os.statvfs(path)
         return DiskSpace(facts.f_blocks * facts.f_frsize, facts.f_bavail * facts.f_frsize)
 
     def sqlite_path(self, path: str) -> str:
-        """See FileLayer."""
         return path
 
 
@@ -273,7 +243,7 @@ def fsync_directory(files: FileLayer, path: str) -> None:
 
 
 def exists(files: FileLayer, path: str) -> bool:
-    """Whether the name leads anywhere. Errors other than absence are raised."""
+    """Return whether `path` exists. Errors other than a missing file are raised."""
     try:
         files.stat(path)
     except (FileNotFoundError, NotADirectoryError):
@@ -282,7 +252,7 @@ def exists(files: FileLayer, path: str) -> bool:
 
 
 def read_small_file(files: FileLayer, path: str, size_bytes_max: int) -> bytes:
-    """A small file's bytes, at most so many."""
+    """Return the contents of a file, truncated to `size_bytes_max`."""
     fd = files.open(path, os.O_RDONLY)
     try:
         return files.pread(fd, size_bytes_max, 0)
@@ -291,8 +261,9 @@ def read_small_file(files: FileLayer, path: str, size_bytes_max: int) -> bytes:
 
 
 def write_atomically(files: FileLayer, directory: str, name: str, data: bytes) -> None:
-    """Write a small file so that it is either there whole or not there. Its name is durable once
-    the directory was flushed."""
+    """Replace a small file atomically. The change is durable once the caller flushes
+    `directory`.
+    """
     draft = f"{directory}/{name}.new"
     fd = files.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC)
     try:

@@ -1,7 +1,7 @@
-"""Flushes many files at once: Linux AIO, threads or inline.
+"""Flushes many files concurrently, with Linux AIO, with threads or inline.
 
-A flush that fails is reported for its file and never retried: after an error the kernel may have
-dropped the very pages, and a second flush would then succeed over lost data.
+A failed flush is reported for its file and never retried. After an error the kernel may have
+dropped the dirty pages, so a second flush would succeed although the data is lost.
 """
 
 import asyncio
@@ -21,18 +21,20 @@ _ERRNO_MAX = 4095
 
 
 class FlushTimeout(TimeoutError):
-    """It has not ended in time. It may yet end well."""
+    """A flush missed its deadline. It may still succeed later."""
 
 
 class FlushGroup:
-    """A group of flushes under way. `done` resolves when all have ended; `errors` is per file."""
+    """Flushes that were started together. `done` resolves when all have finished, and `errors` has
+    one entry per file.
+    """
 
     __slots__ = ("_began", "_loop", "_pending", "done", "errors", "seconds")
 
     def __init__(self, count: int, loop: asyncio.AbstractEventLoop) -> None:
         self.errors: list[OSError | None] = [None] * count
         self.seconds: list[float] = [0.0] * count
-        """How long each took."""
+        """The duration of each file's flush."""
         self._loop = loop
         self._began = loop.time()
         self._pending = set(range(count))
@@ -42,11 +44,11 @@ class FlushGroup:
 
     @property
     def pending_count(self) -> int:
-        """Files whose flush has not ended."""
+        """Return the number of files whose flush is still running."""
         return len(self._pending)
 
     def end(self, position: int, error: OSError | None) -> None:
-        """One file's flush has ended."""
+        """Record the result of the flush of the file at `position`."""
         if position in self._pending:
             self._pending.remove(position)
             self.seconds[position] = self._loop.time() - self._began
@@ -55,44 +57,42 @@ class FlushGroup:
                 self.done.set_result(None)
 
     def expire(self) -> None:
-        """Count what has not ended as failed: a drive that stalls must not hold up the others."""
+        """Fail all unfinished flushes, so that a stalled drive does not block the others."""
         for position in list(self._pending):
-            self.end(position, FlushTimeout(errno.ETIMEDOUT, "the flush stalled"))
+            self.end(position, FlushTimeout(errno.ETIMEDOUT, "the flush timed out"))
 
 
 class Flusher(Protocol):
-    """Puts files on stable storage."""
+    """Flushes groups of files to stable storage."""
 
     def flush(self, data: Sequence[int], whole: Sequence[int] = ()) -> FlushGroup:
-        """Call fdatasync on every file of `data`, fsync on every file or directory of `whole`."""
+        """Start an fdatasync for each descriptor in `data` and an fsync for each in `whole`."""
         ...
 
     def close(self) -> None:
-        """Give resources back; nothing may be under way."""
+        """Release the flusher's resources. No flush may be in progress."""
         ...
 
 
 class InlineFlusher:
-    """Flushes at once, one after the other: for the simulator."""
+    """A flusher for the simulator that flushes synchronously, one file at a time."""
 
     def __init__(self, files: FileLayer) -> None:
         self._files = files
 
     def flush(self, data: Sequence[int], whole: Sequence[int] = ()) -> FlushGroup:
-        """See Flusher."""
         flush = FlushGroup(len(data) + len(whole), asyncio.get_running_loop())
         for position, fd in enumerate([*data, *whole]):
             flush.end(position, _flush_one(self._files, fd, position >= len(data)))
         return flush
 
-    def close(self) -> None:
-        """See Flusher."""
+    def close(self) -> None: ...
 
 
 class ThreadFlusher:
-    """A thread for each flush: the fallback where AIO is not to be had.
+    """A flusher that uses one thread per file, for systems without AIO.
 
-    Threads are made as needed; the bound leaves room for those that a stalled drive holds.
+    Threads are created on demand. The limit leaves room for those that a stalled drive blocks.
     """
 
     def __init__(self, files: FileLayer, threads: int = 64) -> None:
@@ -100,7 +100,6 @@ class ThreadFlusher:
         self._threads = ThreadPoolExecutor(threads, "flush")
 
     def flush(self, data: Sequence[int], whole: Sequence[int] = ()) -> FlushGroup:
-        """See Flusher."""
         loop = asyncio.get_running_loop()
         flush = FlushGroup(len(data) + len(whole), loop)
 
@@ -113,15 +112,14 @@ class ThreadFlusher:
         return flush
 
     def close(self) -> None:
-        """See Flusher."""
         self._threads.shutdown(wait=False)
 
 
 class AioFlusher:
-    """Linux AIO: one system call submits the flushes of all drives, an eventfd tells their end."""
+    """A flusher that submits all flushes in one Linux AIO call and waits for them on an eventfd."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, fallback: ThreadFlusher) -> None:
-        """Raises OSError or ImportError where the machine has no AIO."""
+        """Create the AIO context. Raises OSError or ImportError if AIO is unavailable."""
         from caio import linux_aio
 
         self._operation = linux_aio.Operation
@@ -131,7 +129,6 @@ class AioFlusher:
         loop.add_reader(self._context.fileno, self._on_events)
 
     def flush(self, data: Sequence[int], whole: Sequence[int] = ()) -> FlushGroup:
-        """See Flusher."""
         flush = FlushGroup(len(data) + len(whole), self._loop)
         operations = [self._operation.fdsync(fd) for fd in data]
         operations += [self._operation.fsync(fd) for fd in whole]
@@ -142,7 +139,7 @@ class AioFlusher:
             try:
                 accepted = self._context.submit(*operations)
             except (OSError, SystemError, RuntimeError, OverflowError, ValueError, TypeError):
-                log.warning("AIO takes no flushes at present; threads do", exc_info=True)
+                log.warning("Linux AIO rejected a flush; falling back to threads", exc_info=True)
         if accepted < len(operations):
             self._flush_by_threads(flush, [*data, *whole], accepted, len(data))
         return flush
@@ -166,7 +163,7 @@ class AioFlusher:
             pass
 
     def _reap(self) -> bool:
-        """Hear of some completions; whether there may be more. A signal interrupts the system call."""
+        """Process some completions and return whether more may be pending, as after EINTR."""
         try:
             return bool(self._context.process_events())
         except SystemError as error:
@@ -175,7 +172,6 @@ class AioFlusher:
             return True
 
     def close(self) -> None:
-        """See Flusher."""
         self._loop.remove_reader(self._context.fileno)
         self._fallback.close()
 
@@ -217,10 +213,10 @@ def _flush_one(files: FileLayer, fd: int, whole: bool) -> OSError | None:
 
 
 def open_flusher(files: FileLayer) -> Flusher:
-    """The best flusher for real files on this machine."""
+    """Return an AIO flusher if this machine supports AIO, and a thread flusher otherwise."""
     fallback = ThreadFlusher(files)
     try:
         return AioFlusher(asyncio.get_running_loop(), fallback)
     except (ImportError, OSError, SystemError, NotImplementedError) as error:
-        log.warning("no Linux AIO here (%s): flushing by threads", error)
+        log.warning("Linux AIO is unavailable (%s); flushing with threads instead", error)
         return fallback

@@ -1,9 +1,9 @@
-"""Deadlines of flushes, so that a stalled drive does not block the others.
+"""Deadlines for flushes, so that a stalled drive does not block the others.
 
-What is too long depends on the others. While one drive is still at it and the rest of the same
-group have long ended, that drive is stalled; while all are slow the machine is busy, and dropping
-drives would only make it worse. What is past its deadline counts as failed, for good: the drive
-leaves the write set, and the flush is never tried again.
+A flush's deadline depends on the rest of its group. If one drive is still flushing long after the
+others have finished, that drive is stalled. If all are slow, the machine is busy, and failing
+drives would make it worse. A flush that misses its deadline has failed: the drive stops taking
+writes, and the flush is never retried.
 """
 
 import asyncio
@@ -16,25 +16,28 @@ SWEEP_SECONDS = 0.25
 
 @dataclass(frozen=True, slots=True)
 class DiskTimeouts:
-    """How long flushes of a group may take from their beginning, in seconds."""
+    """Timeouts for disk operations. Flush timeouts count from the start of the flush group."""
 
     minority_seconds: float = 5.0
-    """When at least half of the group have ended: for the rest, or `minority_factor` times as long
-    as that half took, whichever is longer."""
+    """The timeout once half of the group has finished. It is raised to `minority_factor` times the
+    duration of that half, if that is longer.
+    """
     minority_factor: float = 4.0
     some_seconds: float = 20.0
-    """When at least one has ended."""
+    """The timeout once at least one flush of the group has finished."""
     all_seconds: float = 60.0
-    """When none has."""
+    """The timeout while no flush of the group has finished."""
     bytes_per_second: float = 4 << 20
-    """Beyond that, time for as much as is to be flushed."""
+    """The slowest acceptable write rate. Each timeout is extended by the time the data takes at
+    this rate.
+    """
     call_seconds: float = 20.0
-    """For any other call to a disk."""
+    """The timeout for disk calls other than flushes."""
 
     def limit_seconds(
         self, count: int, ended: int, half_ended_seconds: float, size_bytes: int
     ) -> float:
-        """When the flushes of a group that have not ended are past their deadline."""
+        """Return the timeout for a group of `count` flushes of which `ended` have finished."""
         if ended == 0:
             limit = self.all_seconds
         elif 2 * ended < count:
@@ -52,7 +55,9 @@ class _WatchedFlush:
 
 
 class FlushWatchdog:
-    """Waits for flushes and expires those past their deadline. One a node."""
+    """Waits for flush groups and fails flushes that miss their deadline. Each node has one
+    watchdog.
+    """
 
     def __init__(self, timeouts: DiskTimeouts | None = None) -> None:
         self._timeouts = timeouts or DiskTimeouts()
@@ -61,8 +66,10 @@ class FlushWatchdog:
         self._sweeping = False
 
     async def wait(self, flush: FlushGroup, size_bytes: int = 0) -> None:
-        """Return when all of the flush's files have ended or are past their deadline.
-        `size_bytes`: roughly what the largest of them has to write."""
+        """Wait until every flush in the group has finished or timed out.
+
+        `size_bytes` is roughly the amount of data that the largest file has to write.
+        """
         if flush.done.done():
             return
         self._watched[flush] = _WatchedFlush(self._loop.time(), size_bytes)

@@ -1,6 +1,7 @@
-"""Opens files to read whose names the kernel has in memory, so that no disk is waited for.
+"""Opens files for reading only if the path lookup needs no disk I/O.
 
-Linux 5.12 and newer tell (openat2(2), RESOLVE_CACHED); elsewhere files are opened as usual.
+This uses openat2(2) with RESOLVE_CACHED, available since Linux 5.12. On other systems files are
+opened normally.
 """
 
 import ctypes
@@ -13,7 +14,7 @@ _RESOLVE_CACHED = 0x20
 
 
 class _OpenHow(ctypes.Structure):
-    """struct open_how."""
+    """The `struct open_how` argument of openat2(2)."""
 
     _fields_ = (
         ("flags", ctypes.c_uint64),
@@ -35,7 +36,7 @@ _system_call.argtypes = (
 
 
 def open_if_cached(path: str) -> int:
-    """A descriptor, or -1 when the disk would have to be asked. Raises OSError."""
+    """Open `path` for reading, or return -1 if the lookup would need disk I/O. Raises OSError."""
     fd: int = _system_call(
         _OPENAT2, _AT_FDCWD, os.fsencode(path), _OPEN_HOW, ctypes.sizeof(_OPEN_HOW)
     )

@@ -5,14 +5,14 @@ from typing import Any
 import cffi
 
 CLEARED_SIZE_BYTES_MAX = 16 << 10
-"""Up to here a bytearray is made sooner than it matters."""
+"""Buffers up to this size are ordinary bytearrays, because clearing them costs almost nothing."""
 
 _ffi = cffi.FFI()
 _new: Any = _ffi.new_allocator(should_clear_after_alloc=False)
 
 
 def allocate_buffer(size_bytes: int) -> bytearray | memoryview:
-    """A writable buffer of that size. What it holds is not defined until it has been written."""
+    """Return a writable buffer whose initial contents are undefined."""
     if size_bytes <= CLEARED_SIZE_BYTES_MAX:
         return bytearray(size_bytes)
     return memoryview(_ffi.buffer(_new("unsigned char[]", size_bytes)))

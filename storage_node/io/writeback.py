@@ -1,7 +1,7 @@
 """Starts the writeback of dirty pages early, without waiting for it.
 
-The flush that follows then finds little left to do. This is advice: it makes nothing durable, and an
-error of the disk shows at that flush, as it does for pages that the kernel wrote by itself.
+The flush that follows then has little left to do. This is only a hint: it makes nothing durable,
+and a disk error is reported by that flush, as for any other writeback.
 """
 
 import ctypes
@@ -11,7 +11,7 @@ _SYNC_FILE_RANGE_WRITE = 2
 
 
 def _load_sync_file_range() -> Callable[[int, int, int, int], int] | None:
-    """sync_file_range(2), where the C library has it (Linux)."""
+    """Return sync_file_range(2) from the C library, or None on systems other than Linux."""
     function = getattr(ctypes.CDLL(None, use_errno=True), "sync_file_range", None)
     if function is None:
         return None
@@ -24,7 +24,8 @@ _sync_file_range = _load_sync_file_range()
 
 
 def begin_writeback(descriptor: int, offset: int, length: int) -> None:
-    """Start to write `length` bytes from `offset` on; call it in a thread, since a full queue of the
-    disk makes it wait."""
+    """Start writing a byte range to disk. Call this in a thread, because it blocks while the disk's
+    queue is full.
+    """
     if _sync_file_range is not None:
         _sync_file_range(descriptor, offset, length, _SYNC_FILE_RANGE_WRITE)

@@ -1,4 +1,6 @@
-"""Reads and writes what a drive of `serve` knows about its history: its lineage file, its mark and its log."""
+"""Reads and writes the history that a drive of `serve` records: its lineage file, metadata mark and
+log.
+"""
 
 import contextlib
 import errno
@@ -51,7 +53,9 @@ def read_last_records(
 def describe_drive(
     files: FileLayer, root: str, slot: int, cluster_id: bytes, records: Sequence[LogRecord]
 ) -> MetadataCopy | None:
-    """Describe a drive whose log ends with `records`. Returns None if it has seen no metadata yet."""
+    """Summarize the history of a drive whose log ends with `records`. Returns None if it has never
+    served metadata.
+    """
     mark = read_newest_mark(files, [root], cluster_id)
     marked = BEGINNING if mark is None else HistoryPosition(mark.incarnation, mark.revision)
     runs = read_lineage(files, root, cluster_id)
@@ -60,7 +64,8 @@ def describe_drive(
     last = max(records, key=lambda record: (record.place, record.after))
     if last.run and all(run.id != last.run for run in runs):
         runs = ()  # the file is older than the log, and would make the drive look like a clone's
-    # A record proves only the revision before it: a crash may have kept the record itself from counting.
+    # A record proves only the revision before it, because a crash may have prevented its own
+    # commit.
     in_term = [record.before for record in records if record.place == last.place]
     return MetadataCopy(
         slot,
@@ -75,7 +80,9 @@ def describe_drive(
 
 
 class LineageAdmission:
-    """Keeps drives of other histories out of a running store, and writes the current run to all others."""
+    """Rejects drives from other histories of a store, and writes the current lineage to the
+    admitted drives.
+    """
 
     def __init__(
         self,
@@ -87,7 +94,9 @@ class LineageAdmission:
         rejected: Collection[MetadataCopy],
         reason: str,
     ) -> None:
-        """`rejected` are the drives that the start outvoted. `reason` tells an operator why a drive stays out."""
+        """Reject the drives in `rejected`, which were outvoted at startup. `reason` is the message
+        for the operator.
+        """
         self._files = files
         self._cluster_id = cluster_id
         self._secret = secret
@@ -99,7 +108,8 @@ class LineageAdmission:
         """Set to `MetadataLog.flushed` once this run has a log."""
 
     def check(self, root: str, slot: int) -> None:
-        """Raise ForeignContent if the drive is of another history, or went back in time during this run.
+        """Raise ForeignContent if the drive belongs to another history or lost records during this
+        run.
 
         Raises OSError.
         """

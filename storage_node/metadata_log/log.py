@@ -1,9 +1,9 @@
-"""The log of the embedded metadata on the drives of one machine.
+"""The log of the embedded metadata, stored on the drives of one machine (decision 0058).
 
-A record lies in the segments, beside the shards that it makes visible and under the same flush. It is cut
-into pieces, each a `RecordKind.LOG` of its own that no index knows. After a crash the segments are searched
-from their end. What a client stores could look like a piece there, so each bears a code that only who has
-the cluster key can make.
+A log record is appended to the segments together with the shards that it makes visible, and shares
+their flush. It is split into pieces, each an unindexed segment record of kind `RecordKind.LOG`.
+Recovery searches the segments backward from their end. Because object data could imitate a piece,
+each piece carries a MAC derived from the cluster key.
 """
 
 import contextlib
@@ -56,7 +56,9 @@ PIECE_SIZE_BYTES = 96 << 10
 WINDOW_SIZE_BYTES = 1 << 20
 WINDOW_SIZE_BYTES_MAX = 16 << 20
 TAIL_WINDOWS_MAX = 6
-"""Windows in which a drive of a store that has a log holds some of it."""
+"""The number of windows at the end of a drive that are searched for log records. A drive that takes
+part in the log has some there.
+"""
 _MAC_SIZE_BYTES = 16
 _PUT_RECORD_PREFIX = MAGIC + bytes([RECORD_VERSION, RecordKind.PUT])
 _STORED = Outcome.STORED
@@ -73,7 +75,9 @@ class _LogPiece(NamedTuple):
 
 
 class _SegmentWindow(NamedTuple):
-    """A part of a segment from `start` on; what begins in its first `length` bytes is there whole."""
+    """Bytes of a segment from offset `start`. Every record that starts in the first `length` bytes
+    is complete.
+    """
 
     data: bytes
     segment: int
@@ -82,12 +86,14 @@ class _SegmentWindow(NamedTuple):
 
 
 def derive_log_secret(cluster_key: bytes) -> bytes:
-    """What pieces are signed with."""
+    """Derive the key that authenticates log pieces from the cluster key."""
     return hmac.digest(cluster_key, _SECRET_LABEL, hashlib.sha256)
 
 
 class ShardCargo:
-    """Shards that are stored with a record. `outcomes` are known when `is_stored` is."""
+    """Shards that are flushed together with a metadata log record. `outcomes` and `is_stored` are
+    set after the flush.
+    """
 
     __slots__ = (
         "_offline_positions",
@@ -100,7 +106,7 @@ class ShardCargo:
     )
 
     def __init__(self, node: Node, shards: Sequence[PutShard], payload: memoryview) -> None:
-        """Of one blob, at least one. Raises ValueError for what cannot be stored."""
+        """Prepare one or more shards of a single blob. Raises ValueError for an invalid shard."""
         self._ticket = WriteTicket(len(shards), _ignore_outcomes)
         self._records, self._offline_positions = node.prepare_records(shards, payload, self._ticket)
         self.blob: bytes = shards[0].blob
@@ -109,11 +115,14 @@ class ShardCargo:
         self.outcomes = self._ticket.outcomes
 
     def take(self, ended: Callable[[], None]) -> list[PendingRecord]:
-        """What the committer is to append; `ended` is called when that is settled, and `fail_offline_shards` was called."""
+        """Return the records to submit to the committer.
+
+        `ended` is called once they are settled and `fail_offline_shards` has been called.
+        """
 
         def done(outcomes: list[Outcome]) -> None:
             self.is_stored = outcomes.count(_STORED) == len(outcomes)
-            del self._ticket  # it refers to this
+            del self._ticket  # break the reference cycle
             ended()
 
         self._ticket.done = done
@@ -121,22 +130,24 @@ class ShardCargo:
         return parts
 
     def fail_offline_shards(self) -> None:
-        """Settle the shards whose drives are not in use."""
+        """Settle the shards whose drives are offline as failed."""
         for position in self._offline_positions:
             self._ticket.settle(position, Outcome.DRIVE_FAILED)
 
 
 def _ignore_outcomes(outcomes: list[Outcome]) -> None:
-    """Waits for them yet."""
+    """Do nothing. This is the ticket's callback until `ShardCargo.take` replaces it."""
 
 
 class MetadataLog:
-    """Appends records to the drives of a node. One record at a time."""
+    """Implements `CommitLog` by appending records to the drives of a node, one record at a time."""
 
     def __init__(
         self, node: Node, secret: bytes, copies: int, drives: int, run: bytes = b""
     ) -> None:
-        """The store has so many drives, those included that are away."""
+        """Write `copies` copies of each record. `drives` is the store's drive count, including
+        offline drives.
+        """
         self.copies = copies
         self.all_drives = drives
         self._node = node
@@ -145,11 +156,10 @@ class MetadataLog:
         self._turn = 0
         self._members: list[Slot] = []
         self.flushed: dict[int, int] = {}
-        """By slot, the revision of the last record that the drive has flushed."""
+        """The revision of the last record that each drive has flushed, by slot."""
 
     @property
     def drives(self) -> int:
-        """See CommitLog."""
         return len(self._node.log_drives())
 
     def append(
@@ -161,7 +171,6 @@ class MetadataLog:
         everywhere: bool = False,
         is_late: bool = False,
     ) -> None:
-        """See CommitLog."""
         target = OUT_OF_ORDER_LOG if is_late else (0, 0)
         if record is not None:
             node = self._node
@@ -174,14 +183,14 @@ class MetadataLog:
                 record, drives=self.all_drives, members=members, flushed=self.flushed, run=self._run
             )
         self._turn += 1
-        # A record that is sent again is older than what its drive may hold already.
+        # A resent record may be older than records that the drive already holds.
         flushed = {} if is_late else self.flushed
         one = _LogAppend(self._node, self._secret, record, cargo, done, target, flushed)
         one.begin(None if everywhere else self._turn)
 
 
 class _LogAppend:
-    """One record on its way."""
+    """The state of one log record while it is being written to the drives."""
 
     def __init__(
         self,
@@ -193,7 +202,9 @@ class _LogAppend:
         target: tuple[int, int],
         flushed: dict[int, int],
     ) -> None:
-        """Each drive that stores the record is entered in `flushed`, by its slot."""
+        """Prepare the append. Each drive that stores the record is entered in `flushed` under its
+        slot.
+        """
         self._flushed = flushed
         self._node = node
         self._target = target
@@ -206,8 +217,11 @@ class _LogAppend:
         self._left = 0
 
     def begin(self, turn: int | None) -> None:
-        """Everything goes into one group. The record goes to as many drives as it must be on, to others in
-        each turn; None: to all."""
+        """Submit the record and its shards in one commit group.
+
+        The record goes to the required number of drives, rotated by `turn`, or to all drives if
+        `turn` is None.
+        """
         parts: list[PendingRecord] = []
         self._left = len(self._cargo)
         for one in self._cargo:
@@ -216,7 +230,8 @@ class _LogAppend:
             drives = self._node.log_drives()
             flushed = {part.drive for part in parts}
             if turn is not None:
-                # Those that are flushed anyway, and each in its turn: so every drive's log is recent.
+                # Prefer drives that are flushed anyway, and rotate so that every drive has recent
+                # records.
                 shift = turn % len(drives) if drives else 0
                 drives = drives[shift:] + drives[:shift]
                 drives.sort(key=lambda d: (d.full, d not in flushed))
@@ -287,8 +302,11 @@ class _LogAppend:
 
 
 def split_into_pieces(record: LogRecord, secret: bytes) -> list[tuple[bytes, bytes, int]]:
-    """Key, payload and checksum of each. The payload: a code over the key and the rest, the piece's number
-    and how many there are, then its part of the record."""
+    """Split a log record into (key, payload, checksum) pieces.
+
+    A payload holds a MAC over the key and the rest, the piece's number, the piece count, and a
+    slice of the record.
+    """
     data = encode_record(record)
     is_first = record.before == record.after
     key = encode_log_key(LogKey(record.before, record.term, record.after, is_first))
@@ -316,9 +334,12 @@ def read_tail(
     *,
     windows_max: int | None = None,
 ) -> list[LogRecord]:
-    """The records at the end of a drive's log, back to one that begins at that revision or before. `on_bad_block`
-    is told of places that the disk cannot read. `windows_max` limits how far back the search goes. Raises
-    OSError."""
+    """Return the records at the end of a drive's log, back to one that starts at or before
+    `revision`.
+
+    `on_bad_block` is called when unreadable blocks are skipped. `windows_max` limits how far back
+    the search goes. Raises OSError.
+    """
 
     def pread(fd: int, length: int, offset: int) -> bytes:
         try:
@@ -349,7 +370,9 @@ def read_tail(
 
 
 def read_newest_incarnation(files: FileLayer, root: str, secret: bytes) -> int:
-    """That of the last records of a drive's log; 0: there is none near its end. Raises OSError."""
+    """Return the metadata incarnation of a drive's last log records, or 0 if none is near its end.
+    Raises OSError.
+    """
     for window in islice(
         _read_windows_backward(files, root, partial(pread_skipping_bad_blocks, files)),
         TAIL_WINDOWS_MAX,
@@ -367,8 +390,11 @@ def read_newest_incarnation(files: FileLayer, root: str, secret: bytes) -> int:
 def find_shards_in_tail(
     files: FileLayer, root: str, secret: bytes, blobs: Collection[bytes], before: int
 ) -> Iterator[tuple[bytes, int, int]]:
-    """Blob, index and k of those blobs' whole shards that came after the log's revision `before`: with a
-    record that begins there. What lies where the disk cannot read is passed over. Raises OSError."""
+    """Yield (blob, index, k) for the intact shards of `blobs` that were appended since log revision
+    `before`.
+
+    Unreadable blocks are skipped. Raises OSError.
+    """
     for window in _read_windows_backward(files, root, partial(pread_skipping_bad_blocks, files)):
         for at, record in _find_records(window, _PUT_RECORD_PREFIX):
             if record.key[:16] in blobs:
@@ -384,7 +410,7 @@ def find_shards_in_tail(
 def _read_windows_backward(
     files: FileLayer, root: str, pread: Callable[[int, int, int], bytes]
 ) -> Iterator[_SegmentWindow]:
-    """A drive's segments, window by window from the end."""
+    """Yield a drive's segments as windows of growing size, starting from the end."""
     size = WINDOW_SIZE_BYTES
     for segment in reversed(list_segments(files, f"{root}/{SEGMENTS}")):
         fd = files.open(f"{root}/{SEGMENTS}/{segment_name(segment)}", os.O_RDONLY)
@@ -392,7 +418,7 @@ def _read_windows_backward(
             end = files.fstat(fd).st_size
             while end > SEGMENT_HEADER_SIZE_BYTES:
                 start = max(0, end - size)
-                # Beyond the window, for what begins in it.
+                # Read past the window, to complete the records that start inside it.
                 data = pread(fd, end - start + RECORD_SIZE_BYTES_MAX, start)
                 yield _SegmentWindow(data, segment, start, end - start)
                 end, size = start, min(size * 2, WINDOW_SIZE_BYTES_MAX)
@@ -401,7 +427,7 @@ def _read_windows_backward(
 
 
 def _find_records(window: _SegmentWindow, mark: bytes) -> Iterator[tuple[int, ScannedRecord]]:
-    """The whole records that begin with that mark in the window, and where."""
+    """Yield (position, record) for the intact records in the window that start with `mark`."""
     at = window.data.find(mark)
     while 0 <= at < window.length:
         if (window.start + at) % ALIGNMENT == 0:

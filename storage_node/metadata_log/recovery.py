@@ -1,8 +1,9 @@
-"""Brings embedded metadata up to date from its log on the drives, before anybody has it open.
+"""Brings the embedded metadata up to date from its log on the drives, before the store is opened.
 
-After a power cut the metadata's file may lack the last batches; when it is lost, or an older one was put
-back, it lacks more. The log has them all. Of its last batch the drives may have a part only: it counts if the
-record is there and each blob that it needs can be read, as all that was acknowledged can.
+After a power cut, the metadata file may lack the last batches. If the file was lost or restored
+from a backup, it lacks more. The log has them all, but its last batch may be incomplete. That batch
+counts if its record exists and all its blobs are readable, which holds for every acknowledged
+batch.
 """
 
 import logging
@@ -25,8 +26,12 @@ _NO_TERM = TermId(0, 0)
 
 @dataclass(frozen=True, slots=True)
 class LogTail:
-    """The end of the log, from where the metadata's file or its copy ends (`since`), as the drives tell it.
-    `offline` are those that cannot be read, `partly_readable` those of `roots` that cannot be read everywhere."""
+    """The metadata log records on the drives after `since`, the position of the metadata file or
+    snapshot.
+
+    `offline` lists the unreadable drives. `partly_readable` lists the drives in `roots` that have
+    bad blocks.
+    """
 
     files: FileLayer
     roots: Sequence[str]
@@ -40,33 +45,39 @@ class LogTail:
 
     @property
     def drives_needed(self) -> int:
-        """How many drives must come back before the log can be believed: they may hold the last records
-        alone."""
+        """Return how many offline drives must come back before the log can be trusted.
+
+        The offline drives may hold the only copies of the last records.
+        """
         last = max(self.records, key=lambda record: (record.place, record.after), default=None)
         if last is None:
             return 0
-        if last.is_short:  # each drive that was there has it, and DIR
+        if last.is_short:  # the metadata file and every drive that was online have it
             place, revision = self.since.place or _NO_TERM, self.since.revision
             is_in_file = place >= last.place and revision >= last.after
             return 0 if is_in_file else max(0, last.copies - len(self.roots))
-        # Drives that were added since have no part in it. What one hides nobody can bring back, but others that
-        # are away may have it.
+        # Drives added since then hold no records. Records in bad blocks cannot be recovered, but
+        # offline drives may have copies.
         away = last.drives - len(self.roots)
         if last.members and self.slots and not self._has_gap():
             away = len(set(last.members) - {self.slots[root] for root in self.roots})
         return max(0, min(away, away + len(self.partly_readable) - last.copies + 1))
 
     def _has_gap(self) -> bool:
-        """Whether earlier records are missing. They may be on drives that have since left the log."""
+        """Return whether earlier records are missing. They may be on drives that have since left
+        the log.
+        """
         place = self.since.place or _NO_TERM
         return follow_log(self.records, self.since.revision, place, lambda _: True).is_broken
 
     def follow(self, revision: int, place: TermId) -> LogEnd:
-        """Where it leads from there."""
+        """Return the records to apply to metadata that is at the given revision and term."""
         return follow_log(self.records, revision, place, self._is_whole)
 
     def _is_whole(self, record: LogRecord) -> bool:
-        """Whether every blob that came with a record can be read."""
+        """Return whether every blob that was written with a log record has enough shards to be
+        read.
+        """
         needed = set(record.needs)
         there: dict[bytes, set[int]] = {}
         least: dict[bytes, int] = {}
@@ -78,15 +89,19 @@ class LogTail:
                 least[blob] = k
         lost = [blob for blob in needed if len(there.get(blob, ())) < least.get(blob, 1)]
         if lost:
-            log.warning("the last batch of the metadata was never finished: it is left out")
+            log.warning(
+                "the last metadata batch was interrupted before it was acknowledged; discarding it"
+            )
         return not lost
 
 
 def read_log(
     files: FileLayer, paths: Sequence[str], here: Sequence[str], secret: bytes, since: LogPosition
 ) -> LogTail:
-    """What the drives `here`, of all those at `paths`, hold of the log from there on. Nobody may write to them
-    meanwhile."""
+    """Read the metadata log after `since` from the online drives `here`.
+
+    `paths` lists all drives of the store. No process may write to them during the call.
+    """
     place = since.place or _NO_TERM
     partly: set[str] = set()
 
@@ -95,7 +110,7 @@ def read_log(
             passed_over = partial(partly.add, root)
             return read_tail(files, root, secret, place.incarnation, since.revision, passed_over)
         except OSError as error:
-            log.warning("the metadata's log on %s cannot be read: %s", root, error)
+            log.warning("cannot read the metadata log on drive %s: %s", root, error)
             return None
 
     with ThreadPoolExecutor(max(1, len(here))) as threads:
@@ -107,13 +122,15 @@ def read_log(
 
 
 def read_log_incarnation(files: FileLayer, here: Sequence[str], secret: bytes) -> int:
-    """The latest life of the metadata that left a log on these drives; 0: there is none."""
+    """Return the newest metadata incarnation that wrote a log to these drives, or 0 if there is
+    none.
+    """
     newest = 0
     for root in here:
         try:
             newest = max(newest, read_newest_incarnation(files, root, secret))
         except OSError as error:
-            log.warning("the metadata's log on %s cannot be read: %s", root, error)
+            log.warning("cannot read the metadata log on drive %s: %s", root, error)
     return newest
 
 
@@ -124,13 +141,17 @@ def bring_up_to_date(
     has_log: Callable[[], bool],
     report_progress: Callable[[str], None] = log.info,
 ) -> LogPosition | None:
-    """Apply what the log has beyond the file. Where that is not possible, how much of the file is worth
-    keeping: up to that revision. `require_drives` raises when too many drives are missing, `has_log` tells whether the
-    drives hold a log of the same life of the metadata, or a later one. `report_progress` hears of an upgrade of the file
-    that takes long. Raises sqlite3.Error."""
+    """Apply the log records that the metadata file lacks. Raises sqlite3.Error.
+
+    Returns None on success. If the file cannot be updated, returns the position up to which it is
+    still valid. `require_drives` raises if too many drives are offline. `has_log` returns whether
+    the drives hold a log of this or a later incarnation. `report_progress` receives messages during
+    a long format upgrade.
+    """
     since = read_position(path)
     if since is None or since.place is None:
-        # From before the store had a log: put back, or about to get one.
+        # The file predates the log: it was restored from a backup, or the store is about to start a
+        # log.
         return LogPosition(0, None) if has_log() else None
     found = read(since)
     require_drives(found)
@@ -140,13 +161,15 @@ def bring_up_to_date(
     if end.is_broken:
         return since
     if end.records:
-        log.warning("%d batches of the metadata are read from the drives", len(end.records))
+        log.warning("recovering %d metadata batches from the drives", len(end.records))
     apply_records(path, end.records, end.newest, report_progress)
     return None
 
 
 def is_log_ahead(path: str, read: Callable[[LogPosition], LogTail]) -> bool:
-    """Whether the log has more than a file of a store that was stopped. Raises sqlite3.Error."""
+    """Return whether the log on the drives is ahead of a stopped store's metadata file. Raises
+    sqlite3.Error.
+    """
     since = read_position(path)
     if since is None or since.place is None:
         return False
@@ -159,8 +182,11 @@ def is_log_ahead(path: str, read: Callable[[LogPosition], LogTail]) -> bool:
 def fill_from_log(
     draft: MetadataDraft, found: LogTail, since: LogPosition, is_wanted: Callable[[KeyValue], bool]
 ) -> int | None:
-    """Go on in a draft, which holds the metadata of that revision, with all that the log has since; up to which
-    revision it leads. None where the log does not begin there, or has a gap. What leases hold is left out."""
+    """Apply the log records after `since` to a draft that holds the metadata at that position.
+
+    Returns the resulting revision, or None if the log does not reach back to `since` or has a gap.
+    Keys with leases are skipped.
+    """
     assert since.place is not None
     end = found.follow(since.revision, since.place)
     if not end.is_begun or end.is_broken:

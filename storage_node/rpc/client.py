@@ -1,4 +1,4 @@
-"""A storage node over RPC: the node port as remote calls."""
+"""The RPC client for a storage node."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -42,26 +42,33 @@ _read_counters: MessageDecoder[dict[str, Any]] = MessageDecoder(dict[str, Any])
 
 TIMEOUT_SECONDS = 30.0
 SLOW_TIMEOUT_SECONDS = 120.0
-"""For verbs that may have to read or flush much."""
+"""The timeout for requests that may have to read or flush a lot of data."""
 
 
 _NEVER_BACKGROUND = frozenset({NodeVerb.REPORTS, NodeVerb.STATS, NodeVerb.ABORT})
-"""Short, and what health and status are told by."""
+"""Requests that never get background priority, because they are short and health checks depend on
+them.
+"""
 
 
 class _UnknownVerb(PeerUnavailable):
-    """The node is of an earlier version."""
+    """The node runs an earlier version that does not support the request."""
 
 
 class NodeClient:
-    """NodePort over one connection. Everything a broken or late peer causes is PeerUnavailable."""
+    """Implements `NodeInterface` over one RPC connection. Connection failures and timeouts raise
+    PeerUnavailable.
+    """
 
     shares_files = True
-    """Whether the node's files can be written by this process: then staged shards have a path."""
+    """Whether this process can write the node's files directly. If so, staged shards have a
+    path.
+    """
 
     background = False
-    """Set for a process whose work must wait for that of clients: all its calls that read, write
-    or look for shards then yield to theirs."""
+    """Whether reads, writes and lookups get background priority, so that they yield to S3
+    clients.
+    """
 
     def __init__(self, rpc: RpcClient) -> None:
         self._rpc = rpc
@@ -85,12 +92,11 @@ class NodeClient:
             )
         except RemoteError as error:
             kind = _UnknownVerb if error.code == ErrorCode.UNKNOWN_VERB else PeerUnavailable
-            raise kind(f"the node refused {verb.name}: {error.message}") from error
+            raise kind(f"the node rejected {verb.name}: {error.message}") from error
 
     async def put(
         self, shards: Sequence[PutShard], payload: Sequence[Buffer], *, background: bool = False
     ) -> tuple[Outcome, ...]:
-        """See NodePort."""
         message = wire.encode(shards)
         reply = await self._call(NodeVerb.PUT, message, payload, background=background)
         return wire.decode_outcomes(reply.header, len(shards))
@@ -98,7 +104,6 @@ class NodeClient:
     async def open(
         self, shards: Sequence[tuple[DriveId, ShardId]], *, background: bool = False
     ) -> tuple[StagedShard | Outcome, ...]:
-        """See NodePort."""
         reply = await self._call(
             NodeVerb.OPEN, wire.encode(_shard_tuples(shards)), background=background
         )
@@ -112,7 +117,6 @@ class NodeClient:
         return tuple(results)
 
     async def append(self, drive: DriveId, token: int, payload: Sequence[Buffer]) -> Outcome:
-        """See NodePort."""
         header = wire.encode((drive, token))
         outcome = Outcome.DONE
         if sum(map(len, payload)) <= wire.READ_SIZE_BYTES_MAX:
@@ -128,7 +132,6 @@ class NodeClient:
         return outcome
 
     async def commit(self, shards: Sequence[CommitShard]) -> tuple[Outcome, ...]:
-        """See NodePort."""
         message = [(s.drive, s.token, s.envelope, s.length) for s in shards]
         reply = await self._call(
             NodeVerb.COMMIT, wire.encode(message), timeout_seconds=SLOW_TIMEOUT_SECONDS
@@ -136,11 +139,10 @@ class NodeClient:
         return wire.decode_outcomes(reply.header, len(shards))
 
     async def abort(self, shards: Sequence[tuple[DriveId, int]]) -> None:
-        """See NodePort."""
         await self._call(NodeVerb.ABORT, wire.encode(list(shards)))
 
     async def get(self, reads: Sequence[GetShard]) -> tuple[Buffer | Outcome, ...]:
-        """See NodePort. More than one message may hold is read in several."""
+        """Read byte ranges of shards, in several requests if they do not fit into one response."""
         results: list[Buffer | Outcome] = []
         batch: list[GetShard] = []
         size = 0
@@ -176,7 +178,7 @@ class NodeClient:
         reply = await self._call(NodeVerb.GET, wire.encode(message))
         sizes = _read_sizes(reply.header)
         if len(sizes) != len(reads):
-            raise ProtocolError("not the reads that were asked for")
+            raise ProtocolError("the node returned the wrong number of read results")
         results: list[Buffer | Outcome] = []
         position = 0
         for size in sizes:
@@ -186,11 +188,10 @@ class NodeClient:
             results.append(reply.payload[position : position + size])
             position += size
         if position != len(reply.payload):
-            raise ProtocolError("an answer's payload has another length than it says")
+            raise ProtocolError("the response payload does not have the declared length")
         return results
 
     async def locate(self, blobs: Sequence[BlobId]) -> tuple[tuple[ShardInfo, ...], ...]:
-        """See NodePort."""
         reply = await self._call(NodeVerb.LOCATE, wire.encode(list(blobs)))
         return tuple(
             tuple([wire.info_from_wire(info) for info in infos])
@@ -198,7 +199,9 @@ class NodeClient:
         )
 
     async def holders(self, blobs: Sequence[BlobId]) -> Sequence[Sequence[ShardHolder]]:
-        """See NodePort. A node of an earlier version is asked for all that it knows of the shards."""
+        """Return the drive and index of each blob's shards. Falls back to `locate` on older
+        nodes.
+        """
         try:
             reply = await self._call(NodeVerb.HOLDERS, wire.encode(list(blobs)))
         except _UnknownVerb:
@@ -209,7 +212,6 @@ class NodeClient:
     async def stat(
         self, shards: Sequence[tuple[DriveId, ShardId]], *, verify: bool = False
     ) -> tuple[ShardInfo | Outcome, ...]:
-        """See NodePort."""
         reply = await self._call(
             NodeVerb.STAT,
             wire.encode((_shard_tuples(shards), verify)),
@@ -218,7 +220,6 @@ class NodeClient:
         return tuple([wire.info_or_outcome_from_wire(v) for v in _read_stats(reply.header)])
 
     async def delete(self, shards: Sequence[tuple[DriveId, ShardId]]) -> tuple[Outcome, ...]:
-        """See NodePort."""
         outcomes: list[Outcome] = []
         for start in range(0, len(shards), wire.BATCH_COUNT_MAX):
             batch = shards[start : start + wire.BATCH_COUNT_MAX]
@@ -227,20 +228,25 @@ class NodeClient:
         return tuple(outcomes)
 
     async def begin_term(self, term: int) -> None:
-        """See NodePort. A node of an earlier version knows no terms, nor `delete_surplus`: it keeps
-        what is surplus until it is upgraded."""
+        """Announce a keeper's term.
+
+        An older node supports neither terms nor `delete_surplus`, and keeps surplus shards until it
+        is upgraded.
+        """
         try:
             await self._rpc.call(
                 NodeVerb.BEGIN_TERM, wire.encode(term), timeout_seconds=TIMEOUT_SECONDS
             )
         except RemoteError as error:
             if error.code != ErrorCode.UNKNOWN_VERB:
-                raise PeerUnavailable(f"the node begins no term: {error.message}") from error
+                raise PeerUnavailable(f"the node rejected the new term: {error.message}") from error
 
     async def delete_surplus(
         self, term: int, shards: Sequence[tuple[DriveId, ShardId]]
     ) -> tuple[Outcome, ...]:
-        """See NodePort. At most `BATCH_COUNT_MAX` shards."""
+        """Delete up to `BATCH_COUNT_MAX` surplus shards on behalf of the repair leader of
+        `term`.
+        """
         message = wire.encode((term, _shard_tuples(shards)))
         reply = await self._call(NodeVerb.DELETE_SURPLUS, message)
         return wire.decode_outcomes(reply.header, len(shards))
@@ -261,7 +267,6 @@ class NodeClient:
     async def list(
         self, drive: DriveId, after: ShardId | None, limit: int
     ) -> tuple[ShardInfo, ...]:
-        """See NodePort."""
         blob, index = (b"", 0) if after is None else (after.blob, after.index)
         reply = await self._call(
             NodeVerb.LIST,
@@ -272,7 +277,6 @@ class NodeClient:
         return tuple([wire.info_from_wire(info) for info in _read_infos(reply.header)])
 
     async def report_damage(self, drive: DriveId, shard: ShardId) -> None:
-        """See NodePort."""
         await self._call(
             NodeVerb.REPORT_DAMAGE,
             wire.encode((drive, shard.blob, shard.index)),
@@ -281,7 +285,6 @@ class NodeClient:
         )
 
     async def damaged(self, limit: int) -> tuple[tuple[DriveId, ShardId], ...]:
-        """See NodePort."""
         reply = await self._call(NodeVerb.DAMAGED, wire.encode(limit), background=True)
         return tuple(
             [
@@ -291,21 +294,19 @@ class NodeClient:
         )
 
     async def reports(self) -> tuple[DriveReport, ...]:
-        """See NodePort."""
         reply = await self._call(NodeVerb.REPORTS, wire.encode(wire.REPORT_FIELDS_ADDED))
         return tuple([wire.report_from_wire(report) for report in _read_reports(reply.header)])
 
     async def stats(self) -> dict[str, Any]:
-        """The node's plain counters, for metrics."""
+        """Return the node's counters, for metrics."""
         return _read_counters((await self._call(NodeVerb.STATS, wire.encode(None))).header)
 
     async def close(self) -> None:
-        """See NodePort."""
         await self._rpc.close()
 
 
 class RemoteNodeClient(NodeClient):
-    """NodePort over TCP: large shards cross the wire."""
+    """A client for a node on another host. Large shards are sent over the TCP connection."""
 
     shares_files = False
 

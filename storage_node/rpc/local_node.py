@@ -1,10 +1,10 @@
-"""A storage node on the same host: reads files directly and asks the node for the rest.
+"""A client for a node on the same host, which reads shards directly from the drives.
 
-A shard of a segment is found by a read-only connection to its drive's index and read by a kept
-descriptor; a large one by its file. What is not found so, or looks odd in any way, is left to the
-wire: the owner knows of shards that are not written back to the index yet, and of drives that went.
-What is in memory is read at once, the rest in threads: a slow disk holds up who waits for it only.
-Nothing read here is trusted: the reader verifies it as it does everything.
+The client looks shards up through a read-only connection to each drive's index, and reads segments
+and shard files through cached descriptors. If a shard is not found or anything looks wrong, it
+falls back to RPC, because only the node knows about recent index changes and failed drives. Cached
+data is read inline and the rest in threads, so a slow disk delays only its own readers. The caller
+must verify all data, as with any read.
 """
 
 import asyncio
@@ -50,40 +50,49 @@ from storage_node.io.uninitialized_memory import allocate_buffer
 from storage_node.rpc.client import NodeClient
 
 DRIVE_FILES_MAX = 32
-"""Descriptors kept open a drive."""
+"""The most descriptors cached per drive."""
 DIRECT_READ_SIZE_BYTES_MAX = 2 << 20
 CACHED_LOCATIONS_MAX = 4096
-"""Shards in segments whose place is remembered, a drive: some 2 MiB."""
+"""The most shard locations cached per drive, which take about 2 MiB."""
 _ENVELOPE_SIZE_BYTES_MAX = 4096
-"""A longer envelope is not read along with the shard, so its place is not remembered."""
+"""Locations of shards with a larger envelope are not cached, because a cached read includes the
+envelope.
+"""
 READ_THREADS = 256
-"""Of a process, made as needed; each drive holds at most `blocking_calls.CALLS_MAX` of them."""
+"""The size limit of a process's read pool. Each drive occupies at most `blocking_calls.CALLS_MAX`
+threads.
+"""
 READ_BATCH_SIZE = 64
-"""Reads of one drive that a thread makes in turn."""
+"""The most reads from one drive that a thread performs in one batch."""
 READ_TIMEOUT_SECONDS = 20.0
-"""Reads that take longer: the drive is left to its owner, who judges it."""
+"""If a direct read takes longer, the client falls back to RPC and lets the node assess the
+drive.
+"""
 _FIND = "SELECT entry FROM shards WHERE key = ?"
 _LOCAL_READ_ERRORS = (OSError, *CORRUPTION_ERRORS, IndexDamaged)
 
 
 @dataclass(slots=True)
 class DirectReadStats:
-    """Reads of one drive by this process."""
+    """Counts the reads that this process made directly from one drive."""
 
     reads: int = 0
     read_bytes: int = 0
     seconds: float = 0.0
 
     def add(self, reads: int, read_bytes: int, seconds: float) -> None:
-        """Count some that went together."""
+        """Count a batch of reads."""
         self.reads += reads
         self.read_bytes += read_bytes
         self.seconds += seconds
 
 
 class _CachedLocation(NamedTuple):
-    """Where a shard lies in a segment: its record, which begins with `begins_with`, at `offset`, its
-    bytes `start` after that."""
+    """The cached location of a shard in a segment.
+
+    The record is at `offset` and starts with `begins_with`. The shard's bytes begin `start` bytes
+    into the record.
+    """
 
     path: str
     offset: int
@@ -93,7 +102,7 @@ class _CachedLocation(NamedTuple):
 
 
 class _LocalDrive:
-    """Read-only eyes on one drive's folder."""
+    """Read-only access to the index and files of one drive on this host."""
 
     def __init__(
         self, root: str, files: RealFiles, counts: DirectReadStats, apart: BlockingCalls
@@ -110,7 +119,9 @@ class _LocalDrive:
         )
 
     def read(self, shard: ShardId, offset: int, length: int) -> Buffer | None:
-        """The bytes if they are in memory. None: ask elsewhere. Raises OSError, sqlite3.Error."""
+        """Return a byte range of a shard from the page cache, or None. Raises OSError and
+        sqlite3.Error.
+        """
         span = self.find(shard, offset, length)
         if span is None:
             return None
@@ -118,8 +129,11 @@ class _LocalDrive:
         return None if fd < 0 else span.read(lambda length, at: files.pread_cached(fd, length, at))
 
     def find(self, shard: ShardId, offset: int, length: int) -> ShardSpan | None:
-        """Where the bytes lie, or None when the owner should be asked. Raises sqlite3.Error and
-        NotTheShard."""
+        """Return the file span for a byte range of a shard, or None if the index does not have the
+        shard.
+
+        Raises sqlite3.Error and ShardMismatch.
+        """
         if self._index is None:
             return None
         key = shard_key(shard.blob, shard.index)
@@ -134,18 +148,21 @@ class _LocalDrive:
         return span
 
     def find_plausible(self, read: GetShard) -> ShardSpan | None:
-        """The same, None also for an entry that can be no shard's."""
+        """Return the file span for a read, or None if the shard's index entry is missing or
+        implausible.
+        """
         try:
             return self.find(read.shard, read.offset, read.length)
         except ShardMismatch:
             return None
 
     def read_span(self, span: ShardSpan, buffer: bytearray | memoryview) -> Buffer | None:
-        """The bytes, from the disk if need be, into that buffer: in a thread. None: the owner should
-        be asked. Raises OSError."""
+        """Read a span into `buffer`, or return None if the node should be asked. Runs in a thread.
+        Raises OSError.
+        """
         try:
             fd = self._files.open(span.path, os.O_RDONLY)
-        except FileNotFoundError:  # deleted, compacted, or the folder is gone
+        except FileNotFoundError:  # deleted, compacted, or the drive is missing
             return None
         files = self._files
 
@@ -163,12 +180,12 @@ class _LocalDrive:
             files.close(fd)
 
     def read_at_cached_location(self, shard: ShardId, length: int) -> Buffer | None:
-        """The first bytes of a shard from where `find` found it before, if it is still there and in
-        memory. Raises OSError.
+        """Read the start of a shard from the location that `find` cached, if the data is in the
+        page cache.
 
-        Segments are compacted, and their numbers may come again: so the record is read from its
-        beginning, which names the shard. One that was damaged there and lies elsewhere since is found
-        after `forget`.
+        Segments are compacted and their ids can be reused, so this checks the record header, which
+        names the shard. If the shard was damaged and rewritten elsewhere, call `forget` first.
+        Raises OSError.
         """
         key = shard_key(shard.blob, shard.index)
         place = self._locations.get(key)
@@ -191,14 +208,16 @@ class _LocalDrive:
         return None
 
     def _descriptor(self, path: str) -> int:
-        """Valid until the next call; -1 when the disk would have to be asked for it. Raises OSError."""
+        """Return a descriptor that is valid until the next call, or -1 if opening would need disk
+        I/O. Raises OSError.
+        """
         fd = self._fds.get(path)
         if fd < 0 and (fd := open_if_cached(path)) >= 0:
             self._fds.add(path, fd)
         return fd
 
     def forget(self, shard: ShardId) -> None:
-        """Look for it in the index the next time."""
+        """Drop a shard's cached location, so that the next read consults the index."""
         self._locations.pop(shard_key(shard.blob, shard.index), None)
 
     def _remember(self, key: bytes, span: ShardSpan, entry: IndexEntry) -> None:
@@ -220,13 +239,15 @@ class _LocalDrive:
         return path
 
     def release_deleted(self) -> None:
-        """Let go of files that were deleted since they were read, apart: the last who closes a file
-        waits until its space is free. Raises OSError."""
+        """Close the cached descriptors of deleted files. Raises OSError.
+
+        They are closed in a thread, because the last close of a file blocks until its space is
+        freed.
+        """
         for fd in self._fds.take_deleted():
             self.calls.run_detached(partial(self._files.close, fd))
 
     def close(self) -> None:
-        """Give connection and descriptors back."""
         self._fds.close()
         index, self._index = self._index, None
         if index is not None:
@@ -234,7 +255,9 @@ class _LocalDrive:
 
 
 class LocalNodeClient(NodeClient):
-    """NodePort for gateways on the node's own host."""
+    """A node client for gateways on the node's host, which reads from the drives directly when it
+    can.
+    """
 
     def __init__(self, rpc: RpcClient) -> None:
         super().__init__(rpc)
@@ -243,19 +266,20 @@ class LocalNodeClient(NodeClient):
         self._drives: dict[DriveId, _LocalDrive] = {}
         self._needs_refresh = True
         self.direct_reads: dict[DriveId, DirectReadStats] = {}
-        """What was read without the owner, by drive."""
+        """Statistics of the reads that bypassed the node, by drive."""
 
     def get_now(self, reads: Sequence[GetShard]) -> tuple[Buffer | None, ...]:
-        """What can be read without waiting; None: ask with `get`. Never raises."""
+        """Read from the page cache without blocking. A result of None means that the caller must
+        use `get`. Never raises.
+        """
         return tuple([self._read_now(read) for read in reads])
 
     def forget(self, drive: DriveId, shard: ShardId) -> None:
-        """What was read of the shard fails its checksum: look for it anew."""
+        """Drop the cached location of a shard whose data failed its checksum."""
         if (known := self._drives.get(drive)) is not None:
             known.forget(shard)
 
     async def get(self, reads: Sequence[GetShard]) -> tuple[Buffer | Outcome, ...]:
-        """See NodePort."""
         if self._needs_refresh:
             await self.reports()
         by_drive: dict[DriveId, list[int]] = {}
@@ -294,7 +318,7 @@ class LocalNodeClient(NodeClient):
             if data is None:
                 data = drive.read(read.shard, read.offset, read.length)
         except (FileNotFoundError, ShardMismatch):
-            return None  # deleted, compacted, damaged, or the folder is gone: the owner knows
+            return None  # deleted, compacted, damaged or offline: the node knows which
         except _LOCAL_READ_ERRORS:
             self._disable_direct_reads(read.drive, drive)
             return None
@@ -305,15 +329,18 @@ class LocalNodeClient(NodeClient):
     async def _read_in_thread(
         self, drive_id: DriveId, reads: Sequence[GetShard]
     ) -> Sequence[Buffer | None]:
-        """One thread reads them in turn."""
+        """Perform reads from one drive sequentially in a thread. Reads that need the node return
+        None.
+        """
         drive = self._drives.get(drive_id)
-        if drive is None:  # given up meanwhile
+        if drive is None:  # direct reads were disabled in the meantime
             return [None] * len(reads)
         began = monotonic()
         try:
             spans = [drive.find_plausible(read) for read in reads]
 
-            # Made here: what threads allocate lies in an arena of theirs, which keeps what others free.
+            # Allocate on the loop's thread: each worker thread has its own malloc arena, which
+            # would retain the freed memory.
             places = [
                 None if span is None else (span, allocate_buffer(span.skip + span.length))
                 for span in spans
@@ -331,13 +358,15 @@ class LocalNodeClient(NodeClient):
         return found
 
     def _disable_direct_reads(self, drive_id: DriveId, drive: _LocalDrive) -> None:
-        """Leave this drive to its owner until its next report."""
+        """Send this drive's reads through the node until the next drive report."""
         if self._drives.get(drive_id) is drive:
             self._drop(drive_id)
         self._needs_refresh = True
 
     async def reports(self) -> tuple[DriveReport, ...]:
-        """See NodePort. Also where this client learns where drives lie."""
+        """Return the node's drive reports, and use them to update the set of directly readable
+        drives.
+        """
         reports = await super().reports()
         self._needs_refresh = False
         readable = {r.drive: r.path for r in reports if r.condition in READABLE}
@@ -348,16 +377,16 @@ class LocalNodeClient(NodeClient):
             if drive_id not in self._drives and self._is_local(drive_id, path):
                 try:
                     counts = self.direct_reads.setdefault(drive_id, DirectReadStats())
-                    # A read that is late raises, and is dealt with where it does.
+                    # A timeout raises in the reader, which handles it.
                     apart = BlockingCalls(self._threads, lambda _: None, READ_TIMEOUT_SECONDS)
                     self._drives[drive_id] = _LocalDrive(path, self._files, counts, apart)
-                except sqlite3.Error:  # not on this host, or just going
+                except sqlite3.Error:  # the drive is not on this host, or is going offline
                     continue
         self._release_deleted()
         return reports
 
     def _release_deleted(self) -> None:
-        """One drive at each report: all have their turn."""
+        """Close the deleted files of one drive. Successive calls rotate through the drives."""
         if not self._drives:
             return
         drive_id = next(iter(self._drives))
@@ -368,14 +397,15 @@ class LocalNodeClient(NodeClient):
             self._disable_direct_reads(drive_id, drive)
 
     def _is_local(self, drive_id: DriveId, path: str) -> bool:
-        """Whether that folder is this drive. On one machine there is no other."""
+        """Return whether `path` is the given drive in this process, which always holds on a single
+        machine.
+        """
         return True
 
     def _drop(self, drive_id: DriveId) -> None:
         self._drives.pop(drive_id).close()
 
     async def close(self) -> None:
-        """See NodePort."""
         for drive_id in list(self._drives):
             self._drop(drive_id)
         self._threads.close()
@@ -383,14 +413,16 @@ class LocalNodeClient(NodeClient):
 
 
 class SameHostNodeClient(LocalNodeClient):
-    """NodePort over TCP for a process that runs under the node's own kernel, though maybe in another
-    container or as another user: only drives whose folder is there, bears the drive's identity and
-    can be written are reached by their files, the others over the wire."""
+    """A TCP client for a node on the same kernel, possibly in another container or under another
+    user.
+
+    A drive is accessed directly only if its directory is visible, has the right identity and is
+    writable. Other drives are accessed over RPC.
+    """
 
     async def open(
         self, shards: Sequence[tuple[DriveId, ShardId]], *, background: bool = False
     ) -> tuple[StagedShard | Outcome, ...]:
-        """See NodePort."""
         return tuple(
             [
                 msgspec.structs.replace(opened, path="")

@@ -1,8 +1,8 @@
-"""The clients of a cluster's nodes, by name, as nodes register and leave.
+"""Keeps a client for each node of a cluster as nodes register and leave.
 
-A node whose lease has ended stays in `NodeDirectory`, since it may well still answer (all leases
-can be lost at once while every node is well), but not in its `live` part. A name that nobody
-registered has a client too: one that reaches nobody.
+A node whose lease has expired stays in `NodeDirectory` but not in `NodeDirectory.live`. It may
+still respond, because all leases can expire at once while every node is healthy. An unknown name
+yields a client whose calls all fail.
 """
 
 import asyncio
@@ -18,18 +18,19 @@ from storage_node.rpc.client import NodeClient
 from storage_node.rpc.wire import NodeVerb
 
 UNREGISTERED_CLIENTS_MAX = 256
-"""Clients kept of nodes that are not registered any more."""
+"""The most clients that are kept for nodes that are no longer registered."""
 
 Connect = Callable[[NodeRecord], NodeInterface]
-"""Makes a client that connects by itself."""
+"""A function that creates a client for a node. The client connects on demand."""
 
 _ConnectionKey = tuple[str, bool, str]
-"""What a client is made by: a node's address, whether it speaks TLS there, and the kernel that it shares files
-with. A node that starts again may have others."""
+"""A node's address, TLS setting and kernel boot id. The node's client is replaced when a restart
+changes any of them.
+"""
 
 
 class UnregisteredNode(NodeClient):
-    """A node of which only the name is known."""
+    """A client for a node that is not registered. Every call raises PeerUnavailable."""
 
     def __init__(self, name: str) -> None:
         self._name = name
@@ -45,12 +46,13 @@ class UnregisteredNode(NodeClient):
     ) -> Reply:
         raise PeerUnavailable(f"node {self._name} is not registered")
 
-    async def close(self) -> None:
-        """Nothing to release."""
+    async def close(self) -> None: ...
 
 
 class NodeDirectory(Mapping[str, NodeInterface]):
-    """Clients of all nodes known. Iterating is safe while nodes come and go."""
+    """Maps the names of all known nodes to clients. Iteration is safe while nodes join and
+    leave.
+    """
 
     def __init__(self, view: MembershipView, connect: Connect) -> None:
         self._view = view
@@ -58,7 +60,7 @@ class NodeDirectory(Mapping[str, NodeInterface]):
         self._clients: dict[str, tuple[_ConnectionKey, NodeInterface]] = {}
         self._closing: set[asyncio.Task[None]] = set()
         self.live = _LiveNodes(self, view)
-        """Those of nodes whose lease lives."""
+        """The clients of the nodes that hold a live lease."""
         view.changed.append(self._update_clients)
         self._update_clients()
 
@@ -76,7 +78,7 @@ class NodeDirectory(Mapping[str, NodeInterface]):
         return name in self._clients
 
     async def close(self) -> None:
-        """Release every connection."""
+        """Close all clients."""
         with suppress(ValueError):
             self._view.changed.remove(self._update_clients)
         clients, self._clients = self._clients, {}
@@ -104,7 +106,7 @@ class NodeDirectory(Mapping[str, NodeInterface]):
 
 
 class _LiveNodes(Mapping[str, NodeInterface]):
-    """The part whose lease lives."""
+    """A view of a `NodeDirectory` that lists only the nodes with a live lease."""
 
     def __init__(self, directory: NodeDirectory, view: MembershipView) -> None:
         self._directory = directory

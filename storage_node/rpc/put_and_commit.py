@@ -1,9 +1,9 @@
-"""Stores small blobs and commits their transactions: each blob's shards go with its transaction, and what
-several writers ask for at a time goes in one call.
+"""Stores a small blob's shards and commits its metadata transaction in one RPC.
 
-A blob's shards are on stable storage, all of them, before its transaction counts: the order is that of two calls,
-without the way back and forth between them. When a shard was not stored the transaction is dropped; the answer
-says what became of each shard. `put_and_commit_server` is the other side.
+All shards are on stable storage before the transaction takes effect, as with two separate calls,
+but without the round trip. If any shard is not stored, the transaction is dropped. The response
+gives each shard's outcome. Concurrent writes share one RPC. `put_and_commit_server` is the server
+side.
 """
 
 import asyncio
@@ -25,12 +25,15 @@ from storage_node.rpc.wire import MessageDecoder, NodeVerb
 
 TIMEOUT_SECONDS = 30.0
 BATCH_SIZE_BYTES = 1 << 20
-"""So much is sent at once."""
+"""A batch is sent immediately once it reaches this size."""
 
 
 class PutAndCommitMessage(msgspec.Struct, array_like=True, gc=False):
-    """The shards as in a PUT, then the transaction, then how much of the payload is theirs. New fields are added
-    at the end."""
+    """One write in a PUT_AND_COMMIT request: its shards, its transaction and its share of the
+    payload.
+
+    Add new fields at the end.
+    """
 
     shards: wire.PutMessage
     compares: tuple[Compare, ...]
@@ -40,8 +43,11 @@ class PutAndCommitMessage(msgspec.Struct, array_like=True, gc=False):
 
 
 class PutAndCommitResponse(msgspec.Struct, array_like=True, gc=False):
-    """What became of the shards and, if all were stored, of the transaction; or the code and the words of an
-    error."""
+    """The response to one write: the shard outcomes, and the transaction result if all shards were
+    stored.
+
+    On failure, `error` holds a code and a message instead.
+    """
 
     outcomes: bytes
     result: tuple[bool, int, list[Any]] | None = None
@@ -62,10 +68,11 @@ class _PendingWrite(NamedTuple):
 
 
 class PutAndCommitClient:
-    """The calling side; all shards go to the node of that name, whose process owns the metadata.
+    """Sends combined put-and-commit requests to the node whose process also owns the metadata.
 
-    What is asked for in one turn of the loop goes in one call, which costs both ends the same however many
-    writes it holds."""
+    All writes made in one event loop iteration share one RPC, whose overhead does not depend on
+    their number.
+    """
 
     def __init__(self, rpc: RpcClient, node: str) -> None:
         self.node = node
@@ -78,16 +85,18 @@ class PutAndCommitClient:
     async def put_and_commit(
         self, shards: list[PutShard], payload: Sequence[Buffer], txn: Txn
     ) -> PutAndCommitResult:
-        """What became of each shard and, if all were stored, of the transaction.
+        """Store the shards and, if all are stored, apply the transaction. Return the outcomes and
+        the result.
 
-        Raises as `Metastore.txn` does. After OutcomeUnknown nothing is known of either; after
-        another error the shards may be stored, the transaction was not applied.
+        Raises the same errors as `Metastore.txn`. After OutcomeUnknown, the state of both is
+        unknown. After any other error, the shards may be stored but the transaction was not
+        applied.
         """
         size = sum(map(len, payload))
         message = PutAndCommitMessage(shards, txn.compares, txn.success, txn.failure, size)
         told: asyncio.Future[PutAndCommitResult] = self._loop.create_future()
         self._waiting.append(_PendingWrite(message, payload, told))
-        # Envelopes bear the record, and so does the transaction.
+        # Each envelope contains the object record, and so does the transaction.
         self._waiting_bytes += size + (len(shards) + 1) * len(shards[0].envelope)
         if self._waiting_bytes >= BATCH_SIZE_BYTES:
             self._send()
@@ -111,7 +120,7 @@ class PutAndCommitClient:
 
 
 def _deliver_responses(waiting: list[_PendingWrite], call: "asyncio.Future[Reply]") -> None:
-    """Tell each what is his."""
+    """Resolve each pending write's future from the response to their shared RPC."""
     try:
         answers = _read_responses(call.result().header)
         for one, answer in zip(waiting, answers, strict=True):
@@ -126,7 +135,7 @@ def _deliver_responses(waiting: list[_PendingWrite], call: "asyncio.Future[Reply
             _fail(one, error)
     except (ProtocolError, ValueError) as error:
         for one in waiting:
-            _fail(one, ResponseLost(f"an answer that nobody here understands: {error}"))
+            _fail(one, ResponseLost(f"invalid response from the node: {error}"))
 
 
 def _fail(one: _PendingWrite, error: ResponseLost | NotSent | RemoteError) -> None:

@@ -1,4 +1,6 @@
-"""Handles `NodeVerb.PUT_AND_COMMIT`. See `put_and_commit`."""
+"""The server side of `NodeVerb.PUT_AND_COMMIT`. The `put_and_commit` module describes the
+request.
+"""
 
 from collections.abc import Mapping
 from typing import Any, Protocol
@@ -25,20 +27,20 @@ _STORED = Outcome.STORED
 
 
 class MetadataOwner(Protocol):
-    """Whoever owns the metadata (`placement.metastore.sqlite.store.SqliteOwner`)."""
+    """The part of `SqliteOwner` that the put-and-commit handler uses."""
 
     @property
     def takes_cargo(self) -> bool:
-        """Whether it has shards stored in one group with the transaction's record."""
+        """Return whether shards can be flushed in the same group as a transaction's log record."""
         ...
 
     def submit_to(self, txn: Txn, promise: TxnPromise, cargo: AttachedShards | None = None) -> None:
-        """Apply it; the promise hears of it once it is durable."""
+        """Queue a transaction. The promise is resolved once the transaction is durable."""
         ...
 
 
 class _BatchResponse:
-    """To one call, sent when there is one for each of its members."""
+    """Collects the responses to the writes in one RPC, and replies when all are known."""
 
     __slots__ = ("_left", "_responses", "request")
 
@@ -48,7 +50,7 @@ class _BatchResponse:
         self._left = count
 
     def add(self, number: int, answer: PutAndCommitResponse) -> None:
-        """That of one member."""
+        """Record the response to the write at position `number`."""
         self._responses[number] = answer
         self._left -= 1
         if self._left == 0:
@@ -56,7 +58,9 @@ class _BatchResponse:
 
 
 class _WritePromise:
-    """One writer's part of a call: is told what became of the shards, then of the transaction."""
+    """The `TxnPromise` of one write in an RPC. It combines the shard outcomes with the transaction
+    result.
+    """
 
     __slots__ = ("_batch", "_number", "outcomes")
 
@@ -66,15 +70,12 @@ class _WritePromise:
         self.outcomes = [Outcome.DRIVE_FAILED] * shards
 
     def done(self) -> bool:
-        """See Promise."""
         return not self._batch.request.open
 
     def set_result(self, result: TxnResult, /) -> None:
-        """See Promise."""
         self._reply(pack_txn_result(result))
 
     def set_exception(self, error: Exception, /) -> None:
-        """See Promise."""
         if isinstance(error, AttachedShardsLost):
             self.reply_not_stored()
             return
@@ -86,7 +87,7 @@ class _WritePromise:
         self._batch.add(self._number, PutAndCommitResponse(b"", None, told))
 
     def reply_not_stored(self) -> None:
-        """Not all shards were stored: the transaction was dropped."""
+        """Report that the transaction was dropped because some shard was not stored."""
         self._reply(None)
 
     def _reply(self, result: tuple[bool, int, list[Any]] | None) -> None:
@@ -95,10 +96,14 @@ class _WritePromise:
 
 
 def serve_put_and_commit(node: Node, owner: MetadataOwner) -> Mapping[int, Handler]:
-    """To be given to an RpcServer, with the other verbs of both."""
+    """Return the PUT_AND_COMMIT handler, for an RpcServer that also serves the node and the
+    metastore.
+    """
 
     def put_and_commit(request: Request) -> None:
-        """Answered by the committer or the owner, without a Task."""
+        """Start each write in the request. Replies come from callbacks, which avoids creating a
+        task.
+        """
         try:
             messages = wire.require_batch_size(_read_messages(request.header))
         except (ProtocolError, ValueError) as error:
@@ -115,7 +120,9 @@ def serve_put_and_commit(node: Node, owner: MetadataOwner) -> Mapping[int, Handl
             start = end
 
     def carry_out(message: PutAndCommitMessage, payload: memoryview, member: _WritePromise) -> None:
-        """Raises ValueError for what cannot be stored."""
+        """Store one write's shards and submit its transaction. Raises ValueError for an invalid
+        shard.
+        """
         shards = wire.require_batch_size(message.shards)
         txn = Txn(message.compares, message.success, message.failure)
         if shards and owner.takes_cargo:
@@ -133,7 +140,7 @@ def serve_put_and_commit(node: Node, owner: MetadataOwner) -> Mapping[int, Handl
 
         try:
             node.put(shards, payload, done)
-        except NodeBusy:  # no drive took them: the caller tries them alone then, and hears why
+        except NodeBusy:  # the client retries with a separate put, which reports the reason
             member.reply_not_stored()
 
     return {NodeVerb.PUT_AND_COMMIT: put_and_commit}

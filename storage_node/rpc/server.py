@@ -1,4 +1,4 @@
-"""RPC handlers of a storage node."""
+"""The RPC handlers of a storage node."""
 
 from collections.abc import Awaitable, Callable, Mapping
 from functools import wraps
@@ -35,7 +35,7 @@ _STAGED = "storage_node.staged"
 
 
 def serve_node(node: Node) -> Mapping[int, Handler]:
-    """Handlers by verb, to be given to an RpcServer."""
+    """Return a node's RPC handlers by verb, for an RpcServer."""
     handlers = _NodeHandlers(node)
     return {
         NodeVerb.PUT: handlers.put,
@@ -59,7 +59,7 @@ def serve_node(node: Node) -> Mapping[int, Handler]:
 
 
 def _with_error_frames(handle: Callable[[Request], Awaitable[None]]) -> Handler:
-    """Turn what the node raises into error frames."""
+    """Wrap a handler so that the node's exceptions become RPC error frames."""
 
     @wraps(handle)
     async def handler(request: Request) -> None:
@@ -78,13 +78,15 @@ def _with_error_frames(handle: Callable[[Request], Awaitable[None]]) -> Handler:
 
 
 class _NodeHandlers:
-    """Decode, do, encode."""
+    """Decodes each RPC request, calls the node and encodes the response."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
 
     def put(self, request: Request) -> None:
-        """The hot verb: answered by the committer, without a Task."""
+        """Handle PUT. This is the hot path, so the committer replies from a callback instead of a
+        task.
+        """
 
         def done(outcomes: list[Outcome]) -> None:
             request.reply(wire.encode_outcomes(outcomes))
@@ -132,7 +134,7 @@ class _NodeHandlers:
             )
         ]
         if sum(read.length for read in reads) > wire.READ_SIZE_BYTES_MAX:
-            raise ValueError("more is asked for than one answer may hold")
+            raise ValueError("the requested reads exceed the maximum response size")
         sizes: list[int] = []
         payload = []
         for part in await self._node.get(reads):
@@ -194,7 +196,9 @@ class _NodeHandlers:
         request.reply(wire.encode(self._node.stats()))
 
     def _staged_tokens(self, connection: Connection) -> set[int]:
-        """What this connection has staged; dropped when it ends."""
+        """Return the tokens of the shards staged on a connection. They are aborted when the
+        connection closes.
+        """
         tokens = connection.state.get(_STAGED)
         if tokens is None:
             tokens = connection.state[_STAGED] = set()
@@ -210,5 +214,5 @@ def _parse_shards(message: list[wire.ShardTuple]) -> list[tuple[DriveId, ShardId
         len(blob) != 16 or not 0 <= index < 256
         for _, blob, index in wire.require_batch_size(message)
     ):
-        raise ValueError("not the id of a shard")
+        raise ValueError("invalid shard id")
     return [(DriveId(drive), ShardId(BlobId(blob), index)) for drive, blob, index in message]

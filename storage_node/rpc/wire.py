@@ -1,7 +1,7 @@
-"""Messages of the storage node protocol.
+"""The messages of the storage node protocol.
 
-Each header is a version byte and MessagePack (or, for outcomes alone, one byte each). Payloads carry
-shard bytes, joined. Message fields are positional; new ones are added at the end.
+A header is a version byte followed by MessagePack, or by one byte per outcome. A payload is the
+concatenated bytes of shards. Message fields are positional, so add new ones at the end.
 """
 
 import struct
@@ -29,13 +29,15 @@ MESSAGE_VERSION = 1
 _VERSION_BYTE = bytes((MESSAGE_VERSION,))
 
 READ_SIZE_BYTES_MAX = 8 << 20
-"""Payload that one `get` or `append` asks for; larger ones are cut into several calls."""
+"""The largest payload of one GET or APPEND request. Larger transfers are split into several
+requests.
+"""
 BATCH_COUNT_MAX = 4096
-"""Shards in one message."""
+"""The most shards in one message."""
 
 
 class NodeVerb(IntEnum):
-    """Numbers 1–63 belong to the node."""
+    """The RPC verbs of a storage node. Numbers 1 to 63 are reserved for them."""
 
     PUT = 1
     OPEN = 2
@@ -52,16 +54,16 @@ class NodeVerb(IntEnum):
     REPORTS = 13
     STATS = 14
     PUT_AND_COMMIT = 15
-    """Only where one process owns the drives and the metadata (put_and_commit.py)."""
+    """Served only if one process owns both the drives and the metadata (see `put_and_commit`)."""
     BEGIN_TERM = 16
     DELETE_SURPLUS = 17
     ADOPT = 18
-    """Only of nodes of a cluster (`ops.processes.node.adoption`)."""
+    """Served only by the nodes of a cluster (see `ops.processes.node.adoption`)."""
     HOLDERS = 19
 
 
 class NodeErrorCode(IntEnum):
-    """Errors of the node's own in error frames."""
+    """The node-specific codes in RPC error frames."""
 
     BUSY = 16
     BAD_REQUEST = 17
@@ -70,36 +72,40 @@ class NodeErrorCode(IntEnum):
 
 
 ShardTuple = tuple[bytes, bytes, int]
-"""Drive, blob, index."""
+"""A shard on the wire: (drive, blob, index)."""
 PutMessage = list[PutShard]
 OpenMessage = list[ShardTuple]
 AppendMessage = tuple[bytes, int]
 CommitMessage = list[tuple[bytes, int, bytes, int]]
-"""Drive, token, envelope, length."""
+"""A COMMIT request: a list of (drive, token, envelope, length)."""
 AbortMessage = list[tuple[bytes, int]]
 GetMessage = list[tuple[bytes, bytes, int, int, int]]
-"""Drive, blob, index, offset, length."""
+"""A GET request: a list of (drive, blob, index, offset, length)."""
 LocateMessage = list[bytes]
 StatMessage = tuple[list[ShardTuple], bool]
 DeleteMessage = list[ShardTuple]
 DeleteSurplusMessage = tuple[int, list[ShardTuple]]
-"""The term, and what to delete."""
+"""A DELETE_SURPLUS request: the keeper's term and the shards to delete."""
 ListMessage = tuple[bytes, bytes, int, int]
-"""Drive, blob ("" from the start), index, limit."""
+"""A LIST request: (drive, blob, index, limit). An empty blob id lists from the start."""
 
 InfoTuple = tuple[bytes, bytes, int, int, bytes, float]
-"""Drive, blob, index, length, envelope, age in seconds."""
+"""A `ShardInfo` on the wire: (drive, blob, index, length, envelope, age in seconds)."""
 HoldersResponse = list[tuple[bytes, bytes]]
-"""Each drive with the keys of its shards, joined: blob and index, as the index has them."""
+"""A HOLDERS response: pairs of a drive id and the concatenated index keys of its shards."""
 ReportsMessage = int | None
 REPORT_FIELDS_ADDED = 3
-"""Who asks for reports says how many of the fields it knows that were added since the first version:
-`busy`, `mended`, `device`. None: none of them."""
+"""The number of report fields added since the first version: `busy`, `repairs` and `device`.
+
+A REPORTS request states how many of them the client knows. None means zero.
+"""
 _REPORT_FIELDS_FIRST = 9
 
 
 class ReportMessage(msgspec.Struct, array_like=True, gc=False):
-    """A drive's report as told. Fields are added at the end; who asks says which it knows."""
+    """A `DriveReport` on the wire. Add new fields at the end; each request states how many it
+    knows.
+    """
 
     drive: bytes
     path: str
@@ -123,39 +129,39 @@ OUTCOMES = tuple(sorted(Outcome, key=lambda outcome: outcome.value))
 _OUTCOME_BYTES = {outcome: outcome.value for outcome in Outcome}
 _STORED = Outcome.STORED
 _ALL_STORED = tuple(_VERSION_BYTE + bytes([Outcome.STORED.value]) * count for count in range(49))
-"""What nearly every put is answered, by the number of shards."""
+"""The precomputed responses to fully successful puts, indexed by shard count."""
 
 
 def encode(message: Any) -> bytes:
-    """Version byte, then MessagePack."""
+    """Encode a message as a version byte followed by MessagePack."""
     return _VERSION_BYTE + _encoder.encode(message)
 
 
 class MessageDecoder(Generic[T]):
-    """Reads one type of message."""
+    """Decodes node protocol messages of one type."""
 
     def __init__(self, message_type: Any) -> None:
         self._decoder: msgspec.msgpack.Decoder[T] = msgspec.msgpack.Decoder(message_type)
 
     def __call__(self, data: Buffer) -> T:
-        """Raises ProtocolError for anything else than such a message of this version."""
+        """Decode a message. Raises ProtocolError if it has the wrong type or version."""
         if not data or data[0] != MESSAGE_VERSION:
-            raise ProtocolError("unknown version of a node message")
+            raise ProtocolError("unknown node message version")
         try:
             return self._decoder.decode(memoryview(data)[1:])
         except msgspec.MsgspecError as error:
-            raise ProtocolError(f"not a message of this verb: {error}") from None
+            raise ProtocolError(f"malformed node message: {error}") from None
 
 
 def require_batch_size(messages: list[T]) -> list[T]:
-    """The list, if it is none too long for one message. Raises ValueError."""
+    """Return `messages` unchanged. Raises ValueError if there are more than `BATCH_COUNT_MAX`."""
     if len(messages) > BATCH_COUNT_MAX:
         raise ValueError("too many shards in one message")
     return messages
 
 
 def encode_outcomes(outcomes: "list[Outcome] | tuple[Outcome, ...]") -> bytes:
-    """One byte each, after the version."""
+    """Encode outcomes as a version byte followed by one byte each."""
     count = len(outcomes)
     if count < len(_ALL_STORED) and outcomes.count(_STORED) == count:
         return _ALL_STORED[count]
@@ -164,19 +170,18 @@ def encode_outcomes(outcomes: "list[Outcome] | tuple[Outcome, ...]") -> bytes:
 
 
 def decode_outcomes(data: Buffer, count: int) -> tuple[Outcome, ...]:
-    """Raises ProtocolError unless these are so many outcomes."""
+    """Decode exactly `count` outcomes. Raises ProtocolError for anything else."""
     if count < len(_ALL_STORED) and data == _ALL_STORED[count]:
         return (_STORED,) * count
     if len(data) != count + 1 or data[0] != MESSAGE_VERSION:
-        raise ProtocolError("not the outcomes that were asked for")
+        raise ProtocolError("the response has the wrong version or number of outcomes")
     try:
         return tuple([OUTCOMES[value] for value in data[1:]])
     except IndexError:
-        raise ProtocolError("an unknown outcome") from None
+        raise ProtocolError("the response contains an unknown outcome") from None
 
 
 def info_to_wire(info: ShardInfo) -> InfoTuple:
-    """For `locate`, `stat`, `list`."""
     return (
         info.drive,
         info.shard.blob,
@@ -188,7 +193,6 @@ def info_to_wire(info: ShardInfo) -> InfoTuple:
 
 
 def info_from_wire(fields: InfoTuple) -> ShardInfo:
-    """The other way."""
     drive, blob, index, length, envelope, age = fields
     return ShardInfo(DriveId(drive), ShardId(BlobId(blob), index), length, envelope, age)
 
@@ -196,7 +200,7 @@ def info_from_wire(fields: InfoTuple) -> ShardInfo:
 def holders_from_wire(
     answer: HoldersResponse, blobs: Sequence[BlobId]
 ) -> tuple[list[ShardHolder], ...]:
-    """For each blob who holds it. Raises ProtocolError for shards that were not asked for."""
+    """Return the holders of each blob. Raises ProtocolError if the response names other blobs."""
     found: dict[bytes, list[ShardHolder]] = {blob: [] for blob in blobs}
     try:
         for drive, keys in answer:
@@ -204,34 +208,33 @@ def holders_from_wire(
             for blob, index in _KEY.iter_unpack(keys):
                 found[blob].append((holder, index))
     except (KeyError, struct.error):
-        raise ProtocolError("not the shards that were asked for") from None
+        raise ProtocolError("the response lists shards that were not requested") from None
     return tuple([found[blob] for blob in blobs])
 
 
 def info_or_outcome_to_wire(value: ShardInfo | Outcome) -> InfoTuple | int:
-    """An outcome travels as its number."""
+    """Encode a shard's info as a tuple, or an outcome as its number."""
     return value.value if isinstance(value, Outcome) else info_to_wire(value)
 
 
 def info_or_outcome_from_wire(value: InfoTuple | int) -> ShardInfo | Outcome:
-    """The other way."""
     return outcome_from_wire(value) if isinstance(value, int) else info_from_wire(value)
 
 
 def outcome_from_wire(value: int) -> Outcome:
-    """Raises ProtocolError for an unknown number."""
+    """Return the outcome with the given number. Raises ProtocolError for an unknown number."""
     if not 0 <= value < len(OUTCOMES):
-        raise ProtocolError("an unknown outcome")
+        raise ProtocolError("the response contains an unknown outcome")
     return OUTCOMES[value]
 
 
 def staged_to_wire(value: StagedShard | Outcome) -> tuple[int, str] | int:
-    """Token and path, or the number of an outcome."""
+    """Encode a staged shard as (token, path), or an outcome as its number."""
     return value.value if isinstance(value, Outcome) else (value.token, value.path)
 
 
 def report_to_wire(report: DriveReport, *, added: int) -> tuple[object, ...]:
-    """For `reports`, of somebody who knows so many of the added fields."""
+    """Encode a drive report for a client that knows `added` of the newer fields."""
     fields = (
         report.drive,
         report.path,
@@ -250,11 +253,11 @@ def report_to_wire(report: DriveReport, *, added: int) -> tuple[object, ...]:
 
 
 def report_from_wire(message: ReportMessage) -> DriveReport:
-    """Raises ProtocolError for a condition this code does not know."""
+    """Decode a drive report. Raises ProtocolError for an unknown drive condition."""
     try:
         known = DriveCondition(message.condition)
     except ValueError:
-        raise ProtocolError(f"unknown condition of a drive: {message.condition}") from None
+        raise ProtocolError(f"unknown drive condition: {message.condition}") from None
     return DriveReport(
         DriveId(message.drive),
         message.path,

@@ -317,7 +317,7 @@ class Scene:
             if source is None or any(one.follows(source) for one in served):
                 continue
             assert part != DIR, "DIR was silently overruled"
-            assert f"drive {self.paths[part]} stays out" in self.store.output
+            assert f"drive {self.paths[part]} stays offline" in self.store.output
             untouched = fingerprint(self.paths[part])
             assert untouched.items() <= before.items(), f"the outvoted drive {part} was changed"
             self.steps.append("drive outvoted")

@@ -61,7 +61,7 @@ def serves_despite(hang, root):
         store.constants = IMPATIENT
         with hang():
             s3 = store.start(READY_SECONDS).client()
-            assert f"drive {root / 'd3'} does not respond" in store.output
+            assert f"drive {root / 'd3'} is not responding" in store.output
             assert states() == ["up", "up", "failed", "up", "up", "up"]
             s3.put_object(Bucket="pots", Key="meanwhile", Body=body)
             for key in ("before", "meanwhile"):

@@ -136,7 +136,7 @@ def test_drives_that_are_missing_or_hold_something_else_are_named_and_the_others
         stopped.start()
         before_ready = stopped.output.partition("ready http")[0]
         assert before_ready.count(f"drive {missing} is missing") == 1
-        assert before_ready.count(f"drive {foreign} stays out: {foreign} is not empty") == 1
+        assert before_ready.count(f"drive {foreign} stays offline: {foreign} is not empty") == 1
         drives = stopped.admin("status")["drives"]
         assert [drive["state"] for drive in drives] == ["up", "missing", "failed", *["up"] * 3]
         assert "is not empty" in drives[2]["reason"]

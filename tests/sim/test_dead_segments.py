@@ -28,11 +28,11 @@ def test_deletes_that_must_be_kept_are_not_compacted_again_and_again(
             world.gone.add(shard)
         for _ in range(5):
             await world.tend()
-        assert "was compacted" in caplog.text
+        assert "compacted segment" in caplog.text
         caplog.clear()
         for _ in range(5):
             await world.tend()
-        assert "was compacted" not in caplog.text
+        assert "compacted segment" not in caplog.text
         await world.die()
         lose_indexes(tmp_path)
         await world.open()

@@ -1,4 +1,4 @@
-"""Which of the transactions that wait go into the next batch of the embedded metastore."""
+"""Selects the queued transactions that go into the next batch of the embedded metastore."""
 
 from collections.abc import Callable
 from typing import Any, NamedTuple
@@ -9,14 +9,19 @@ from placement.metastore.interface import Txn
 
 BATCH_MAX = 512
 BACKGROUND_TXNS_MIN = 16
-"""So many of the keeper's transactions go with a batch, or twice as many as there are of clients, whose deletes
-leave it two each. One takes some 0.1 ms, in which clients wait."""
+"""The minimum number of background transactions allowed in a batch.
+
+The limit rises to twice the number of client transactions, because each client delete causes two
+background ones. Each transaction delays clients by about 0.1 ms.
+"""
 
 BatchWork = Callable[[int], tuple[object, list[Change]]]
 
 
 class QueuedTxn(NamedTuple):
-    """A transaction, or other work, and who is told of it. `is_background`: no client waits for it."""
+    """A queued transaction or other write, with the promise for its result. `is_background` means
+    that no client waits for it.
+    """
 
     work: Txn | BatchWork
     promise: Any
@@ -25,7 +30,7 @@ class QueuedTxn(NamedTuple):
 
 
 class AppliedTxn(NamedTuple):
-    """One of the running batch."""
+    """A transaction that was applied in the current batch but is not committed yet."""
 
     member: QueuedTxn
     result: object
@@ -33,12 +38,12 @@ class AppliedTxn(NamedTuple):
 
 
 def count_client_txns(waiting: list[QueuedTxn]) -> int:
-    """How many of these are for clients."""
+    """Return the number of transactions that clients are waiting for."""
     return len(waiting) - sum([one.is_background for one in waiting])
 
 
 def split_next_batch(waiting: list[QueuedTxn]) -> tuple[list[QueuedTxn], list[QueuedTxn]]:
-    """What goes now, and what waits on."""
+    """Split the queue into the next batch and the transactions that keep waiting."""
     duties = [one for one in waiting if one.is_background]
     allowed = max(BACKGROUND_TXNS_MIN, 2 * (len(waiting) - len(duties)))
     if len(duties) <= allowed:

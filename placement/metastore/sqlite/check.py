@@ -1,7 +1,8 @@
-"""Looks at every row of the embedded metastore: whether each is what was written, and none is missing.
+"""Verifies every row of the embedded metastore: each must match its checksum, and none may be
+missing.
 
-A search that finds nothing proves little of a damaged file. So whoever deletes what the metadata does not name
-has all rows looked at before.
+In a damaged file, a failed lookup does not prove that a key is absent. Code that deletes
+unreferenced data therefore verifies all rows first.
 """
 
 import asyncio
@@ -28,26 +29,28 @@ from placement.metastore.sqlite.tables import (
 )
 
 CHECK_BATCH_ROWS = 256
-"""Some 0.2 ms."""
+"""The number of rows verified per step, which takes about 0.2 ms."""
 CHECK_TIME_SHARE = 0.1
-"""Of the loop's time that a look takes."""
+"""The fraction of the event loop's time that a verification may use."""
 VALID_SECONDS = 60.0
 VALID_FACTOR = 10.0
-"""A look holds for so long, and at least so many times as long as it took: it costs 1 % of a processor."""
+"""A verification stays valid for this multiple of its duration, and at least `VALID_SECONDS`. That
+limits its cost to 1% of a CPU.
+"""
 _OFFLINE_BATCH_ROWS = 4096
 _PAUSE_SECONDS = 0.001
 
 
 class RowCheck:
-    """One look at all rows, a few at a time, while others may be written."""
+    """One incremental pass over all rows, which tolerates concurrent commits."""
 
     def __init__(self) -> None:
         self._next = b""
-        """It has looked at all keys before this one."""
+        """All keys below this one have been verified."""
         self.sums: Sums = {}
 
     def check_next(self, connection: sqlite3.Connection, rows: int = CHECK_BATCH_ROWS) -> bool:
-        """At the next rows; False when there are no more. Raises RowDamaged."""
+        """Verify the next rows, and return whether more may follow. Raises RowDamaged."""
         found = connection.execute(SELECT_FROM_KEY, (self._next, rows)).fetchall()
         if found:
             keys, _ = verify_rows(found)
@@ -58,57 +61,66 @@ class RowCheck:
         return len(found) == rows
 
     def apply(self, changes: Iterable[Change]) -> None:
-        """These were committed since it began."""
+        """Account for changes that were committed to already verified rows."""
         for change in changes:
             if change.key < self._next:
                 add_change(self.sums, change)
 
     def require_sums(self, sums: Sums) -> None:
-        """At the end: raise RowDamaged unless these are the sums."""
+        """Raise RowDamaged unless the checksums of the finished pass add up to `sums`."""
         for kind in self.sums.keys() | sums.keys():
             if self.sums.get(kind, 0) != sums.get(kind, 0):
-                raise RowDamaged(f"rows are missing, or too many, whose keys begin with {kind!r}")
+                raise RowDamaged(f"rows whose keys start with {kind!r} are missing or unexpected")
 
 
 class RowVerifier:
-    """What the rows of a file add up to while its owner writes, and looks at them. Belongs to the owner's
-    loop."""
+    """Maintains the checksum sums of an open metadata file, and verifies the rows against them.
+
+    Use it only on the owner's event loop.
+    """
 
     def __init__(self, path: str, facts: StoreHeader, revision: Callable[[], int]) -> None:
-        """`revision` tells what is committed. Raises RowDamaged."""
+        """Start from the sums in `facts`. `revision` returns the committed revision. Raises
+        RowDamaged.
+        """
         self._path = path
         self._header = facts
         self._sums = RowSums(facts.sums)
         self._changes: list[Change] = []
-        """Of the running transaction."""
+        """The changes of the open SQLite transaction."""
         self._revision = revision
         self._running: RowCheck | None = None
         self._lock = asyncio.Lock()
         self._valid_until = float("-inf")
 
     def apply(self, changes: Sequence[Change]) -> None:
-        """The running transaction makes these."""
+        """Record changes that the open transaction makes."""
         self._changes += changes
 
     def write(self, connection: sqlite3.Connection, revision: int) -> None:
-        """It leads to that revision."""
+        """Write the new revision and checksum sums to the header row, within the open
+        transaction.
+        """
         self._sums.apply(self._changes)
         write_header(connection, self._header._replace(revision=revision, sums=self._sums.encode()))
 
     def commit(self) -> None:
-        """It is committed."""
+        """Accept the recorded changes after the transaction has committed."""
         self._sums.commit()
         if self._running is not None:
             self._running.apply(self._changes)
         self._changes.clear()
 
     def undo(self) -> None:
-        """It was rolled back."""
+        """Discard the recorded changes after a rollback."""
         self._sums.undo()
         self._changes.clear()
 
     async def verify(self, share: float, *, afresh: bool) -> None:
-        """At all rows, unless that was done lately and need not be done `afresh`. Raises sqlite3.Error."""
+        """Verify all rows, using at most `share` of the event loop's time. Raises sqlite3.Error.
+
+        Does nothing if a recent verification is still valid, unless `afresh` is set.
+        """
         loop = asyncio.get_running_loop()
         async with self._lock:
             began = loop.time()
@@ -116,7 +128,7 @@ class RowVerifier:
                 return
             check = self._running = RowCheck()
             try:
-                # A connection of its own, for what another has read before is in its memory.
+                # Use a new connection, because an existing one would serve pages from its cache.
                 with closing(connect_to_read(self._path, cache_size_kib=64)) as connection:
                     while True:
                         at = loop.time()
@@ -133,12 +145,15 @@ class RowVerifier:
             self._valid_until = now + max(VALID_SECONDS, VALID_FACTOR * (now - began))
 
     def _check_next(self, check: RowCheck, connection: sqlite3.Connection) -> bool | None:
-        """Whether there are more rows; None while a commit is there of which the owner was not told yet."""
+        """Verify the next rows, and return whether more may follow.
+
+        Returns None if the file contains a commit that the owner has not processed yet.
+        """
         connection.execute("BEGIN")
         try:
             facts = read_header(connection)
             if facts is None or facts.revision < self._revision():
-                raise RowDamaged("the file is older than what was committed to it")
+                raise RowDamaged("the file is older than its last commit")
             if facts.revision > self._revision():
                 return None
             return check.check_next(connection)
@@ -147,7 +162,7 @@ class RowVerifier:
 
 
 def read_sums(connection: sqlite3.Connection) -> Sums:
-    """Of all rows that were just written."""
+    """Add up the stored checksums of all rows, without verifying them."""
     sums: Sums = {}
     rows = connection.execute("SELECT key, checksum FROM kv")
     while found := rows.fetchmany(_OFFLINE_BATCH_ROWS):
@@ -156,7 +171,10 @@ def read_sums(connection: sqlite3.Connection) -> Sums:
 
 
 def check_rows(connection: sqlite3.Connection) -> None:
-    """Raise RowDamaged unless a database that nobody writes has all its rows. One of format 1 cannot tell."""
+    """Verify all rows of a database that is not being written. Raises RowDamaged.
+
+    Format 1 has no checksums and always passes.
+    """
     facts = read_header(connection)
     if facts is not None and facts.sums:
         check = RowCheck()

@@ -1,5 +1,7 @@
-"""Moves the pages of the embedded metastore's WAL into its file, beside the commits. These wait only for the rest
-of a WAL that must start anew."""
+"""Checkpoints the embedded metastore's write-ahead log (WAL) in the background.
+
+Commits wait for a checkpoint only when the WAL must be reset.
+"""
 
 import asyncio
 import sqlite3
@@ -10,15 +12,19 @@ from functools import partial
 from placement.metastore.sqlite.file import DiskThread, connect
 
 CHECKPOINT_ROWS = 4_000
-"""Written between checkpoints: with one 4 KiB page a row, about 16 MiB of WAL."""
+"""The number of rows written between checkpoints. At one 4 KiB page per row, that is about 16 MiB
+of WAL.
+"""
 CHECKPOINT_ROWS_WHEN_FULL = 128
-"""The same while the disk is full: the WAL must fit into what little was kept back."""
+"""The number of rows between checkpoints on a full disk, where the WAL must fit into the released
+reserve.
+"""
 WAL_PAGES_MAX = 16_384
-"""A WAL beyond this (64 MiB) waits for its readers, so that it can start from its beginning."""
+"""Above this WAL size (64 MiB), a checkpoint waits for readers so that it can reset the WAL."""
 
 
 class Checkpointer:
-    """One at a time."""
+    """Runs the WAL checkpoints of the metadata file, one at a time."""
 
     def __init__(
         self,
@@ -26,7 +32,9 @@ class Checkpointer:
         loop: asyncio.AbstractEventLoop,
         done: Callable[[BaseException | None, bool], None],
     ) -> None:
-        """`done` is told of an error, if any, and whether commits waited."""
+        """Call `done` after each checkpoint with its error, if any, and whether it blocked
+        commits.
+        """
         self._path = path
         self._thread = DiskThread(loop)
         self._done = done
@@ -36,7 +44,10 @@ class Checkpointer:
     def begin_if_due(
         self, rows: int, disk: DiskThread, connection: sqlite3.Connection, *, scarce: bool
     ) -> bool:
-        """After a commit, with so many rows written so far; whether the next one must wait."""
+        """Start a checkpoint if one is due, and return whether the next commit must wait for it.
+
+        `rows` is the total number of rows written so far.
+        """
         new = rows - self._rows
         waits = self._is_wal_long or (scarce and new >= CHECKPOINT_ROWS_WHEN_FULL)
         if self._is_running or not (waits or new >= CHECKPOINT_ROWS):
@@ -59,12 +70,12 @@ class Checkpointer:
         self._done(error, waited)
 
     def close(self) -> None:
-        """Once the last one has ended."""
+        """Wait for the last checkpoint and stop the thread."""
         self._thread.close()
 
 
 def checkpoint(connection: sqlite3.Connection) -> None:
-    """While nobody commits. A WAL that grew large is also started anew."""
+    """Checkpoint the WAL, and reset it if it is large. No commit may be running."""
     _, pages, _ = connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
     if pages > WAL_PAGES_MAX:
         connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()

@@ -62,7 +62,9 @@ _logger = logging.getLogger("ostraka.metadata")
 
 WAITING_MAX = 16_384
 RECORD_SIZE_BYTES_MAX = 4 << 20
-"""Values that one batch writes, and one record of the log holds; a transaction may go beyond it."""
+"""The limit on the values written by one batch, and so on one log record. The last transaction may
+exceed it.
+"""
 CARGO_SIZE_BYTES_MAX = 128 << 20
 """Shards that may wait for their transactions."""
 COVERED_MIN = 100

@@ -1,5 +1,8 @@
-"""A damaged SQLite file of the embedded metastore: noticed by whoever reads it, made anew by its owner's next
-start."""
+"""Detects corruption of the embedded metastore's SQLite file.
+
+Any reader can leave a marker file. The owner checks for it at its next start and rebuilds the
+database.
+"""
 
 import contextlib
 import logging
@@ -12,21 +15,21 @@ from placement.metastore.sqlite.check import check_rows
 from placement.metastore.sqlite.rows import load_schema, reject_text
 
 DAMAGE_MARKER_SUFFIX = ".damaged"
-"""Beside the file: somebody could not read it."""
+"""The suffix of the marker file that a reader creates when it finds the database corrupt."""
 REPLACED_SUFFIX = ".older"
-"""The same: what was there before it was made anew."""
+"""The suffix under which the old database is kept after it has been rebuilt."""
 _CORRUPTION_CODES = (
     sqlite3.SQLITE_CORRUPT,
     sqlite3.SQLITE_NOTADB,
-    sqlite3.SQLITE_ERROR,  # a statement does not fit what the file says of its tables
-    sqlite3.SQLITE_READONLY,  # the file says that it is of a later version, or is not there any more
+    sqlite3.SQLITE_ERROR,  # a statement does not match the stored schema
+    sqlite3.SQLITE_READONLY,  # the file claims a newer version, or was removed
 )
 
 log = logging.getLogger("ostraka.metadata")
 
 
 def is_corruption_error(error: BaseException | None) -> bool:
-    """Whether SQLite found the file itself to be wrong."""
+    """Return whether an SQLite error indicates a corrupt database file."""
     code = getattr(error, "sqlite_errorcode", None)
     if code == sqlite3.SQLITE_IOERR_SHORT_READ:  # the write-ahead log was truncated
         return True
@@ -34,27 +37,30 @@ def is_corruption_error(error: BaseException | None) -> bool:
 
 
 def note_damage(path: str, error: BaseException) -> None:
-    """Remember it for the owner and its next start, if that is what the error says."""
+    """Create the damage marker for the database at `path` if `error` indicates corruption."""
     marker = Path(path + DAMAGE_MARKER_SUFFIX)
     if is_corruption_error(error) and not marker.exists():
-        log.critical("%s is damaged (%s): it is made anew", path, error)
+        log.critical("%s is damaged (%s); it will be rebuilt", path, error)
         with contextlib.suppress(OSError):
             marker.touch()
 
 
 def has_damage_marker(path: str) -> bool:
-    """Whether somebody could not read it."""
+    """Return whether a reader has marked the database as corrupt."""
     return os.path.exists(path + DAMAGE_MARKER_SUFFIX)
 
 
 def confirm_damage(path: str) -> bool:
-    """Whether a file that somebody could not read is damaged indeed: then all of it is looked at."""
+    """Return whether a database that has a damage marker is really corrupt.
+
+    This checks the whole file, and removes the marker if the file is intact.
+    """
     marker = Path(path + DAMAGE_MARKER_SUFFIX)
     if not marker.exists():
         return False
     try:
         with closing(sqlite3.connect(path)) as connection:
-            connection.text_factory = bytes  # it may name what is no text any more
+            connection.text_factory = bytes  # the report may quote bytes that are not UTF-8
             load_schema(connection)
             if connection.execute("PRAGMA quick_check(1)").fetchone() == (b"ok",):
                 connection.text_factory = reject_text

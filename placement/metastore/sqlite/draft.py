@@ -1,8 +1,8 @@
-"""Writes the file of an embedded metastore anew, beside the one that is there, and lets it take its place.
+"""Builds a new file for the embedded metastore next to the current one, then swaps it in.
 
-Nobody reads the draft before it is whole, so it is one transaction without a flush, and flushed in the end.
-What was there is kept under another name. After a crash in between there is either the file from before, or
-none: then whoever opens the store writes it again.
+Nothing reads the draft until it is complete, so it is written in one transaction and flushed only
+at the end. The old file is kept under another name. A crash leaves either the old file or no file,
+and in the second case the next start builds it again.
 """
 
 import contextlib
@@ -29,16 +29,20 @@ from placement.metastore.sqlite.tables import (
 )
 
 KeyChange = tuple[bytes, bytes | None]
-"""A key and its value, None when it is deleted."""
+"""A key and its new value. The value is None if the key is deleted."""
 
 _ROWS_PER_INSERT = 50
-"""That one statement puts: a statement costs as much as two rows."""
+"""The number of rows per INSERT statement. The overhead of a statement equals the cost of two
+rows.
+"""
 _SUFFIXES = ("-wal", "-shm", "")
-"""The log goes first: beside another file SQLite would take it for that one's."""
+"""The files of a database. The WAL comes first, because SQLite would apply a leftover WAL to a new
+file.
+"""
 
 
 class MetadataDraft:
-    """A new file. Methods raise MetastoreUnavailable."""
+    """A new metadata file under construction. Methods raise MetastoreUnavailable."""
 
     def __init__(self, path: str, cluster_id: bytes) -> None:
         self._path = path
@@ -60,7 +64,7 @@ class MetadataDraft:
             raise MetastoreUnavailable(f"cannot write {self._draft}: {error}") from error
 
     def apply(self, changes: Iterable[KeyChange], revision: int) -> None:
-        """Put and delete in this order, as if at that revision."""
+        """Apply puts and deletes in order, recording them all at `revision`."""
         self._revision = revision
         last = dict(changes)
         gone = [key for key, value in last.items() if value is None]
@@ -89,11 +93,12 @@ class MetadataDraft:
             raise MetastoreUnavailable(f"cannot write {self._draft}: {error}") from error
 
     def get(self, key: bytes) -> KeyValue | None:
-        """What the draft holds."""
         return SqliteReader(self._connection).get(key)
 
     def keep_log(self, place: TermId, records: Sequence[LogRecord]) -> None:
-        """The store has a log, of which these records were applied, up to that term."""
+        """Record that the store has a log on its drives, and that `records` were applied up to the
+        term `place`.
+        """
         use = LogState(self._connection)
         use.set_term(place)
         use.write_term()
@@ -101,7 +106,9 @@ class MetadataDraft:
             use.add_to_backlog(record)
 
     def finish(self, old_path: str) -> None:
-        """Take the place of the file that is there, if one is; that one is called `old_path` from now on."""
+        """Replace the current metadata file with the draft. The current file, if any, is renamed to
+        `old_path`.
+        """
         try:
             facts = read_header(self._connection)
             assert facts is not None
@@ -119,14 +126,14 @@ class MetadataDraft:
             raise MetastoreUnavailable(f"cannot write {self._path}: {error}") from error
 
     def drop(self) -> None:
-        """Give it up."""
+        """Close and delete the draft."""
         self._connection.close()
         with contextlib.suppress(OSError):
             remove_database(self._draft)
 
 
 def move_database(path: str, aside: str) -> None:
-    """Give a database with its log another name; what had that name is removed. Raises OSError."""
+    """Rename a database and its WAL, replacing any database at the new path. Raises OSError."""
     if not any(os.path.exists(path + suffix) for suffix in _SUFFIXES):
         return
     remove_database(aside)
@@ -137,7 +144,7 @@ def move_database(path: str, aside: str) -> None:
 
 
 def remove_database(path: str) -> None:
-    """Remove a database with its log. Raises OSError."""
+    """Delete a database and its WAL. Raises OSError."""
     for suffix in _SUFFIXES:
         with contextlib.suppress(FileNotFoundError):
             os.unlink(path + suffix)

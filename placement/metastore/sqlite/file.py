@@ -1,4 +1,6 @@
-"""The owner's access to its SQLite file: lock, connection, and what waits for the disk."""
+"""Low-level access to the metadata file for its owner: the lock, the connection and the disk
+thread.
+"""
 
 import asyncio
 import fcntl
@@ -18,24 +20,31 @@ _logger = logging.getLogger("ostraka.metadata")
 
 
 class TxnPromise(Protocol):
-    """Where a transaction's outcome goes, once. A future is one."""
+    """Receives the outcome of one transaction, exactly once. An asyncio future satisfies this
+    protocol.
+    """
 
     def done(self) -> bool:
-        """Whether nobody waits any more: then it is not applied, if it was not yet."""
+        """Return whether the caller has stopped waiting. If so, a transaction that is still queued
+        is skipped.
+        """
         ...
 
     def set_result(self, result: TxnResult, /) -> None:
-        """It is applied and durable."""
+        """Report that the transaction is applied and durable."""
         ...
 
     def set_exception(self, error: Exception, /) -> None:
-        """It was refused, or nobody knows."""
+        """Report that the transaction was rejected or that its outcome is unknown."""
         ...
 
 
 class SpaceUsage(NamedTuple):
-    """What the file and its WAL take, what of the file holds something, what they may take before
-    the disk is full, and whether it is full now."""
+    """The disk usage of the metadata file.
+
+    `size_bytes` includes the WAL, and `in_use_bytes` excludes free pages. `quota_bytes` is the size
+    at which the disk would be full.
+    """
 
     size_bytes: int
     in_use_bytes: int
@@ -44,7 +53,7 @@ class SpaceUsage(NamedTuple):
 
 
 def measure_space(path: str, in_use_bytes: int, *, full: bool) -> SpaceUsage:
-    """Raises MetastoreUnavailable."""
+    """Measure the disk usage of the metadata file at `path`. Raises MetastoreUnavailable."""
     try:
         size = sum([os.stat(file).st_size for file in (path, path + "-wal")])
         free = os.statvfs(path)
@@ -54,7 +63,9 @@ def measure_space(path: str, in_use_bytes: int, *, full: bool) -> SpaceUsage:
 
 
 class DiskThread:
-    """One thread for what waits for the disk; results come back to the loop in order."""
+    """A thread that runs blocking disk calls in order and reports their results to the event
+    loop.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -66,11 +77,11 @@ class DiskThread:
         self.closed = False
 
     def run(self, job: Callable[[], object], done: Callable[[BaseException | None], None]) -> None:
-        """Run a job; `done` is called on the loop with its error, if any."""
+        """Queue a job. `done` is called on the event loop with the job's exception, or None."""
         self._jobs.put((job, done))
 
     def close(self) -> None:
-        """End the thread after its last job."""
+        """Wait for the queued jobs and stop the thread."""
         self.closed = True
         self._jobs.put(None)
         self._thread.join()
@@ -84,7 +95,7 @@ class DiskThread:
 
 
 def capture_error(job: Callable[[], object]) -> BaseException | None:
-    """Run a job; its error, if any."""
+    """Run `job` and return its exception, or None if it succeeds."""
     try:
         job()
     except BaseException as error:
@@ -93,33 +104,39 @@ def capture_error(job: Callable[[], object]) -> BaseException | None:
 
 
 def log_reserve_error(error: BaseException | None) -> None:
-    """Nobody waits for the reserve."""
+    """Log a failure to create the reserve file, which has no caller to report to."""
     if error is not None:
-        _logger.error("the metadata's reserve", exc_info=error)
+        _logger.error("cannot reserve disk space for the metadata", exc_info=error)
 
 
 def commit(connection: sqlite3.Connection) -> None:
-    """`commit` gives the interpreter away, and takes it back, once; a statement does so several
-    times, and each time contends with the loop's thread. But it is silent where there is nothing to
-    commit."""
-    assert connection.in_transaction, "SQLite ended the transaction by itself"
+    """Commit the open transaction.
+
+    `Connection.commit` releases the GIL once, whereas a COMMIT statement does so several times and
+    contends with the event loop each time. It ignores a missing transaction, hence the assertion.
+    """
+    assert connection.in_transaction, "SQLite ended the transaction unexpectedly"
     connection.commit()
 
 
 def connect(path: str) -> sqlite3.Connection:
-    """For any thread, one at a time."""
+    """Open a connection that any thread may use, one thread at a time."""
     return sqlite3.connect(
         path, isolation_level=None, check_same_thread=False, cached_statements=512, timeout=2
     )
 
 
 def prepare(connection: sqlite3.Connection, path: str) -> None:
-    """Set it up as the owner's. Raises MetastoreUnavailable, sqlite3.Error."""
+    """Configure a connection as the file's only writer. Raises MetastoreUnavailable and
+    sqlite3.Error.
+    """
     os.chmod(path, 0o600)
     load_schema(connection)
     mode = connection.execute("PRAGMA journal_mode=WAL").fetchone()[0]
     if mode != "wal":
-        raise MetastoreUnavailable(f"{path}: SQLite cannot use a WAL here")
+        raise MetastoreUnavailable(
+            f"{path}: SQLite cannot use a write-ahead log on this file system"
+        )
     connection.execute("PRAGMA synchronous=FULL")
     connection.execute("PRAGMA wal_autocheckpoint=0")
     connection.execute("PRAGMA cache_size=-32768")
@@ -128,12 +145,15 @@ def prepare(connection: sqlite3.Connection, path: str) -> None:
 
 
 def repair_wal_after_crash(path: str) -> bool:
-    """Mend the log that a process left behind which did not close it. Raises MetastoreUnavailable."""
+    """Repair the WAL that an unclean shutdown left, and return whether durable commits were lost.
+
+    Raises MetastoreUnavailable.
+    """
     try:
         if not os.path.exists(path + "-wal") or not os.path.getsize(path + "-wal"):
             return False
         from placement.metastore.sqlite.wal_repair import (
-            repair_wal,  # and numpy: after a crash alone
+            repair_wal,  # imports numpy, so load it only after a crash
         )
 
         return repair_wal(path).has_lost_commits
@@ -142,7 +162,9 @@ def repair_wal_after_crash(path: str) -> bool:
 
 
 def take_lock(path: str) -> int:
-    """The lock's descriptor. Raises MetastoreUnavailable when another process holds it."""
+    """Take an exclusive lock on `path` and return its descriptor. Raises MetastoreUnavailable if it
+    is already locked.
+    """
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -153,7 +175,7 @@ def take_lock(path: str) -> int:
 
 
 def sync_directory(path: str) -> None:
-    """Make the new file's name durable."""
+    """Flush the directory that contains `path`, so that the file's name is durable."""
     descriptor = os.open(os.path.dirname(os.path.abspath(path)), os.O_RDONLY | os.O_DIRECTORY)
     try:
         os.fsync(descriptor)
@@ -162,6 +184,6 @@ def sync_directory(path: str) -> None:
 
 
 def fail_promise(promise: Any, error: Exception) -> None:
-    """Tell who still waits."""
+    """Reject a promise with `error`, unless its caller has stopped waiting."""
     if not promise.done():
         promise.set_exception(error)

@@ -1,8 +1,9 @@
-"""What an owner of embedded metadata keeps in its file about the log on the drives: the present term, and
-records that too few drives hold.
+"""The state of the log on the drives, as stored in the metadata file: the current term and the
+backlog.
 
-A record that the drives did not take, or that was made before they were open, is kept in the file with its
-transaction, which is flushed then. It goes to the drives before anything that follows it.
+The backlog holds the records that too few drives accepted, or that were made before the drives were
+open. Such a record is stored in the same flushed SQLite transaction as its changes, and is sent to
+the drives before any later record.
 """
 
 import sqlite3
@@ -52,28 +53,34 @@ _NO_TERM = TermId(0, 0)
 _SELECT_BACKLOG = (
     "SELECT before, record, checksum FROM unlogged WHERE before > ? ORDER BY before LIMIT ?"
 )
-# Each leads to where the next one begins.
+# Each record ends at the revision where the next one starts.
 _COVERED = "FROM unlogged WHERE before < (SELECT max(before) FROM unlogged WHERE before <= ?)"
 _COUNT_COVERED, _DROP_COVERED = f"SELECT count(*) {_COVERED}", f"DELETE {_COVERED}"
 
 
 class LogPosition(NamedTuple):
-    """Where a file stands that nobody has open; `place` None: its store has no log."""
+    """The revision and log term of a closed metadata file. `place` is None if the store has no
+    log.
+    """
 
     revision: int
     place: TermId | None
 
 
 def read_position(path: str) -> LogPosition | None:
-    """None for a file without metadata. One whose store has no log is not touched: its own log may have to be
-    mended first. Raises sqlite3.Error."""
+    """Return the position of the metadata file at `path`, or None if it is empty. Raises
+    sqlite3.Error.
+
+    If the store has no log on its drives, the file is left untouched, because its WAL may need
+    repair first.
+    """
     try:
         with closing(sqlite3.connect(f"{Path(path).as_uri()}?immutable=1", uri=True)) as connection:
             facts = read_header(connection)
             if facts is None or LogState(connection).place == _NO_TERM:
                 return None if facts is None else LogPosition(facts.revision, None)
     except sqlite3.DatabaseError:
-        # A checkpoint that was interrupted leaves a file that is whole only with its log.
+        # After an interrupted checkpoint, the file is consistent only together with its WAL.
         repair_wal_after_crash(path)
     with closing(sqlite3.connect(path, isolation_level=None)) as connection:
         facts = read_header(connection)
@@ -114,7 +121,7 @@ def read_file_state(
         if verifies:
             check_rows(connection)
         logged = next((record.before for record in use.read_backlog()), facts.revision)
-        # Only the present format can hold the key.
+        # Only the current format can hold the key.
         found = None if facts.format_version == 1 else SqliteReader(connection).get(key)
         return FileState(facts.revision, use.place, logged, b"" if found is None else found.value)
 
@@ -122,8 +129,10 @@ def read_file_state(
 def apply_records(
     path: str, records: Sequence[LogRecord], newest: TermId, report_progress: Callable[[str], None]
 ) -> None:
-    """Bring a file that nobody has open up to date, durably; `newest` is the term that was seen last. Records
-    that perhaps too few drives have are kept for them. Raises sqlite3.Error."""
+    """Apply log records durably to a closed metadata file. Raises sqlite3.Error.
+
+    `newest` is the latest term seen. Records that too few drives may have are added to the backlog.
+    """
     with closing(sqlite3.connect(path, isolation_level=None)) as connection:
         load_schema(connection)
         connection.execute("PRAGMA synchronous=FULL")
@@ -143,7 +152,7 @@ def apply_records(
 
 
 def apply_record(connection: sqlite3.Connection, sums: RowSums, record: LogRecord) -> None:
-    """Within a transaction. Raises sqlite3.Error."""
+    """Apply one log record within the open transaction. Raises sqlite3.Error."""
     reader = SqliteReader(connection)
     changes = [Change(key, reader.get(key), None) for key in record.deletes]
     changes += [Change(kv.key, reader.get(kv.key), kv) for kv in record.puts]
@@ -158,18 +167,25 @@ def apply_record(connection: sqlite3.Connection, sums: RowSums, record: LogRecor
 
 
 class LogState:
-    """Of one file; `has_log`: its store has a log on its drives."""
+    """Tracks the log's term and backlog in one metadata file. `has_log` is true if the store has a
+    log on its drives.
+
+    Methods that access the file raise sqlite3.Error.
+    """
 
     def __init__(self, connection: sqlite3.Connection) -> None:
-        """Raises sqlite3.Error."""
         self._connection = connection
         self.place = _NO_TERM
         self.leases: list[tuple[int, int]] = []
-        """Begun (id, seconds) and ended (id, 0) by the running transaction."""
+        """The leases that the open transaction granted, as (id, seconds), or revoked, as (id,
+        0).
+        """
         self._leases_before: list[tuple[int, int]] = []
         self._is_term_unwritten = self._is_first = False
         self._follows = self._last = 0
-        """The term that the present one goes on from, and that of the last record that counts."""
+        """The term that the current term continues from, and the term of the last committed
+        record.
+        """
         self._is_startup_term = False
         found = connection.execute("SELECT 1 FROM sqlite_master WHERE name = 'log_place'")
         self.has_log = found.fetchone() is not None
@@ -177,15 +193,19 @@ class LogState:
             self.place = _read_term(connection)
 
     def begin(self) -> None:
-        """From now on the store has a log. Raises sqlite3.Error."""
+        """Create the log's tables if the store has no log yet."""
         self._is_first = self.place == _NO_TERM
         if not self.has_log:
             self._connection.executescript(f"BEGIN IMMEDIATE; {LOG_SCHEMA} COMMIT;")
             self.has_log = True
 
     def begin_startup_term(self, number: int, revision: int) -> None:
-        """What a new process changes before it can tell the drives is a term of its own: the last one may have a
-        batch there that begins at the same revision, and was never finished. Raises sqlite3.Error."""
+        """Start a separate term for the changes that a new process makes before its drives are
+        open.
+
+        The previous term may have left an unfinished batch on the drives that starts at the same
+        revision.
+        """
         if self.place == _NO_TERM:
             return
         self._last = self.place.term
@@ -196,16 +216,16 @@ class LogState:
         self._is_startup_term = True
 
     def begin_term(self, place: TermId) -> None:
-        """That of a new process, or a later one."""
+        """Start the term `place`, or the next term if `place` is not later than the current one."""
         self._follows, self._is_startup_term = self._last, False
         self.set_term(max(place, self.place._replace(term=self.place.term + 1)))
 
     def set_term(self, place: TermId) -> None:
-        """A new term, written down with the next transaction."""
+        """Set the current term. It is written to the file with the next transaction."""
         self.place, self._is_term_unwritten = place, True
 
     def next_term(self) -> None:
-        """What the present one says of the revision that it is at never happened."""
+        """Start the next term, which voids the current term's uncommitted record on the drives."""
         self._follows = self._last
         self.set_term(self.place._replace(term=self.place.term + 1))
 
@@ -219,7 +239,7 @@ class LogState:
         *,
         is_short: bool = False,
     ) -> LogRecord:
-        """Of the running transaction."""
+        """Build the log record for the open transaction."""
         return LogRecord(
             *self.place,
             before,
@@ -234,7 +254,7 @@ class LogState:
         )
 
     def write_term(self) -> None:
-        """Within a transaction. Raises sqlite3.Error."""
+        """Write the current term within the open transaction, if it has changed."""
         if self._is_term_unwritten:
             self._connection.execute(
                 "INSERT OR REPLACE INTO log_place VALUES (0, ?, ?, ?)",
@@ -242,7 +262,7 @@ class LogState:
             )
 
     def on_commit(self, *, has_record: bool) -> None:
-        """The running transaction was."""
+        """Update the term and pending leases after the open transaction has committed."""
         if has_record:
             self.confirm_term()
             self._leases_before = []
@@ -251,12 +271,12 @@ class LogState:
         self.leases = []
 
     def confirm_term(self) -> None:
-        """File and drives know of the present term."""
+        """Note that both the file and the drives have recorded the current term."""
         self._last = self.place.term
         self._is_term_unwritten = False
 
     def add_to_backlog(self, record: LogRecord) -> None:
-        """Within a transaction: the drives have yet to get this. Raises sqlite3.Error."""
+        """Store a record that the drives still need, within the open transaction."""
         data = encode_record(record)
         self._connection.execute(
             "INSERT OR REPLACE INTO unlogged VALUES (?, ?, ?)",
@@ -264,35 +284,47 @@ class LogState:
         )
 
     def read_backlog(self) -> Iterator[LogRecord]:
-        """What the drives have yet to get, oldest first, read as it is asked for: it may be more than fits into
-        memory. Each stays of its own term: a later one may have begun behind it. Raises sqlite3.Error."""
+        """Yield the records that the drives still need, oldest first.
+
+        They are read lazily, because they may not fit into memory. Each keeps its original term,
+        because a later term may have started after it.
+        """
         last = -1
         while self.has_log and (
             rows := self._connection.execute(_SELECT_BACKLOG, (last, RECORDS_PER_FLUSH)).fetchall()
         ):
             for last, data, checksum in rows:
                 if checksum != checksum_fields(data, numbers=(last,)):
-                    raise RowDamaged("a record for the log on the drives fails its checksum")
+                    raise RowDamaged("a record in the metadata log's backlog fails its checksum")
                 yield decode_record(data)
 
     def records_to_send(self, revision: int, copies: int = 0) -> Iterator[LogRecord]:
-        """The same for so many drives, and the beginning of the term; 0: for all that are there, which are too
-        few. Raises sqlite3.Error."""
+        """Yield the backlog and then the current term's first record, each set to require `copies`
+        copies.
+
+        A `copies` of 0 means that too few drives are online, and marks the records as short.
+        """
         for record in chain(self.read_backlog(), [self.make_term_record(revision, copies)]):
             yield msgspec.structs.replace(record, copies=max(copies, 1), is_short=not copies)
 
     def count_covered(self, revision: int) -> int:
-        """How many kept records lead up to that revision at most. Raises sqlite3.Error."""
+        """Return the number of backlog records that end at or before `revision`."""
         (count,) = self._connection.execute(_COUNT_COVERED, (revision,)).fetchone()
         return int(count)
 
     def drop_covered(self, revision: int) -> None:
-        """Forget these, within a transaction. Raises sqlite3.Error."""
+        """Delete the backlog records that end at or before `revision`, within the open
+        transaction.
+        """
         self._connection.execute(_DROP_COVERED, (revision,))
 
     def add_initial_record(self, revision: int) -> None:
-        """Within the transaction that begins a store's first term: keep a record of everything, if that is
-        little. So the log of a young store tells the whole story. Raises sqlite3.Error."""
+        """Add a record of all keys to the backlog, if this is the store's first term and there are
+        few keys.
+
+        The log of a new store can then rebuild the metadata without a snapshot. Call this within a
+        transaction.
+        """
         if not self._is_first:
             return
         found = SqliteReader(self._connection).scan(
@@ -302,11 +334,11 @@ class LogState:
             self.add_to_backlog(LogRecord(*self.place, 0, revision, 1, found))
 
     def make_term_record(self, revision: int, copies: int) -> LogRecord:
-        """The first record of a term."""
+        """Build the first record of the current term, which changes no keys."""
         return LogRecord(*self.place, revision, revision, copies, follows=self._follows)
 
     def clear_backlog(self) -> None:
-        """The drives have it. Within a transaction. Raises sqlite3.Error."""
+        """Delete the backlog within the open transaction, once the drives have it."""
         self._connection.execute("DELETE FROM unlogged")
 
 
@@ -320,5 +352,5 @@ def _read_term(connection: sqlite3.Connection) -> TermId:
         return _NO_TERM
     place = TermId(*row[:2])
     if row[2] != checksum_fields(numbers=place):
-        raise RowDamaged("the row about the log on the drives fails its checksum")
+        raise RowDamaged("the row with the metadata log's term fails its checksum")
     return place

@@ -1,7 +1,7 @@
 """Reads committed metadata from the SQLite file, in any process.
 
-Every read ends its transaction before it returns, so no snapshot outlives a call. SQLite shows a
-transaction to others only once its WAL frames are synced: what is read is durable.
+Every read ends its transaction before it returns, so no snapshot outlives a call. The owner commits
+a transaction only when it is durable, so readers never see data that could be lost.
 """
 
 import contextlib
@@ -42,10 +42,14 @@ from placement.metastore.transactions import read_present, read_range
 
 
 class CommittedReader:
-    """One read-only connection. Methods raise MetastoreUnavailable when SQLite cannot read."""
+    """Reads committed metadata through one read-only connection. SQLite errors raise
+    MetastoreUnavailable.
+    """
 
     def __init__(self, path: str) -> None:
-        """Raises MetastoreUnavailable when there is no store of a readable format."""
+        """Open the file. Raises MetastoreUnavailable if it is missing, empty or in an unknown
+        format.
+        """
         self._path = path
         self._open()
 
@@ -60,7 +64,7 @@ class CommittedReader:
                 note_damage(path, error)
                 raise MetastoreUnavailable(f"cannot read {path}: {error}") from error
             if facts is None:
-                raise MetastoreUnavailable(f"{path} holds no metadata")
+                raise MetastoreUnavailable(f"{path} contains no metadata")
             undo.pop_all()
         self._file = file
         self._connection = connection
@@ -69,22 +73,24 @@ class CommittedReader:
 
     @property
     def is_current_file(self) -> bool:
-        """Whether the file that it reads still has its name."""
+        """Return whether the open file is still the one at its path."""
         return _file_id(self._path) == self._file
 
     def reopen_if_replaced(self) -> None:
-        """Its owner was started anew, and may have written the file anew: read that one then. Raises
-        MetastoreUnavailable; the next call tries again."""
+        """Reopen the file if a restarted owner has replaced it.
+
+        Raises MetastoreUnavailable, in which case the next call tries again.
+        """
         if not self.is_current_file:
             before = self._connection
             self._open()
             before.close()
 
     def get_many(self, keys: Sequence[bytes]) -> tuple[KeyValue | None, ...]:
-        """The named keys at one instant, with one statement."""
+        """Read several keys from one snapshot, with a single statement."""
         count = len(keys)
         if count > OPERATIONS_MAX:
-            raise RequestTooLarge(f"{count} keys where {OPERATIONS_MAX} are allowed")
+            raise RequestTooLarge(f"{count} keys exceed the limit of {OPERATIONS_MAX}")
         try:
             rows = self._execute(SELECT_KEYS[count], keys).fetchall()
             found = {kv.key: kv for kv in decode_rows(rows)}
@@ -96,9 +102,10 @@ class CommittedReader:
         return tuple(map(found.get, keys))
 
     def get_guarded(self, key: bytes, guard: bytes) -> GuardedValue:
-        """See `port.Guarded`."""
+        """Read a key together with the revision of the key `guard`, from one snapshot."""
         try:
-            # For bytes the module looks for an adapter first, which takes a tenth of the read.
+            # For bytes, sqlite3 first searches for an adapter, which takes a tenth of the read's
+            # time.
             names = bytearray(key), bytearray(guard)
             rows = self._execute(SELECT_GUARDED, names).fetchall()
             if not rows:
@@ -116,7 +123,7 @@ class CommittedReader:
         return guard_revision, value, revision
 
     def scan_guarded(self, key: bytes, end: bytes, limit: int, guard: bytes) -> GuardedScan:
-        """See `port.GuardedScan`."""
+        """Read a key range together with the revision of the key `guard`, from one snapshot."""
         try:
             self._execute("BEGIN")
             try:
@@ -137,11 +144,13 @@ class CommittedReader:
     def read(
         self, requests: Sequence[Range], history: History | None = None
     ) -> tuple[RangeResult, ...]:
-        """Several ranges at one instant. Those at an older revision need the owner's history."""
+        """Read several ranges from one snapshot. Reads at an older revision need the owner's
+        `history`.
+        """
         if len(requests) > OPERATIONS_MAX:
-            raise RequestTooLarge(f"{len(requests)} ranges where {OPERATIONS_MAX} are allowed")
+            raise RequestTooLarge(f"{len(requests)} ranges exceed the limit of {OPERATIONS_MAX}")
         if not all(request.key for request in requests):
-            raise ValueError("a range names no key")
+            raise ValueError("a range has an empty key")
         try:
             self._execute("BEGIN")
             try:
@@ -162,7 +171,7 @@ class CommittedReader:
             raise self._handle_read_error(error) from error
 
     def used_bytes(self) -> int:
-        """What of the file holds something; the rest is used again before the file grows."""
+        """Return the size of the file's used pages. Free pages are reused before the file grows."""
         try:
             pages = self._execute("PRAGMA page_count").fetchone()[0]
             free = self._execute("PRAGMA freelist_count").fetchone()[0]
@@ -172,22 +181,23 @@ class CommittedReader:
         return int((pages - free) * size)
 
     def _handle_read_error(self, error: sqlite3.Error) -> MetastoreUnavailable:
-        """What to raise. The file that was read may not be there any more: its owner has found it damaged, too,
-        and written it anew."""
+        """Mark the file as damaged if the error indicates that, and return the exception to raise.
+
+        If the owner has already replaced the file, reopen it instead.
+        """
         if self.is_current_file:
             note_damage(self._path, error)
         else:
-            with contextlib.suppress(MetastoreUnavailable):  # with the next read, then
+            with contextlib.suppress(MetastoreUnavailable):  # the next read retries
                 self.reopen_if_replaced()
         return MetastoreUnavailable(f"cannot read metadata: {error}")
 
     def close(self) -> None:
-        """Close the connection."""
         self._connection.close()
 
 
 def _file_id(path: str) -> tuple[int, int]:
-    """(0, 0): there is no file."""
+    """Return the device and inode of `path`, or (0, 0) if it does not exist."""
     try:
         facts = os.stat(path)
     except FileNotFoundError:

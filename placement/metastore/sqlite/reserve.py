@@ -1,8 +1,7 @@
-"""Disk space reserved for the embedded metastore, so that a full disk does not stop starts and
-deletes.
+"""Disk space reserved for the embedded metastore, so that it can start and delete on a full disk.
 
-A file beside the database holds some space. It is given up when nothing else is free: what is freed
-then serves transactions that delete, and nothing else, until there is plenty of space again.
+A file next to the database holds the space and is deleted when nothing else is free. From then on,
+only transactions that delete are accepted, until there is plenty of space again.
 """
 
 import asyncio
@@ -19,17 +18,19 @@ _log = logging.getLogger("ostraka.metadata")
 
 RESERVE_SIZE_BYTES = 4 << 20
 SCARCE_SIZE_BYTES = 1 << 20
-"""With less free than this the reserve is given up."""
+"""The reserve is released when less than this is free."""
 PLENTY_SIZE_BYTES = 32 << 20
-"""With so much free it is made, and all transactions are taken again."""
+"""With this much free space, the reserve is recreated and all transactions are accepted again."""
 MEASURE_SECONDS = 1.0
-"""How often a full disk is measured, when somebody writes."""
+"""The minimum interval between free space checks on a full disk. Writes trigger the checks."""
 PROBE_INTERVAL_SECONDS = 5.0
-"""So much later when only a trial tells: the disk has room, and does not take what is written."""
+"""The extra delay before the next check if the disk reports free space but a test allocation
+fails.
+"""
 
 
 class SpaceReserve:
-    """The reserve of one database file. On filesystems that compress zeros it holds little."""
+    """The reserve file of one database. On file systems that compress zeros, it reserves little."""
 
     def __init__(self, database: str) -> None:
         self._path = database + ".reserve"
@@ -37,24 +38,25 @@ class SpaceReserve:
 
     @property
     def is_held(self) -> bool:
-        """Whether it is there, whole."""
+        """Return whether the reserve file exists at its full size."""
         try:
             return os.stat(self._path).st_size >= RESERVE_SIZE_BYTES
         except OSError:
             return False
 
     def free_bytes(self) -> int:
-        """What is free beside it. Raises OSError."""
+        """Return the free space on the database's file system. Raises OSError."""
         facts = os.statvfs(self._directory)
         return facts.f_bavail * facts.f_frsize
 
     def has_plenty(self) -> bool:
-        """Whether a file may take `PLENTY_SIZE_BYTES`; found out by making one."""
+        """Return whether a test file of `PLENTY_SIZE_BYTES` can be allocated."""
         return self._try_allocate(PLENTY_SIZE_BYTES) is None
 
     def is_used_up(self) -> bool:
-        """Whether there is no room for a small file either, as where a quota is used up: of that the free space
-        says nothing."""
+        """Return whether even a small file cannot be allocated. This detects exhausted quotas,
+        which free space does not show.
+        """
         refusal = self._try_allocate(SCARCE_SIZE_BYTES)
         return refusal is not None and refusal.errno in NO_SPACE_ERRNOS
 
@@ -67,14 +69,17 @@ class SpaceReserve:
         return None
 
     def release(self) -> None:
-        """Give its space up."""
+        """Delete the reserve file."""
         with contextlib.suppress(FileNotFoundError):
             os.unlink(self._path)
-            _log.warning("the reserve of the metadata's disk was given up: only deletes are taken")
+            _log.warning(
+                "the metadata disk is full: its reserve was released, and only deletes are accepted"
+            )
 
     def make(self, room_bytes: int = PLENTY_SIZE_BYTES) -> None:
-        """Hold it again, if so much is free. A disk that refuses leaves us without, which is no
-        error."""
+        """Create the reserve file if `room_bytes` are free. A failure is logged and otherwise
+        ignored.
+        """
         try:
             if self.is_held or self.free_bytes() < room_bytes:
                 return
@@ -84,13 +89,15 @@ class SpaceReserve:
             finally:
                 os.close(descriptor)
         except OSError as error:
-            _log.info("no reserve can be made: %s", error)
+            _log.info("cannot reserve disk space for the metadata: %s", error)
             with contextlib.suppress(OSError):
                 os.unlink(self._path)
 
 
 def may_free_space(txn: Txn) -> bool:
-    """Whether it may delete: then it leads to more space, whatever it writes on the way."""
+    """Return whether a transaction may delete keys. Such a transaction is assumed to free space
+    overall.
+    """
     return any(
         isinstance(operation, DeleteRange)
         or (isinstance(operation, Txn) and may_free_space(operation))
@@ -99,34 +106,38 @@ def may_free_space(txn: Txn) -> bool:
 
 
 class SpaceMonitor:
-    """Whether the metadata's disk takes more than deletes. Belongs to the owner's loop."""
+    """Tracks whether the metadata disk is so full that only deletes are accepted. Use it only on
+    the owner's event loop.
+    """
 
     def __init__(self, reserve: SpaceReserve, make_reserve: Callable[[], None]) -> None:
-        """`make_reserve` is called when there is room for it again. Raises OSError."""
+        """Measure the disk. `make_reserve` is called whenever space becomes available again. Raises
+        OSError.
+        """
         self.reserve = reserve
         self._make_reserve = make_reserve
         self._now = asyncio.get_running_loop().time
         self._measured_at = self._now()
         self.is_full = False
-        """SQLite was refused space, and has written nothing since."""
+        """Whether SQLite ran out of space and has not committed anything since."""
         self.is_scarce = reserve.free_bytes() < SCARCE_SIZE_BYTES or reserve.is_used_up()
         if self.is_scarce:
             reserve.release()
 
     def accepts(self, txn: Txn) -> bool:
-        """Whether a transaction may be tried."""
+        """Return whether the disk has enough space to attempt the transaction."""
         return not self.is_scarce or not self._is_still_scarce() or may_free_space(txn)
 
     def mark_full(self, error: BaseException | None) -> None:
-        """SQLite was refused space."""
+        """Record that SQLite ran out of space, and release the reserve."""
         if not self.is_full:
-            _log.error("no metadata can be written: %s", error)
+            _log.error("cannot write metadata: %s", error)
         self.is_scarce = self.is_full = True
-        self._measured_at = -MEASURE_SECONDS  # a quota may be full, and the disk not: look now
+        self._measured_at = -MEASURE_SECONDS  # check at once: the cause may be a quota
         self.reserve.release()
 
     def _is_still_scarce(self) -> bool:
-        """Look, now and then, whether there is plenty of space again."""
+        """Return whether space is still low, measuring at most once per `MEASURE_SECONDS`."""
         now = self._now()
         if now - self._measured_at < MEASURE_SECONDS:
             return True
@@ -136,12 +147,12 @@ class SpaceMonitor:
                 return True
         except OSError:
             return True
-        # Of a quota that is used up the free space says nothing.
+        # Free space does not show an exhausted quota.
         self.is_scarce = not self.reserve.has_plenty()
         if self.is_scarce:
             self._measured_at = now + PROBE_INTERVAL_SECONDS
         else:
             self.is_full = False
-            _log.warning("the metadata's disk has room again")
+            _log.warning("the metadata disk has free space again")
             self._make_reserve()
         return self.is_scarce

@@ -1,8 +1,8 @@
-"""The rows of the embedded metastore, each with a checksum, and what all checksums add up to.
+"""Checksums for the rows of the embedded metastore, and the sums of those checksums.
 
-SQLite believes what it reads. One flipped bit makes a key another one, and whoever looks for it finds nothing.
-So each row has a checksum over all of it, and the row about the store has the sum of all checksums for each
-kind of key (its first two bytes): who has read every row of a kind knows whether one is missing.
+SQLite trusts what it reads: one flipped bit turns a key into another, and a lookup then finds
+nothing. Each row therefore has a checksum. The header row stores the sum of the checksums for each
+kind of key (its first two bytes), so a full scan can detect a missing row.
 """
 
 import sqlite3
@@ -19,8 +19,11 @@ from placement.metastore.interface import KeyValue
 
 COLUMNS: Final = "key, value, create_revision, mod_revision, version, lease, checksum"
 SEED: Final = f"create_revision + mod_revision + version - min(lease, {(1 << 63) - 1})"
-"""What a checksum covers beside key and value. No flipped bit leaves it as it was; leases take 63 bits. `min`: a
-flipped bit may turn the number 0 into an empty blob, which SQLite adds like 0, but which is greater than any number."""
+"""The SQL expression for the seed of a row's checksum, which covers the numeric columns.
+
+Any flipped bit changes the seed; lease ids have 63 bits. `min` is needed because a flipped bit can
+turn the number 0 into an empty blob, which SQLite adds as 0 but sorts above all numbers.
+"""
 PUT_ROW: Final = f"INSERT OR REPLACE INTO kv({COLUMNS}) VALUES (?, ?, ?, ?, ?, ?, ?)"  # noqa: S608
 KIND_SIZE_BYTES: Final = 2
 _SUM_MASK = (1 << 64) - 1
@@ -31,39 +34,42 @@ digest = xxhash.xxh3_64_digest
 
 
 class RowDamaged(sqlite3.DatabaseError):
-    """A row is not what was written, or one is missing. It bears SQLite's own code for a damaged file."""
+    """A row is corrupt or missing. The exception carries SQLite's error code for a corrupt file."""
 
     sqlite_errorcode = sqlite3.SQLITE_CORRUPT
     sqlite_errorname = "SQLITE_CORRUPT"
 
 
 def load_schema(connection: sqlite3.Connection) -> None:
-    """To be done first: SQLite reads which tables there are. What it then says of a damaged one may be no text,
-    and Python raises what nobody expects. Raises sqlite3.Error."""
+    """Make SQLite load the schema. Call this first on a new connection. Raises sqlite3.Error.
+
+    SQLite's error message for a corrupt schema may not be UTF-8, which would raise an unexpected
+    UnicodeDecodeError later.
+    """
     try:
         connection.execute("SELECT 1 FROM sqlite_master LIMIT 1").fetchone()
     except UnicodeDecodeError as error:
-        raise RowDamaged(f"the names of the tables are damaged: {error}") from error
+        raise RowDamaged(f"the database schema is damaged: {error}") from error
 
 
 def reject_text(data: bytes) -> NoReturn:
-    """As `text_factory`: no row holds text, but where a bit has flipped."""
-    raise RowDamaged(f"text where there is none: {data[:80]!r}")
+    """Raise RowDamaged. Used as `text_factory`, because only a corrupt row can contain text."""
+    raise RowDamaged(f"a row contains unexpected text: {data[:80]!r}")
 
 
 def checksum_seed(created: int, modified: int, version: int, lease: int) -> int:
-    """The same as `SEED`."""
+    """Compute the seed of a row's checksum, matching the SQL expression `SEED`."""
     return created + modified + version - lease
 
 
 def checksum_of(kv: KeyValue) -> bytes:
-    """Of a row."""
+    """Return the checksum of a key's row."""
     seed = checksum_seed(kv.create_revision, kv.mod_revision, kv.version, kv.lease)
     return digest(kv.key + kv.value, seed)
 
 
 def encode_row(kv: KeyValue) -> Row:
-    """What `PUT_ROW` takes."""
+    """Return the parameters of `PUT_ROW` for a key, including its checksum."""
     key, value, created, modified, version, lease = msgspec.structs.astuple(kv)
     checksum = digest(key + value, created + modified + version - lease)
     return key, value, created, modified, version, lease, checksum
@@ -78,18 +84,20 @@ def decode_row(
     lease: int,
     checksum: bytes,
 ) -> KeyValue:
-    """A row as read (`COLUMNS`). Raises RowDamaged."""
+    """Verify a row selected with `COLUMNS` and return it as a KeyValue. Raises RowDamaged."""
     try:
         if digest(key + value, created + modified + version - lease) == checksum:
             return KeyValue(key, value, created, modified, version, lease)
-    except TypeError:  # a number where bytes were, or the reverse
+    except TypeError:  # a column has the wrong type
         pass
     raise row_damaged_error(key)
 
 
 def verify_rows(rows: Sequence[tuple[bytes, bytes, int, bytes]]) -> tuple[list[bytes], list[bytes]]:
-    """Keys and values of rows as read: key, value, `SEED` and checksum. Column by column, which takes half the
-    time. Raises RowDamaged."""
+    """Verify (key, value, seed, checksum) rows and return their keys and values. Raises RowDamaged.
+
+    Working column by column takes half the time of working row by row.
+    """
     if not rows:
         return [], []
     keys, values, seeds, checksums = map(list, zip(*rows, strict=True))
@@ -105,12 +113,14 @@ def verify_rows(rows: Sequence[tuple[bytes, bytes, int, bytes]]) -> tuple[list[b
 
 
 def row_damaged_error(key: object) -> RowDamaged:
-    """What to raise for a row that is not as it was written."""
+    """Return the exception for a row that fails its checksum."""
     return RowDamaged(f"the row of key {key!r:.200} fails its checksum")
 
 
 def checksum_fields(*data: bytes, numbers: Sequence[int] = ()) -> bytes:
-    """The checksum of a row of any other table. Raises RowDamaged for what no row can hold."""
+    """Return the checksum for a row of a table other than `kv`. Raises RowDamaged if a field has
+    the wrong type.
+    """
     try:
         return digest(b" ".join([*[b"%d" % number for number in numbers], *data]))
     except TypeError as error:
@@ -118,39 +128,39 @@ def checksum_fields(*data: bytes, numbers: Sequence[int] = ()) -> bytes:
 
 
 Sums = dict[bytes, int]
-"""What the checksums of rows add up to, by kind of key."""
+"""The sum of the row checksums for each kind of key."""
 
 
 class RowSums:
-    """The sums of all rows, as they are after the running transaction."""
+    """The checksum sums of all rows, both as committed and including the open transaction."""
 
     def __init__(self, encoded: bytes = b"\x80") -> None:
-        """Raises RowDamaged."""
+        """Start from encoded sums. Raises RowDamaged."""
         self._present = decode_sums(encoded)
         self.committed: Sums = self._present
 
     def apply(self, changes: Iterable[Change]) -> None:
-        """The running transaction makes these."""
+        """Add the changes of the open transaction to the sums."""
         if self._present is self.committed:
             self._present = dict(self.committed)
         for change in changes:
             add_change(self._present, change)
 
     def commit(self) -> None:
-        """It is committed."""
+        """Accept the open transaction's sums after a commit."""
         self.committed = self._present
 
     def undo(self) -> None:
-        """It was rolled back."""
+        """Return to the committed sums after a rollback."""
         self._present = self.committed
 
     def encode(self) -> bytes:
-        """As the row about the store keeps them."""
+        """Encode the sums, including the open transaction, for the header row."""
         return encode_sums(self._present)
 
 
 def add_change(sums: Sums, change: Change) -> None:
-    """A row has taken another's place."""
+    """Update `sums` for a row that was added, replaced or deleted."""
     key, before, after = change
     step = 0 if after is None else _checksum_to_int(checksum_of(after))
     if before is not None:
@@ -160,23 +170,23 @@ def add_change(sums: Sums, change: Change) -> None:
 
 
 def add_rows(sums: Sums, keys: Iterable[bytes], checksums: Iterable[bytes]) -> None:
-    """Rows that were read."""
+    """Add the checksums of rows to `sums`."""
     for key, checksum in zip(keys, checksums, strict=True):
         kind = key[:KIND_SIZE_BYTES]
         sums[kind] = (sums.get(kind, 0) + _checksum_to_int(checksum)) & _SUM_MASK
 
 
 def encode_sums(sums: Sums) -> bytes:
-    """As the row about the store keeps them."""
+    """Encode checksum sums for the header row."""
     return msgspec.msgpack.encode({kind: total for kind, total in sums.items() if total})
 
 
 def decode_sums(encoded: bytes) -> Sums:
-    """Raises RowDamaged."""
+    """Decode the checksum sums from the header row. Raises RowDamaged."""
     try:
         return msgspec.msgpack.decode(encoded, type=Sums)
     except msgspec.MsgspecError as error:
-        raise RowDamaged(f"the sums of checksums cannot be read: {error}") from error
+        raise RowDamaged(f"cannot decode the checksum sums: {error}") from error
 
 
 NO_SUMS: Final = encode_sums({})
@@ -187,5 +197,5 @@ def _checksum_to_int(checksum: bytes) -> int:
 
 
 def decode_rows(found: Iterable[Any]) -> list[KeyValue]:
-    """Rows as read (`COLUMNS`). Raises RowDamaged."""
+    """Verify rows selected with `COLUMNS` and return them as KeyValues. Raises RowDamaged."""
     return list(starmap(decode_row, found))

@@ -1,6 +1,7 @@
-"""The embedded metastore. Only this process writes its SQLite file.
+"""The embedded metastore, in the one process that writes its SQLite file.
 
-Leases start anew when the store is opened, as in etcd, and older revisions answer `Compacted`.
+As in etcd, lease timers restart when the store is opened. Revisions from before the opening raise
+`Compacted`.
 """
 
 import asyncio
@@ -36,7 +37,9 @@ _logger = logging.getLogger("ostraka.metadata")
 
 
 class SqliteOwner(GroupCommit):
-    """All of the port, and the only writer. Belongs to one event loop."""
+    """Implements `Metastore` as the only writer of an SQLite file. Use it on one event loop
+    only.
+    """
 
     def __init__(
         self,
@@ -47,7 +50,6 @@ class SqliteOwner(GroupCommit):
         randomness: Randomness | None = None,
         report_progress: Callable[[str], None] = _logger.info,
     ) -> None:
-        """As GroupCommit."""
         super().__init__(
             path,
             clock,
@@ -58,31 +60,29 @@ class SqliteOwner(GroupCommit):
         self._leases.watch(self._expire)
 
     async def get_many(self, keys: Sequence[bytes]) -> tuple[KeyValue | None, ...]:
-        """The named keys at one instant."""
         return self._reads.get_many(keys)
 
     def get_guarded_now(self, key: bytes, guard: bytes) -> GuardedValue:
-        """A key beside a guard, without waiting."""
+        """Read a key together with the revision of the key `guard`, synchronously."""
         return self._reads.get_guarded(key, guard)
 
     def scan_guarded_now(self, key: bytes, end: bytes, limit: int, guard: bytes) -> GuardedScan:
-        """A range beside a guard, without waiting."""
+        """Read a key range together with the revision of the key `guard`, synchronously."""
         return self._reads.scan_guarded(key, end, limit, guard)
 
     async def range(self, request: Range) -> RangeResult:
-        """Range read."""
         return self._reads.read((request,), self._history)[0]
 
     async def read(self, requests: Sequence[Range]) -> tuple[RangeResult, ...]:
-        """Several range reads at one instant."""
         return self._reads.read(requests, self._history)
 
     async def txn(self, txn: Txn) -> TxnResult:
-        """Apply atomically and durably."""
         return await self.submit(txn)
 
     def submit(self, txn: Txn) -> "asyncio.Future[TxnResult]":
-        """The same without a coroutine; refusals, too, are in the future."""
+        """Queue a transaction and return a future for its result. Rejections are also delivered
+        through the future.
+        """
         future: asyncio.Future[TxnResult] = self._loop.create_future()
         self.submit_to(txn, future)
         return future
@@ -95,9 +95,12 @@ class SqliteOwner(GroupCommit):
         *,
         is_background: bool = False,
     ) -> None:
-        """The same without a future; refusals, too, go to the promise. `cargo` is stored with the transaction,
-        if the log takes that (`takes_cargo`); when it is not, the promise gets CargoLost. `is_background`: no
-        client waits for it, nor sends the next one then."""
+        """Queue a transaction and deliver its result or rejection to `promise`.
+
+        `cargo` is allowed if `takes_cargo` is true, and is flushed with the transaction. If it is
+        not stored, the promise gets CargoLost. `is_background` means that no client waits for the
+        result, so batches do not wait for a follow-up.
+        """
         try:
             check_txn(txn)
         except (PlacementError, ValueError) as error:
@@ -105,24 +108,25 @@ class SqliteOwner(GroupCommit):
             return
         if not (self.is_starting or self._room.accepts(txn)):
             promise.set_exception(
-                MetastoreFull("the metadata's disk is full: only deletes are taken")
+                MetastoreFull("the metadata disk is full: only deletes are accepted")
             )
             return
         self._enqueue(txn, promise, cargo, is_duty=is_background)
 
     @property
     def keeps_log(self) -> bool:
-        """Whether the store has a log on its drives."""
+        """Return whether the store has a log on its drives."""
         return self._use.has_log
 
     def unconfirmed_blobs(self) -> set[bytes]:
-        """Those that came with the last batch before a crash: perhaps not all of their shards were stored.
-        Before `use_log`."""
+        """Return the blobs of the last batches before a crash, whose shards may be incomplete. Call
+        this before `use_log`.
+        """
         return {blob for record in self._use.read_backlog() for blob in record.needs}
 
     @property
     def takes_cargo(self) -> bool:
-        """Whether shards can be stored with transactions now."""
+        """Return whether shards can currently be flushed together with transactions."""
         return self._log is not None and self._cargo_bytes < CARGO_SIZE_BYTES_MAX
 
     def watch(
@@ -133,11 +137,9 @@ class SqliteOwner(GroupCommit):
         start_revision: int = 0,
         previous: bool = False,
     ) -> AsyncIterator[WatchBatch]:
-        """Every change to the range, without a gap."""
         return self._watches.watch(key, range_end, start_revision, previous=previous)
 
     async def lease_grant(self, ttl_seconds: int) -> int:
-        """A new lease id."""
         if len(self._leases) >= LEASES_MAX:
             raise MetastoreUnavailable("too many leases")
         lease, ttl_seconds = self._leases.new_id(), clamp_ttl(ttl_seconds)
@@ -153,15 +155,12 @@ class SqliteOwner(GroupCommit):
         return lease
 
     async def lease_keep_alive(self, lease: int) -> int:
-        """Renew; the seconds left."""
         return self._leases.renew(lease)
 
     async def lease_revoke(self, lease: int) -> None:
-        """End a lease and delete its keys. Raises LeaseNotFound."""
-
         def revoke(revision: int) -> tuple[None, list[Change]]:
             if not self._leases.remove(lease):
-                raise LeaseNotFound(f"lease {lease} has expired or never was")
+                raise LeaseNotFound(f"lease {lease} has expired or does not exist")
             delete_lease(self._connection, lease)
             self._use.leases.append((lease, 0))
             return None, end_lease(self._space, lease, revision)
@@ -169,12 +168,11 @@ class SqliteOwner(GroupCommit):
         await self._run(revoke)
 
     async def compact(self, revision: int) -> None:
-        """Forget history below that revision."""
         check_revision(self._history, revision, self._watches.revision)
         self._history.compact(revision)
 
     async def verify(self, *, afresh: bool = False, share: float = CHECK_TIME_SHARE) -> None:
-        """Look at all keys, in that share of the loop's time. See the port."""
+        """Verify the checksums of all keys, using at most `share` of the event loop's time."""
         try:
             await self._rows.verify(share, afresh=afresh)
         except sqlite3.Error as error:
@@ -183,7 +181,7 @@ class SqliteOwner(GroupCommit):
             raise MetastoreUnavailable(f"cannot read metadata: {error}") from error
 
     async def close(self) -> None:
-        """Commit what was accepted, then close the file."""
+        """Commit the queued transactions, then close the file."""
         if self._disk.closed:
             return
         await self._leases.close()
@@ -195,19 +193,22 @@ class SqliteOwner(GroupCommit):
         self._disk.close()
         self._reads.close()
         self._connection.close()
-        # Also with little space: whatever is free now may be taken by others before the next start.
+        # Reserve even when space is low, because other programs may fill the disk before the next
+        # start.
         self._room.reserve.make(room_bytes=RESERVE_SIZE_BYTES + SCARCE_SIZE_BYTES)
         os.close(self._lock)
 
     def stop_if_damaged(self) -> None:
-        """Give the file up if anybody who reads it found it damaged, or it is gone: the next start mends it."""
+        """Stop the store if a reader marked its file as damaged or the file is missing. The next
+        start rebuilds the file.
+        """
         if self._broken is None and (
             has_damage_marker(self._path) or not self._reads.is_current_file
         ):
-            self._break("its file is damaged")
+            self._break("the metadata file is damaged")
 
     def space_usage(self) -> SpaceUsage:
-        """Raises MetastoreUnavailable."""
+        """Return the disk usage of the metadata file. Raises MetastoreUnavailable."""
         return measure_space(self._path, self._reads.used_bytes(), full=self._room.is_scarce)
 
     async def _expire(self, lease: int) -> None:
@@ -216,5 +217,5 @@ class SqliteOwner(GroupCommit):
         except LeaseNotFound:
             return
         except MetastoreUnavailable as error:
-            _logger.warning("lease %d not ended yet: %s", lease, error)
+            _logger.warning("cannot revoke expired lease %d yet: %s", lease, error)
             self._leases.add(lease, 1)

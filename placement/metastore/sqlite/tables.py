@@ -1,7 +1,7 @@
-"""The SQLite tables of the embedded metastore, as an ordered key space.
+"""The SQLite tables of the embedded metastore, presented as an ordered key space.
 
-Format 2: `kv` holds the present keys, `lease` the living leases, `meta` one row about the store. All rows have
-checksums; those of format 1 had none (`sqlite_upgrade`).
+In format 2, `kv` holds the current keys, `lease` the active leases, and `meta` a single header row.
+All rows have checksums. Format 1 had none (see `upgrade`).
 """
 
 import sqlite3
@@ -64,15 +64,17 @@ CREATE TABLE IF NOT EXISTS unlogged(
     before INTEGER PRIMARY KEY, record BLOB NOT NULL, checksum BLOB
 );
 """
-"""Of a store whose log lies on its drives: the term that it is in, and records that too few of them hold."""
+"""The tables of a store whose log is on its drives: the current term, and the records that too few
+drives hold.
+"""
 
 DELETE_ROW = "DELETE FROM kv WHERE key = ?"
 
 
 def _select_keys(count: int) -> str:
-    """What reads so many keys, in the order asked; absent ones have no row.
+    """Build a query that reads `count` keys in request order. Absent keys yield no row.
 
-    `key IN (…)` would build an index of the keys first, which costs more than reading two.
+    `key IN (…)` would first build an index of the keys, which costs more than reading two of them.
     """
     one = f"SELECT {COLUMNS} FROM kv WHERE key = ?"  # noqa: S608
     if count == 0:
@@ -87,14 +89,14 @@ def _select_keys(count: int) -> str:
 
 
 SELECT_KEYS = [_select_keys(count) for count in range(129)]
-"""By the number of keys asked for."""
+"""The queries that read several keys, indexed by the number of keys."""
 
 SELECT_GUARDED = (
     "SELECT guard.mod_revision, kv.value, kv.mod_revision,"
     " kv.create_revision + kv.mod_revision + kv.version - kv.lease, kv.checksum"
     " FROM kv AS guard LEFT JOIN kv ON kv.key = ? WHERE guard.key = ?"
 )
-"""A key beside another one, of which only the revision is asked; no row when that is absent."""
+"""A query for one key and the revision of a guard key. It returns no row if the guard is absent."""
 
 SELECT_REVISION = "SELECT mod_revision FROM kv WHERE key = ?"
 SELECT_VALUES = (
@@ -117,7 +119,9 @@ _SELECT_HEADER = (
 
 
 class StoreHeader(NamedTuple):
-    """The row about the store. `sums`: of the checksums in `kv` (`RowSums`)."""
+    """The single row of the `meta` table. `sums` holds the encoded checksum sums of `kv` (see
+    `RowSums`).
+    """
 
     format_version: int
     min_reader_version: int
@@ -127,7 +131,7 @@ class StoreHeader(NamedTuple):
 
 
 def create_tables(connection: sqlite3.Connection, cluster_id: bytes) -> None:
-    """Make a new file's tables, all or none."""
+    """Create the tables of a new metadata file in one transaction."""
     connection.executescript(f"BEGIN IMMEDIATE; {_SCHEMA}")
     if connection.execute("SELECT 1 FROM meta").fetchone() is None:
         connection.execute("INSERT INTO meta VALUES (0, 0, 0, 0, x'', x'', x'')")
@@ -137,7 +141,7 @@ def create_tables(connection: sqlite3.Connection, cluster_id: bytes) -> None:
 
 
 def connect_to_read(path: str, cache_size_kib: int = 4096) -> sqlite3.Connection:
-    """A read-only connection to a file whose owner may write. Raises sqlite3.Error."""
+    """Open a read-only connection to a file that its owner may be writing. Raises sqlite3.Error."""
     connection = sqlite3.connect(
         f"{Path(path).absolute().as_uri()}?mode=ro",
         uri=True,
@@ -153,8 +157,10 @@ def connect_to_read(path: str, cache_size_kib: int = 4096) -> sqlite3.Connection
 
 
 def read_header(connection: sqlite3.Connection) -> StoreHeader | None:
-    """The row about the store, None in an empty file. Raises RowDamaged, and MetastoreUnavailable for a
-    format that this code does not read."""
+    """Return the file's header row, or None if the file is empty.
+
+    Raises RowDamaged, or MetastoreUnavailable if the format is too new.
+    """
     try:
         if connection.execute("SELECT 1 FROM sqlite_master WHERE name = 'meta'").fetchone() is None:
             return None
@@ -162,8 +168,8 @@ def read_header(connection: sqlite3.Connection) -> StoreHeader | None:
         if version == 1:
             return StoreHeader(*connection.execute(_SELECT_HEADER_V1).fetchone())
         facts = _read_current_header(connection)
-    except UnicodeDecodeError as error:  # where SQLite names a table
-        raise RowDamaged(f"the names of the tables are damaged: {error}") from error
+    except UnicodeDecodeError as error:  # SQLite's message quotes a corrupt table name
+        raise RowDamaged(f"the database schema is damaged: {error}") from error
     if facts.min_reader_version > FORMAT_VERSION:
         raise MetastoreUnavailable(
             f"the metadata has format {facts.format_version}; this program reads {FORMAT_VERSION}"
@@ -174,16 +180,16 @@ def read_header(connection: sqlite3.Connection) -> StoreHeader | None:
 def _read_current_header(connection: sqlite3.Connection) -> StoreHeader:
     row: Any = connection.execute(_SELECT_HEADER).fetchone()
     if row is None:
-        raise RowDamaged("the row about the store is missing")
+        raise RowDamaged("the header row is missing")
     *fields, checksum = row
     facts = StoreHeader(*fields)
     if checksum != _header_checksum(facts):
-        raise RowDamaged("the row about the store fails its checksum")
+        raise RowDamaged("the header row fails its checksum")
     return facts
 
 
 def write_header(connection: sqlite3.Connection, facts: StoreHeader) -> None:
-    """Within a transaction."""
+    """Update the header row within the open transaction."""
     connection.execute(
         "UPDATE meta SET format_version = ?, min_reader_version = ?, revision = ?, cluster_id = ?,"
         " sums = ?, checksum = ?",
@@ -196,12 +202,12 @@ def _header_checksum(facts: StoreHeader) -> bytes:
 
 
 def read_revision(connection: sqlite3.Connection) -> int:
-    """The revision of what the running read transaction sees. Raises RowDamaged."""
+    """Return the revision that the open read transaction sees. Raises RowDamaged."""
     return _read_current_header(connection).revision
 
 
 def read_leases(connection: sqlite3.Connection) -> list[tuple[int, int]]:
-    """Id and seconds of each. Raises RowDamaged."""
+    """Return the id and the TTL in seconds of every lease. Raises RowDamaged."""
     leases = []
     for lease, seconds, checksum in connection.execute(
         "SELECT id, ttl_seconds, checksum FROM lease"
@@ -213,25 +219,23 @@ def read_leases(connection: sqlite3.Connection) -> list[tuple[int, int]]:
 
 
 def put_lease(connection: sqlite3.Connection, lease: int, seconds: int) -> None:
-    """A new one."""
     row = (lease, seconds, checksum_fields(numbers=(lease, seconds)))
     connection.execute("INSERT OR REPLACE INTO lease VALUES (?, ?, ?)", row)
 
 
 def delete_lease(connection: sqlite3.Connection, lease: int) -> None:
-    """One that has ended."""
     connection.execute("DELETE FROM lease WHERE id = ?", (lease,))
 
 
 class SqliteReader:
-    """The committed keys through one connection; what one call reads is of one instant. Reads raise
-    RowDamaged."""
+    """Reads and verifies keys through one connection. Each call sees one snapshot. Reads raise
+    RowDamaged.
+    """
 
     def __init__(self, connection: sqlite3.Connection) -> None:
         self._execute = connection.execute
 
     def get(self, key: bytes) -> KeyValue | None:
-        """One key."""
         row = self._execute(SELECT_KEYS[1], (key,)).fetchone()
         if row is None:
             self.check_gap(key)
@@ -241,7 +245,7 @@ class SqliteReader:
     def scan(
         self, key: bytes, range_end: bytes | None, limit: int, *, keys_only: bool = False
     ) -> list[KeyValue]:
-        """The keys of a range in order."""
+        """Return the keys of a range in order. A `limit` of 0 means no limit."""
         where, bounds = _where(key, range_end)
         rows = self._execute(
             f"SELECT {COLUMNS} FROM kv WHERE {where} ORDER BY key LIMIT ?",  # noqa: S608
@@ -253,12 +257,15 @@ class SqliteReader:
         return [without_value(kv) for kv in found] if keys_only else found
 
     def check_gap(self, start: bytes, end: bytes | None = None) -> None:
-        """What a search does not find is not there if the rows before `start` and behind `end` (else `start`)
-        are sound: a search that a damaged key misleads ends beside that key. Raises RowDamaged."""
+        """Verify the rows just before `start` and just after `end`, which defaults to `start`.
+        Raises RowDamaged.
+
+        A search that a corrupt key misleads ends next to that key. Intact neighbors therefore prove
+        that a key which was not found is really absent.
+        """
         decode_rows(self._execute(_NEIGHBORS, (start, end or start)).fetchall())
 
     def count(self, key: bytes, range_end: bytes | None) -> int:
-        """How many keys a range has."""
         where, bounds = _where(key, range_end)
         found: int = self._execute(
             f"SELECT count(*) FROM kv WHERE {where}",  # noqa: S608
@@ -267,26 +274,22 @@ class SqliteReader:
         return found
 
     def put(self, kv: KeyValue) -> None:
-        """Only the owner writes."""
-        raise AssertionError("a reader does not write")
+        raise AssertionError("a reader cannot write")
 
     def delete(self, key: bytes) -> None:
-        """Only the owner writes."""
-        raise AssertionError("a reader does not write")
+        raise AssertionError("a reader cannot write")
 
     def lease_exists(self, lease: int) -> bool:
-        """Only the owner knows leases."""
-        raise AssertionError("a reader knows no leases")
+        raise AssertionError("a reader cannot access leases")
 
     def lease_keys(self, lease: int) -> list[bytes]:
-        """Only the owner knows leases."""
-        raise AssertionError("a reader knows no leases")
+        raise AssertionError("a reader cannot access leases")
 
 
 class SqliteSpace:
-    """The owner's space: keys read or written lately are kept, writes wait until `flush`.
+    """The owner's key space, which caches recently used keys and buffers writes until `flush`.
 
-    The cache is right because nobody else writes.
+    The cache is always valid because no other process writes the file.
     """
 
     def __init__(self, connection: sqlite3.Connection, leases: Leases) -> None:
@@ -297,12 +300,12 @@ class SqliteSpace:
         self._cached_size_bytes = 0
         self._dirty: dict[bytes, KeyValue | None] = {}
         self.journal: dict[bytes, KeyValue | None] = {}
-        """What was written since it was cleared last."""
+        """The keys written since the last `begin_journal`. Deleted keys map to None."""
         self.journal_size_bytes = 0
         self.rows_written = 0
 
     def prefetch(self, keys: Iterable[bytes]) -> None:
-        """Read those that are not known yet, many with one statement and in order."""
+        """Load uncached keys into the cache, in sorted batches."""
         cache = self._cache
         missing = sorted({key for key in keys if key not in cache})
         for start in range(0, len(missing), OPERATIONS_MAX):
@@ -313,7 +316,6 @@ class SqliteSpace:
                 self._remember(kv)
 
     def get(self, key: bytes) -> KeyValue | None:
-        """One key."""
         try:
             return self._cache[key]
         except KeyError:
@@ -325,32 +327,27 @@ class SqliteSpace:
     def scan(
         self, key: bytes, range_end: bytes | None, limit: int, *, keys_only: bool = False
     ) -> list[KeyValue]:
-        """The keys of a range in order."""
         self.flush()
         return self._reader.scan(key, range_end, limit, keys_only=keys_only)
 
     def count(self, key: bytes, range_end: bytes | None) -> int:
-        """How many keys a range has."""
         self.flush()
         return self._reader.count(key, range_end)
 
     def put(self, kv: KeyValue) -> None:
-        """Set one key."""
         self._remember(kv)
         self._dirty[kv.key] = self.journal[kv.key] = kv
         self.journal_size_bytes += len(kv.value)
 
     def delete(self, key: bytes) -> None:
-        """Remove one key."""
         self._cache[key] = None
         self._dirty[key] = self.journal[key] = None
 
     def lease_exists(self, lease: int) -> bool:
-        """Whether keys may be attached to it."""
         return lease in self._leases
 
     def lease_keys(self, lease: int) -> list[bytes]:
-        """The keys attached to it, in order."""
+        """Return the keys attached to a lease, in order."""
         self.flush()
         rows = self._connection.execute(
             "SELECT key FROM kv WHERE lease = ? AND lease != 0 ORDER BY key", (lease,)
@@ -358,11 +355,11 @@ class SqliteSpace:
         return [row[0] for row in rows]
 
     def flush(self) -> None:
-        """Hand the waiting writes to SQLite, inside the running transaction."""
+        """Execute the buffered writes within the open SQLite transaction."""
         if not self._dirty:
             return
         dirty, self._dirty = self._dirty, {}
-        # In key order, so that neighbours land on pages just touched.
+        # Write in key order, so that neighboring keys hit recently used pages.
         gone = [(key,) for key, kv in dirty.items() if kv is None]
         kept = [encode_row(kv) for kv in dirty.values() if kv is not None]
         if gone:
@@ -373,17 +370,17 @@ class SqliteSpace:
         self.rows_written += len(dirty)
 
     def begin_journal(self) -> None:
-        """Forget what was written before."""
+        """Start a new, empty journal."""
         self.journal = {}
         self.journal_size_bytes = 0
 
     def trim(self) -> None:
-        """Keep the cache within its bounds; only between batches."""
+        """Clear the cache if it exceeds its limits. Call this only between batches."""
         if len(self._cache) > _CACHED_KEYS_MAX or self._cached_size_bytes > _CACHED_SIZE_BYTES_MAX:
             self.forget()
 
     def forget(self) -> None:
-        """Drop what is cached and what waits."""
+        """Discard the cache and all buffered writes."""
         self._cache.clear()
         self._dirty.clear()
         self._cached_size_bytes = 0

@@ -1,4 +1,4 @@
-"""Opens the tables of a metadata file. Those of an earlier format get checksums first."""
+"""Opens the tables of a metadata file, and upgrades format 1 by adding checksums."""
 
 import sqlite3
 from collections.abc import Callable
@@ -40,8 +40,10 @@ def open_tables(
     cluster_id: bytes,
     report_progress: Callable[[str], None],
 ) -> StoreHeader:
-    """Make the tables where there are none, and bring them to the present format. Raises sqlite3.Error, and
-    MetastoreUnavailable for those of another cluster."""
+    """Create or upgrade the tables and return the header row.
+
+    Raises sqlite3.Error, or MetastoreUnavailable if the file belongs to another cluster.
+    """
     if read_header(connection) is None:
         create_tables(connection, cluster_id)
         sync_directory(path)
@@ -55,8 +57,10 @@ def open_tables(
 def upgrade_tables(
     connection: sqlite3.Connection, report_progress: Callable[[str], None]
 ) -> StoreHeader:
-    """The row about the store, once all is of the present format; nobody else may have the file open. One that
-    is interrupted begins again. Raises sqlite3.Error."""
+    """Upgrade the file to the current format and return its header row. Raises sqlite3.Error.
+
+    No other process may have the file open. An interrupted upgrade starts over.
+    """
     facts = read_header(connection)
     assert facts is not None
     if facts.format_version >= FORMAT_VERSION:
@@ -95,12 +99,12 @@ def _add_checksums(
         sums.apply([Change(kv.key, None, kv) for kv in rows])
         last, done = rows[-1].key, done + len(rows)
         if done % PROGRESS_INTERVAL_ROWS == 0:
-            report_progress(f"the metadata is upgraded: {done} keys are done")
+            report_progress(f"upgrading the metadata: {done} keys done")
     return sums
 
 
 def _add_log_checksums(connection: sqlite3.Connection) -> None:
-    """Only stores that have been served with a log have these tables."""
+    """Add checksums to the log's tables, which exist only if the store has used a log."""
     if connection.execute("SELECT 1 FROM sqlite_master WHERE name = 'log_place'").fetchone():
         for incarnation, term in connection.execute(
             "SELECT incarnation, term FROM log_place"

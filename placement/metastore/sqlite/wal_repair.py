@@ -1,13 +1,14 @@
-"""Mends a flipped bit in SQLite's write-ahead log, before SQLite opens it.
+"""Repairs flipped bits in SQLite's write-ahead log (WAL) before SQLite opens it.
 
-SQLite reads the log up to the first frame whose checksum is wrong and silently drops the rest: right for
-a write that was torn, and the end of all later commits where one bit has flipped. The checksum is a linear
-function modulo 2^32, so the bit whose change makes it right is found at once; by chance one is found in less
-than one of 10^9 torn frames. The upper bits of words weigh the same in several places of a page: then other
-copies of the page decide, of which most bytes are the same, or the next frame.
+SQLite reads the WAL up to the first frame with a wrong checksum and silently drops the rest. That
+is right for a torn write, but a single flipped bit would lose all later commits. The checksum is
+linear modulo 2^32, so the bit that corrects it can be computed directly. Fewer than one in 10^9
+torn frames match by chance. The upper bits of words have the same weight at several positions in a
+page. In that case the next frame decides, or other copies of the page, which share most of its
+bytes.
 
-Format: https://www.sqlite.org/fileformat2.html#the_write_ahead_log. The header and each frame carry two
-32-bit sums over themselves, that of a frame going on from the one before.
+Format: https://www.sqlite.org/fileformat2.html#the_write_ahead_log. The header and each frame carry
+two 32-bit sums. A frame's sums continue from those of the previous frame.
 """
 
 import contextlib
@@ -27,7 +28,9 @@ HEADER_SIZE_BYTES, FRAME_HEAD_SIZE_BYTES = 32, 24
 _HEADER = struct.Struct(">8I")
 _FRAME_HEAD = struct.Struct(">6I")
 _MAGIC, _VERSION = 0x377F0682, 3_007_000
-"""The last bit of the magic number: the words of the sums are big-endian."""
+"""The WAL's magic number and format version. If the magic's lowest bit is set, checksum words are
+big-endian.
+"""
 _PAGE_SIZES = frozenset(1 << power for power in range(9, 17))
 _FRAMES_PER_READ = 512
 REPAIRS_MAX = 100
@@ -39,15 +42,18 @@ log = logging.getLogger("ostraka.metadata")
 
 
 class WalRepairResult(NamedTuple):
-    """How many bits were `repaired_bits`; `has_lost_commits`: a frame is damaged beyond that, and commits that were on
-    stable storage stand behind it."""
+    """The result of repairing a WAL. `has_lost_commits` means that durable commits follow a frame
+    that is beyond repair.
+    """
 
     repaired_bits: int = 0
     has_lost_commits: bool = False
 
 
 class _Weights(NamedTuple):
-    """What each word of a message adds to the two sums, and what the sums before it do."""
+    """The coefficients with which each word of a message, and the previous sums, contribute to the
+    two WAL sums.
+    """
 
     words: Words
     start: tuple[WalSums, WalSums]
@@ -61,8 +67,10 @@ class _Weights(NamedTuple):
 
 @lru_cache(maxsize=4)
 def _weights(words: int) -> _Weights:
-    """For messages of so many words: each pair (x, y) makes the sums (s, t) to s' = s + t + x and
-    t' = t + s' + y."""
+    """Compute the checksum coefficients for a message of `words` words.
+
+    Each pair of words (x, y) updates the sums (s, t) to s' = s + t + x and t' = t + s' + y.
+    """
     weights = np.zeros((words, 2), np.uint32)
     a, b, c, d = 1, 0, 0, 1
     for pair in reversed(range(words // 2)):
@@ -74,7 +82,7 @@ def _weights(words: int) -> _Weights:
 
 @dataclass(frozen=True, slots=True)
 class _WalHeader:
-    """What the header says of the frames."""
+    """The fields of the WAL header that are needed to check frames."""
 
     page_size_bytes: int
     salts: WalSums
@@ -90,7 +98,9 @@ class _WalHeader:
 
 
 def repair_wal(database: str) -> WalRepairResult:
-    """Look at the log of a database that nobody writes, and mend it in place. Raises OSError."""
+    """Check the WAL of a database that is not being written, and repair it in place. Raises
+    OSError.
+    """
     path = database + "-wal"
     try:
         fd = os.open(path, os.O_RDWR | os.O_CLOEXEC)
@@ -100,9 +110,9 @@ def repair_wal(database: str) -> WalRepairResult:
         health = _repair(fd, database)
         if health.repaired_bits:
             os.fsync(fd)
-            log.error("%d flipped bits in %s are mended", health.repaired_bits, path)
+            log.error("repaired %d flipped bits in %s", health.repaired_bits, path)
         if health.has_lost_commits:
-            log.error("%s is damaged: commits behind that are lost", path)
+            log.error("%s is damaged beyond repair; the commits after the damage are lost", path)
         return health
     finally:
         os.close(fd)
@@ -147,7 +157,7 @@ def _repair(fd: int, database: str) -> WalRepairResult:
 
 
 class _DamagedFrame(NamedTuple):
-    """A damaged one: `after` are the sums as they follow from what is there."""
+    """A frame with a wrong checksum. `after` holds the sums computed from its current bytes."""
 
     offset: int
     data: bytes
@@ -155,7 +165,9 @@ class _DamagedFrame(NamedTuple):
 
 
 class _Patch(NamedTuple):
-    """What to write where. `required_commit_offset`: it is right only where a commit at that place or behind it stands."""
+    """Bytes to write at an offset of the WAL. The patch is valid only if a commit at or after
+    `required_commit_offset` survives.
+    """
 
     offset: int
     data: bytes
@@ -163,15 +175,15 @@ class _Patch(NamedTuple):
 
 
 def _find_patch(fd: int, database: str, form: _WalHeader, frame: _DamagedFrame) -> _Patch | None:
-    """How to make a frame sound; None: nobody can tell."""
+    """Return the patch that repairs a damaged frame, or None if there is no unambiguous one."""
     fixes = _find_single_bit_fixes(frame.data, form, frame.after)
     if len(fixes) > 1:
-        # The last word of a page weighs what the second sum does: the next frame decides.
+        # A page's last word has the same weight as the second sum, so let the next frame decide.
         behind = frame.offset + form.frame_size_bytes
         fixes = [fix for fix in fixes if _is_valid_frame_at(fd, form, behind, _stored_sums(fix))]
     if len(fixes) == 1:
         return _Patch(frame.offset, fixes[0])
-    # Of the frame's head, or of the page?
+    # Decide whether the flipped bit is in the frame header or in the page.
     sizes = [_nearest_commit_size(fd, form, frame.offset, step) for step in (-1, 1)]
     heads = [fix for fix in fixes if fix[:8] != frame.data[:8]]
     likely = [fix for fix in heads if _is_likely_head(fix, sizes)]
@@ -185,7 +197,8 @@ def _find_patch(fd: int, database: str, form: _WalHeader, frame: _DamagedFrame) 
     ]
     if len(likely) == 1:
         return _Patch(frame.offset, likely[0])
-    # Nobody reads a page of which the log has a later one: any change will do that leaves its number.
+    # A page that a later frame supersedes is never read, so any fix that keeps the page number will
+    # do.
     later = next((copy.offset for copy in copies if copy.offset > frame.offset), None)
     head = frame.data[:FRAME_HEAD_SIZE_BYTES]
     within = [fix for fix in fixes if fix[:FRAME_HEAD_SIZE_BYTES] == head]
@@ -193,7 +206,7 @@ def _find_patch(fd: int, database: str, form: _WalHeader, frame: _DamagedFrame) 
 
 
 def _parse_header(header: bytes) -> _WalHeader | None:
-    """None for a header that is damaged, or none."""
+    """Parse a WAL header. Return None if it is damaged or invalid."""
     magic, version, page_size, _, *salts, first, second = _HEADER.unpack(header)
     if magic & ~1 != _MAGIC or version != _VERSION or page_size not in _PAGE_SIZES:
         return None
@@ -204,7 +217,9 @@ def _parse_header(header: bytes) -> _WalHeader | None:
 
 
 def _nearest_commit_size(fd: int, form: _WalHeader, place: int, step: int) -> int:
-    """The size of the database, in pages, by the nearest commit before (-1) or behind that place; 0: none."""
+    """Return the database size in pages at the nearest commit before (`step` -1) or after (1) a
+    frame, or 0 if there is none.
+    """
     at = place + step * form.frame_size_bytes
     while at >= HEADER_SIZE_BYTES and len(head := os.pread(fd, 16, at)) == 16:
         if head[8:] != struct.pack(">2I", *form.salts):
@@ -216,7 +231,9 @@ def _nearest_commit_size(fd: int, form: _WalHeader, place: int, step: int) -> in
 
 
 def _is_likely_head(frame: bytes, sizes: Sequence[int]) -> bool:
-    """Whether page number and size fit in between the commits around them."""
+    """Return whether a frame's page number and database size are consistent with the surrounding
+    commits.
+    """
     number, pages = int.from_bytes(frame[:4]), _database_pages(frame)
     known = [size for size in sizes if size]
     if not known:
@@ -225,14 +242,16 @@ def _is_likely_head(frame: bytes, sizes: Sequence[int]) -> bool:
 
 
 class _PageCopy(NamedTuple):
-    """A page, and where in the log; 0: in the database."""
+    """A copy of a database page and its offset in the WAL. Offset 0 means the database file."""
 
     offset: int
     page: bytes
 
 
 def _find_page_copies(fd: int, database: str, form: _WalHeader, place: int) -> Iterator[_PageCopy]:
-    """The same page in the nearest frames before and behind that place, and in the database."""
+    """Yield the copies of a frame's page from the nearest earlier frame, the nearest later frame
+    and the database.
+    """
     size = form.frame_size_bytes
     number = os.pread(fd, 4, place)
     for step in (-size, size):
@@ -250,7 +269,9 @@ def _find_page_copies(fd: int, database: str, form: _WalHeader, place: int) -> I
 
 
 def _is_likely_fix(frame: bytes, fix: bytes, copies: Sequence[bytes]) -> bool:
-    """Whether no copy of the page has what is there at the place that the fix changes."""
+    """Return whether the byte that `fix` changes differs from that byte in all other copies of the
+    page.
+    """
     at = next(at for at, (is_, was) in enumerate(zip(frame, fix, strict=True)) if is_ != was)
     inside = at - FRAME_HEAD_SIZE_BYTES
     return inside >= 0 and not any(
@@ -269,7 +290,7 @@ def _flip_bit(data: bytes, at: int, bit: int) -> bytes:
 
 
 def _is_valid_frame_at(fd: int, form: _WalHeader, place: int, sums: WalSums) -> bool:
-    """Whether a sound frame follows there on these sums."""
+    """Return whether the frame at `place` has a valid checksum when continued from `sums`."""
     frame = os.pread(fd, form.frame_size_bytes, place)
     if len(frame) < form.frame_size_bytes:
         return False
@@ -284,7 +305,7 @@ def _weighted_sums(words: Words, weights: _Weights) -> WalSums:
 
 
 def _read_frames(fd: int, form: _WalHeader, place: int) -> list[tuple[bytes, WalSums]]:
-    """The next whole frames, each with what it adds to the sums."""
+    """Read the next complete frames, each with its contribution to the sums."""
     size = form.frame_size_bytes
     data = os.pread(fd, size * _FRAMES_PER_READ, place)
     frames = [data[at : at + size] for at in range(0, len(data) - size + 1, size)]
@@ -293,7 +314,7 @@ def _read_frames(fd: int, form: _WalHeader, place: int) -> list[tuple[bytes, Wal
 
 
 def _checksummed_words(frame: bytes, form: _WalHeader) -> Words:
-    """What the sums of a frame are over."""
+    """Return the words of a frame that its checksum covers."""
     return form.words_of(frame[:8] + frame[FRAME_HEAD_SIZE_BYTES:])
 
 
@@ -303,19 +324,21 @@ def _stored_sums(frame: bytes) -> WalSums:
 
 
 def _database_pages(frame: bytes) -> int:
-    """The size of the database after a commit; 0 for a frame that ends none."""
+    """Return the database size in pages stored in a commit frame, or 0 for any other frame."""
     return int.from_bytes(frame[4:8])
 
 
 def _find_single_bit_fixes(frame: bytes, form: _WalHeader, after: WalSums) -> list[bytes]:
-    """The frame with one bit changed, each way that makes it sound. `after` are the sums as they follow
-    from what is there."""
+    """Return every variant of `frame` that differs by one bit and has a valid checksum.
+
+    `after` holds the sums computed from the frame's current bytes.
+    """
     should = struct.pack(">4I", *form.salts, *after)
     fixes = []
     if (int.from_bytes(frame[8:24]) ^ int.from_bytes(should)).bit_count() == 1:
         fixes.append(frame[:8] + should + frame[FRAME_HEAD_SIZE_BYTES:])
     if frame[8:16] != should[:8]:
-        return fixes  # else it is of another round of the log, which has ended here
+        return fixes  # other salts mean a leftover frame from before the WAL was reset
     stored = _stored_sums(frame)
     missing = [np.uint32((stored[side] - after[side]) & 0xFFFF_FFFF) for side in (0, 1)]
     words = _checksummed_words(frame, form)
@@ -332,8 +355,11 @@ def _find_single_bit_fixes(frame: bytes, form: _WalHeader, after: WalSums) -> li
 
 
 def _has_later_commits(fd: int, form: _WalHeader, place: int) -> bool:
-    """Whether commits that were on stable storage stand behind a damaged frame: a transaction is begun
-    once the one before is flushed, so a sound frame behind the end of one says so."""
+    """Return whether durable commits follow the damaged frame at `place`.
+
+    A transaction starts only after the previous one is flushed, so a valid frame after a commit
+    frame proves that.
+    """
     committed = False
     before: WalSums | None = None
     weights = _weights(2 + form.page_size_bytes // 4)
@@ -343,7 +369,7 @@ def _has_later_commits(fd: int, form: _WalHeader, place: int) -> bool:
                 _, pages, *salts, first, second = _FRAME_HEAD.unpack_from(frame)
                 if before is not None:
                     if (salts[0], salts[1]) != form.salts:
-                        return False  # of another round
+                        return False  # a leftover frame from before the WAL was reset
                     if committed and weights.after(before, added) == (first, second):
                         return True
                 committed = committed or pages != 0

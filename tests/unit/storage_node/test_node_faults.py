@@ -555,7 +555,7 @@ def test_a_drive_that_another_node_uses_is_left_alone(tmp_path: Path) -> None:
         second = await open_node()
         assert {report.condition for report in first.reports()} == {DriveCondition.UP}
         assert {report.condition for report in second.reports()} == {DriveCondition.FAILED}
-        assert "another process uses it" in second.reports()[0].reason
+        assert "locked by another process" in second.reports()[0].reason
         await second.close()
         await first.close()
         third = await open_node()

@@ -266,7 +266,7 @@ def test_a_drive_in_whose_folder_something_else_lies_stays_out_alone(
         (drives[1], DriveCondition.FAILED),
         (drives[2], DriveCondition.UP),
     ]
-    assert f"drive {drive} stays out: {reports[1].reason}" in caplog.text
+    assert f"drive {drive} stays offline: {reports[1].reason}" in caplog.text
     assert sorted(drive.rglob("*")) == before
 
 

@@ -68,7 +68,7 @@ def test_a_drive_that_an_earlier_release_has_locked_is_left_alone(tmp_path):
         before, lock = file.read_bytes(), files.lock(str(file))
         node = await open_node(tmp_path, 2)
         try:
-            assert "another process uses it" in node.reports()[0].reason
+            assert "locked by another process" in node.reports()[0].reason
             assert file.read_bytes() == before
         finally:
             files.close(lock)

@@ -207,7 +207,7 @@ def test_a_stuck_drive_holds_few_threads() -> None:
         ended = await asyncio.gather(*calls, return_exceptions=True)
         assert all(isinstance(error, TimeoutError) for error in ended)
         assert set(stalled) == {"a call stalled"}
-        with pytest.raises(TimeoutError, match="stalls"):
+        with pytest.raises(TimeoutError, match="is stalled"):
             await bad("another", lambda: 1)
         stuck.set()
         offload.close()

@@ -118,7 +118,7 @@ def test_messages_that_make_no_sense_are_refused(tmp_path: Path) -> None:
     async def scene(one: Scene) -> None:
         (shard, *_) = one.puts()
         beyond = msgspec.structs.replace(shard, length=len(BODY) + 1)
-        with pytest.raises(ValueError, match="cannot be put"):
+        with pytest.raises(ValueError, match="exceeds the payload or the size limit"):
             await one.joint.put_and_commit([beyond], [BODY], COMMIT)
         assert await one.value() is None
 

@@ -121,7 +121,7 @@ def test_a_file_that_is_older_than_its_last_commit_is_noticed(tmp_path: Path) ->
             assert facts is not None
             write_header(connection, facts._replace(revision=facts.revision - 1))
         await store.verify()  # it was looked at just now
-        with pytest.raises(MetastoreUnavailable, match="older than what was committed"):
+        with pytest.raises(MetastoreUnavailable, match="older than its last commit"):
             await store.verify(afresh=True)
         await store.close()
 
