@@ -102,11 +102,11 @@ class Node:
         self._flusher = flusher
         self._offload = offload
         timeouts = timeouts or DiskTimeouts()
-        stalls = FlushWatchdog(timeouts)
-        self._committer = Committer(flusher, stalls, cpu_pressure=cpu_pressure)
+        watchdog = FlushWatchdog(timeouts)
+        self._committer = Committer(flusher, watchdog, cpu_pressure=cpu_pressure)
         self._terms = FencingTerms()
         run = NodeRun(int.from_bytes(randomness.token(4), "little") | 1, clock.monotonic())
-        self._stager = ShardStager(files, flusher, stalls, self._committer, run)
+        self._stager = ShardStager(files, flusher, watchdog, self._committer, run)
         self._supervisor = DriveSupervisor(
             config,
             files,
@@ -225,10 +225,10 @@ class Node:
         Raises NodeBusy, or ValueError for an invalid shard.
         """
         ticket = WriteTicket(len(shards), done)
-        parts, refused = self.prepare_records(shards, payload, ticket)
-        if parts:
-            self._committer.submit(parts)
-        for position in refused:
+        records, offline = self.prepare_records(shards, payload, ticket)
+        if records:
+            self._committer.submit(records)
+        for position in offline:
             ticket.settle(position, Outcome.DRIVE_FAILED)
         if not shards:
             done([])
@@ -243,8 +243,8 @@ class Node:
 
         Also returns the positions of the shards whose drive is offline.
         """
-        parts: list[PendingRecord] = []
-        refused: list[int] = []
+        records: list[PendingRecord] = []
+        offline: list[int] = []
         put, drives = RecordKind.PUT, self._drives
         known_offset = known_length = -1
         checksum = 0
@@ -262,9 +262,9 @@ class Node:
                 raise ValueError("invalid blob id or oversized envelope")
             drive = drives.get(shard.drive)
             if drive is None:
-                refused.append(position)
+                offline.append(position)
                 continue
-            parts.append(
+            records.append(
                 PendingRecord(
                     drive,
                     put,
@@ -277,18 +277,18 @@ class Node:
                     checksum,
                 )
             )
-        return parts, refused
+        return records, offline
 
     def log_drives(self) -> list[Drive]:
         """Return the drives that can take metadata log records, with full drives last."""
         staying = [d for d in self._drives.values() if not d.failed and d.id not in self.leaving]
         return sorted(staying, key=lambda d: d.full)
 
-    def submit_log(self, parts: Sequence[PendingRecord]) -> None:
+    def submit_log(self, records: Sequence[PendingRecord]) -> None:
         """Queue metadata log records, even if the write queue is full. Raises NodeBusy if the node
         is closed.
         """
-        self._committer.submit_without_limit(parts)
+        self._committer.submit_without_limit(records)
 
     async def delete(self, shards: Sequence[tuple[DriveId, ShardId]]) -> tuple[Outcome, ...]:
         """Delete shards by appending tombstones. Raises NodeBusy."""
@@ -299,7 +299,7 @@ class Node:
 
     async def _delete(self, shards: Sequence[tuple[DriveId, ShardId]]) -> list[Outcome]:
         outcomes = [Outcome.DRIVE_FAILED] * len(shards)
-        wanted: list[tuple[Drive, bytes, tuple[int, int], int]] = []
+        tombstones: list[tuple[Drive, bytes, tuple[int, int], int]] = []
         for position, (drive_id, shard) in enumerate(shards):
             drive = self._drives.get(drive_id)
             if drive is None:
@@ -310,12 +310,14 @@ class Node:
                 # Target all copies of a shard in a segment, because compaction may be writing one
                 # right now.
                 in_segment = drive.recovering if entry is None else entry.segment
-                wanted.append((drive, key, ALL_EARLIER_RECORDS if in_segment else (0, 0), position))
+                tombstones.append(
+                    (drive, key, ALL_EARLIER_RECORDS if in_segment else (0, 0), position)
+                )
             elif not drive.failed:
                 outcomes[position] = Outcome.MISSING
-        if wanted:
-            settled = await self._append_markers(RecordKind.TOMBSTONE, [w[:3] for w in wanted])
-            for (_, _, _, position), outcome in zip(wanted, settled, strict=True):
+        if tombstones:
+            settled = await self._append_markers(RecordKind.TOMBSTONE, [w[:3] for w in tombstones])
+            for (_, _, _, position), outcome in zip(tombstones, settled, strict=True):
                 outcomes[position] = outcome
         return outcomes
 
@@ -377,9 +379,9 @@ class Node:
         try:
             return tuple(await asyncio.gather(*opening))
         except BaseException:
-            for one in opening:
-                one.cancel()
-                one.add_done_callback(self._drop_opened)
+            for task in opening:
+                task.cancel()
+                task.add_done_callback(self._drop_opened)
             raise
 
     def _drop_opened(self, opening: asyncio.Task[StagedShard | Outcome]) -> None:
@@ -421,11 +423,11 @@ class Node:
         if len(reads) == 1:
             return (await self._get(reads[0]),)
         results: list[Buffer | Outcome | None] = [self._try_get_cached(read) for read in reads]
-        waiting = [place for place, result in enumerate(results) if result is None]
+        waiting = [position for position, result in enumerate(results) if result is None]
         # Read concurrently, so that a slow drive does not delay the others.
-        got = await asyncio.gather(*[self._get(reads[place]) for place in waiting])
-        for place, result in zip(waiting, got, strict=True):
-            results[place] = result
+        fetched = await asyncio.gather(*[self._get(reads[position]) for position in waiting])
+        for position, result in zip(waiting, fetched, strict=True):
+            results[position] = result
         return tuple([result for result in results if result is not None])
 
     def _try_get_cached(self, read: GetShard) -> Buffer | None:
@@ -468,10 +470,10 @@ class Node:
     async def locate(self, blobs: Sequence[BlobId]) -> tuple[tuple[ShardInfo, ...], ...]:
         if len(blobs) < LOOKUP_BLOBS_MIN:
             return tuple([self._locate_inline(blob) for blob in blobs])
-        found: dict[BlobId, list[ShardInfo]] = {blob: [] for blob in blobs}
-        wanted = sorted(found)  # neighboring keys share an index page
-        for start in range(0, len(wanted), LOOKUP_BLOBS_MAX):
-            page = frozenset(wanted[start : start + LOOKUP_BLOBS_MAX])
+        by_blob: dict[BlobId, list[ShardInfo]] = {blob: [] for blob in blobs}
+        sorted_blobs = sorted(by_blob)  # neighboring keys share an index page
+        for start in range(0, len(sorted_blobs), LOOKUP_BLOBS_MAX):
+            page = frozenset(sorted_blobs[start : start + LOOKUP_BLOBS_MAX])
             for drive in list(self._drives.values()):
                 began = self._clock.monotonic()
                 try:
@@ -480,43 +482,43 @@ class Node:
                     drive.index_failed(error)
                     continue
                 for blob in page:
-                    found[blob] += [
+                    by_blob[blob] += [
                         _make_shard_info(drive, key, decode_entry(data), b"")
                         for key, data in rows[blob]
                     ]
                 await self.yielding.pause(began)
-        return tuple([tuple(found[blob]) for blob in blobs])
+        return tuple([tuple(by_blob[blob]) for blob in blobs])
 
     async def holders(self, blobs: Sequence[BlobId]) -> list[tuple[DriveId, bytes]]:
         """Return (drive, concatenated shard keys) pairs for the shards of the given blobs."""
-        found: list[tuple[DriveId, bytes]] = []
-        wanted = sorted(set(blobs))
-        for start in range(0, len(wanted), LOOKUP_BLOBS_MAX):
-            page = frozenset(wanted[start : start + LOOKUP_BLOBS_MAX])
+        holders: list[tuple[DriveId, bytes]] = []
+        sorted_blobs = sorted(set(blobs))
+        for start in range(0, len(sorted_blobs), LOOKUP_BLOBS_MAX):
+            page = frozenset(sorted_blobs[start : start + LOOKUP_BLOBS_MAX])
             bounds = encode_key_ranges(page)
             for drive in list(self._drives.values()):
                 began = self._clock.monotonic()
                 try:
                     if len(page) < LOOKUP_BLOBS_MIN:
                         rows = [row for blob in page for row in drive.index.find_blob(blob)]
-                        found.append((drive.id, b"".join([key for key, _ in rows])))
+                        holders.append((drive.id, b"".join([key for key, _ in rows])))
                         continue
-                    found.append((drive.id, await drive.lookup.keys(page, bounds)))
+                    holders.append((drive.id, await drive.lookup.keys(page, bounds)))
                 except IndexDamaged as error:
                     drive.index_failed(error)
                 await self.yielding.pause(began)
-        return found
+        return holders
 
     def _locate_inline(self, blob: BlobId) -> tuple[ShardInfo, ...]:
-        found: list[ShardInfo] = []
+        infos: list[ShardInfo] = []
         for drive in list(self._drives.values()):
             try:
                 rows = drive.index.find_blob(blob)
             except IndexDamaged as error:
                 drive.index_failed(error)
                 continue
-            found += [_make_shard_info(drive, key, decode_entry(data), b"") for key, data in rows]
-        return tuple(found)
+            infos += [_make_shard_info(drive, key, decode_entry(data), b"") for key, data in rows]
+        return tuple(infos)
 
     async def stat(
         self, shards: Sequence[tuple[DriveId, ShardId]], *, verify: bool = False
@@ -542,8 +544,8 @@ class Node:
             if verify and not await self._offload(lambda: verify_shard(drive, shard, entry)):
                 return Outcome.DAMAGED
         except (FileNotFoundError, ShardMismatch) as error:
-            missed = await _classify_missing_shard(drive, shard, entry, error)
-            return missed or await self._stat(drive, shard, verify)
+            outcome = await _classify_missing_shard(drive, shard, entry, error)
+            return outcome or await self._stat(drive, shard, verify)
         except OSError as error:
             return await drive.unreadable(error)
         return _make_shard_info(drive, key, entry, envelope)
@@ -562,14 +564,14 @@ class Node:
             raise KeyError(drive_id) from error
         return await self._describe_rows(drive, rows)
 
-    async def list_by_suffix(self, drive_id: DriveId, mark: bytes) -> tuple[ShardInfo, ...]:
-        """List all shards on a drive whose blob id ends with `mark`. Raises KeyError if the drive
+    async def list_by_suffix(self, drive_id: DriveId, suffix: bytes) -> tuple[ShardInfo, ...]:
+        """List all shards on a drive whose blob id ends with `suffix`. Raises KeyError if the drive
         is offline.
         """
         drive = self._drives[drive_id]
         await drive.write_back()
         try:
-            rows = await drive.lookup.find_by_suffix(mark)
+            rows = await drive.lookup.find_by_suffix(suffix)
         except IndexDamaged as error:
             drive.index_failed(error)
             raise KeyError(drive_id) from error
@@ -623,15 +625,15 @@ class Node:
                     return
             if not await drive.prove_apart():
                 return
-            now = drive.find(key)
-            if now != entry:
-                if now is not None:  # stored again, or moved by compaction
+            current = drive.find(key)
+            if current != entry:
+                if current is not None:  # stored again, or moved by compaction
                     await self.report_damage(drive_id, shard)
                 return
         # A missing shard may be being stored right now, so it gets a MARK, which spares an existing
         # shard.
-        found, kind = ("damaged", RecordKind.DAMAGED) if entry else ("missing", RecordKind.MARK)
-        log.warning("shard %s.%d on %s is %s", shard.blob.hex(), shard.index, drive.root, found)
+        problem, kind = ("damaged", RecordKind.DAMAGED) if entry else ("missing", RecordKind.MARK)
+        log.warning("shard %s.%d on %s is %s", shard.blob.hex(), shard.index, drive.root, problem)
         await self._append_markers(
             kind, [(drive, key, (entry.segment, entry.offset) if entry else (0, 0))]
         )
@@ -639,13 +641,13 @@ class Node:
             await self.report_damage(drive_id, shard)
 
     async def damaged(self, limit: int) -> tuple[tuple[DriveId, ShardId], ...]:
-        found: list[tuple[DriveId, ShardId]] = []
+        shards: list[tuple[DriveId, ShardId]] = []
         for drive in list(self._drives.values()):
             for key in drive.index.damaged:
-                if len(found) >= limit:
-                    return tuple(found)
-                found.append((drive.id, parse_shard_key(key)))
-        return tuple(found)
+                if len(shards) >= limit:
+                    return tuple(shards)
+                shards.append((drive.id, parse_shard_key(key)))
+        return tuple(shards)
 
     # -- Reports --
 

@@ -82,7 +82,7 @@ class CommitTarget(Protocol):
         """Whether the drive is still the one that was written to."""
         ...
 
-    def apply(self, parts: "list[PendingRecord]", seconds: float) -> None:
+    def apply(self, records: "list[PendingRecord]", seconds: float) -> None:
         """Enter flushed records into the index, and settle them."""
         ...
 
@@ -127,13 +127,13 @@ class Committer:
     def __init__(
         self,
         flusher: Flusher,
-        stalls: FlushWatchdog,
+        watchdog: FlushWatchdog,
         *,
         cpu_pressure: CpuPressure = no_cpu_pressure,
         room_seconds: float = MAKE_ROOM_TIMEOUT_SECONDS,
     ) -> None:
         self._flusher = flusher
-        self._watchdog = stalls
+        self._watchdog = watchdog
         self._room_seconds = room_seconds
         self._waiting: deque[PendingRecord] = deque()
         self._waiting_bytes = 0
@@ -144,28 +144,28 @@ class Committer:
         self._loop = asyncio.get_running_loop()
         self._closing = False
         self.groups = 0
-        self.parts = 0
+        self.records = 0
         self.flush_seconds = 0.0
         self._task = self._loop.create_task(self._run())
         self._task.add_done_callback(self._log_failure)
 
-    def submit(self, parts: Sequence[PendingRecord]) -> None:
+    def submit(self, records: Sequence[PendingRecord]) -> None:
         """Queue records for the next group. Their tickets are settled later. Raises NodeBusy."""
         if self._waiting_bytes > WAITING_SIZE_BYTES_MAX:
             raise NodeBusy(f"the write queue is full ({self._waiting_bytes} bytes)")
-        self.submit_without_limit(parts)
+        self.submit_without_limit(records)
 
-    def submit_without_limit(self, parts: Sequence[PendingRecord]) -> None:
+    def submit_without_limit(self, records: Sequence[PendingRecord]) -> None:
         """Queue records even if the queue is full, for callers that limit their own backlog.
 
         Raises NodeBusy if the committer has stopped.
         """
         if self._task.done():
             raise NodeBusy("the committer has stopped")
-        self._waiting.extend(parts)
+        self._waiting.extend(records)
         size = 0
-        for part in parts:
-            size += part.size_bytes
+        for record in records:
+            size += record.size_bytes
         self._waiting_bytes += size
         self._callers += 1
         if self._wake is not None:
@@ -211,63 +211,65 @@ class Committer:
         waiting = self._waiting
         size = count = 0
         while waiting and count < GROUP_RECORDS_MAX and size < GROUP_SIZE_BYTES_MAX:
-            part = waiting.popleft()
-            size += part.size_bytes
+            record = waiting.popleft()
+            size += record.size_bytes
             count += 1
-            parts = group.get(part.drive)
-            if parts is None:
-                group[part.drive] = [part]
+            records = group.get(record.drive)
+            if records is None:
+                group[record.drive] = [record]
             else:
-                parts.append(part)
+                records.append(record)
         self._waiting_bytes -= size
         self.groups += 1
-        self.parts += count
+        self.records += count
         return group
 
     async def _commit(self, group: dict[CommitTarget, list[PendingRecord]]) -> None:
         began = self._loop.time()
         written: list[tuple[CommitTarget, list[PendingRecord]]] = []
         to_flush: list[CommitTarget] = []
-        for drive, parts in group.items():
-            accepted = self._admit(drive, parts) if drive.failed or drive.full else parts
+        for drive, records in group.items():
+            accepted = self._admit(drive, records) if drive.failed or drive.full else records
             if not accepted:
                 continue
-            size = sum([part.size_bytes for part in accepted])
+            size = sum([record.size_bytes for record in accepted])
             if not drive.log.has_room(size) and not await self._make_room(drive, accepted, size):
                 continue
             if _append(drive, accepted, size):
                 written.append((drive, accepted))
                 # Skip the flush if there are only tombstones: a lost delete is repeated. A lost
                 # damage mark would never be repaired.
-                if [part.kind for part in accepted].count(_TOMBSTONE) < len(accepted):
+                if [record.kind for record in accepted].count(_TOMBSTONE) < len(accepted):
                     to_flush.append(drive)
         if to_flush:
             await self._flush_all(to_flush)
         seconds = self._loop.time() - began
-        for drive, parts in written:
+        for drive, records in written:
             if drive.failed or not drive.prove():
-                _settle(parts, Outcome.DRIVE_FAILED)
+                _settle(records, Outcome.DRIVE_FAILED)
             else:
-                drive.apply(parts, seconds)
+                drive.apply(records, seconds)
 
     @staticmethod
-    def _admit(drive: CommitTarget, parts: list[PendingRecord]) -> list[PendingRecord]:
+    def _admit(drive: CommitTarget, records: list[PendingRecord]) -> list[PendingRecord]:
         """Reject the records that a failed or full drive cannot take, and return the rest.
 
         A full drive rejects only new shards.
         """
         if drive.failed:
-            _settle(parts, Outcome.DRIVE_FAILED)
+            _settle(records, Outcome.DRIVE_FAILED)
             return []
         accepted = []
-        for part in parts:
-            if part.kind == RecordKind.PUT and part.expected is None:
-                part.ticket.settle(part.position, Outcome.DRIVE_FULL)
+        for record in records:
+            if record.kind == RecordKind.PUT and record.expected is None:
+                record.ticket.settle(record.position, Outcome.DRIVE_FULL)
             else:
-                accepted.append(part)
+                accepted.append(record)
         return accepted
 
-    async def _make_room(self, drive: CommitTarget, parts: list[PendingRecord], size: int) -> bool:
+    async def _make_room(
+        self, drive: CommitTarget, records: list[PendingRecord], size: int
+    ) -> bool:
         """Wait until `size` bytes can be appended. On failure, settle the records and return
         False.
         """
@@ -283,10 +285,10 @@ class Committer:
             else:
                 room.result()
         except OSError as error:
-            _settle(parts, drive.failed_by(error))
+            _settle(records, drive.failed_by(error))
             return False
         if drive.failed:  # it failed during the wait
-            _settle(parts, Outcome.DRIVE_FAILED)
+            _settle(records, Outcome.DRIVE_FAILED)
             return False
         return True
 
@@ -309,30 +311,37 @@ class Committer:
                 drive.unflushed(error)
 
 
-def _append(drive: CommitTarget, parts: list[PendingRecord], size: int) -> bool:
+def _append(drive: CommitTarget, records: list[PendingRecord], size: int) -> bool:
     """Append records to the drive's active segment. On failure, settle them and return False."""
     try:
-        drive.log.append(_encode_records(drive, parts), size)
+        drive.log.append(_encode_records(drive, records), size)
     except OSError as error:
-        _settle(parts, drive.failed_by(error))
+        _settle(records, drive.failed_by(error))
         return False
     drive.counters.groups += 1
     drive.counters.written_bytes += size
     return True
 
 
-def _encode_records(drive: CommitTarget, parts: list[PendingRecord]) -> list[Buffer]:
+def _encode_records(drive: CommitTarget, records: list[PendingRecord]) -> list[Buffer]:
     """Assign each record its segment and offset, and return the buffers to append."""
     active = drive.log.active
     assert active is not None
     segment, offset = active.id, active.position
     buffers: list[Buffer] = []
-    for part in parts:
-        payload, length, size = part.payload, len(part.payload), part.size_bytes
-        part.segment = segment
-        part.offset = offset
+    for record in records:
+        payload, length, size = record.payload, len(record.payload), record.size_bytes
+        record.segment = segment
+        record.offset = offset
         head = encode_head(
-            part.kind, segment, offset, part.key, part.envelope, length, part.checksum, part.target
+            record.kind,
+            segment,
+            offset,
+            record.key,
+            record.envelope,
+            length,
+            record.checksum,
+            record.target,
         )
         buffers += (head, payload, PADDING[size - len(head) - length])
         offset += size
@@ -344,6 +353,6 @@ def _forget_result(task: "asyncio.Task[None]") -> None:
         task.exception()
 
 
-def _settle(parts: list[PendingRecord], outcome: Outcome) -> None:
-    for part in parts:
-        part.ticket.settle(part.position, outcome)
+def _settle(records: list[PendingRecord], outcome: Outcome) -> None:
+    for record in records:
+        record.ticket.settle(record.position, outcome)

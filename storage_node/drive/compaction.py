@@ -81,20 +81,20 @@ def _choose_segment(drive: Drive, room_bytes: int, dead_share: float) -> int | N
     others need, and compacting those frees more.
     """
     best, best_share = None, dead_share
-    least, least_living = None, 0
-    for segment, facts in drive.sealed_segments():
-        size, dead = facts.scanned - SEGMENT_HEADER_SIZE_BYTES, drive.dead_bytes(segment)
-        living = size - dead
-        if facts.dead_bytes < 0:
+    smallest, smallest_live_bytes = None, 0
+    for segment, stats in drive.sealed_segments():
+        size, dead = stats.scanned - SEGMENT_HEADER_SIZE_BYTES, drive.dead_bytes(segment)
+        live_bytes = size - dead
+        if stats.dead_bytes < 0:
             continue
-        if living > room_bytes:
-            if dead > DEAD_SHARE * size and (least is None or living < least_living):
-                least, least_living = segment, living
+        if live_bytes > room_bytes:
+            if dead > DEAD_SHARE * size and (smallest is None or live_bytes < smallest_live_bytes):
+                smallest, smallest_live_bytes = segment, live_bytes
         elif dead > DEAD_SHARE * size:
             return segment
         elif dead > best_share * size:
             best, best_share = segment, dead / size
-    return least if best is None else best
+    return smallest if best is None else best
 
 
 async def _compact(
@@ -108,7 +108,7 @@ async def _compact(
     try:
         scan = scan_segment(files, fd, segment, SEGMENT_HEADER_SIZE_BYTES, end)
         oldest = min(drive.facts)
-        wanted: list[tuple[ScannedRecord, bytes | None]] = []
+        live_records: list[tuple[ScannedRecord, bytes | None]] = []
         size = 0
         while records := await offload(lambda: list(islice(scan, SCAN_BATCH_SIZE))):
             for record in records:
@@ -118,13 +118,13 @@ async def _compact(
                     keep, expected = _check_live(drive.index, record, segment, oldest)
                 if not keep:
                     continue
-                wanted.append((record, expected))
+                live_records.append((record, expected))
                 size += record.size_bytes
                 if size >= _CHUNK_SIZE_BYTES:
-                    if not await _copy(drive, committer, offload, fd, wanted):
+                    if not await _copy(drive, committer, offload, fd, live_records):
                         return False
-                    wanted, size = [], 0
-        if wanted and not await _copy(drive, committer, offload, fd, wanted):
+                    live_records, size = [], 0
+        if live_records and not await _copy(drive, committer, offload, fd, live_records):
             return False
     finally:
         drive.close_apart(fd)
@@ -167,7 +167,7 @@ async def _copy(
     committer: Committer,
     offload: Offload,
     fd: int,
-    wanted: list[tuple[ScannedRecord, bytes | None]],
+    live_records: list[tuple[ScannedRecord, bytes | None]],
 ) -> bool:
     """Append copies of the records and wait until they are durable and indexed. Return whether all
     succeeded.
@@ -176,23 +176,23 @@ async def _copy(
     bodies = await offload(
         lambda: [
             pread_skipping_bad_blocks(files, fd, record.size_bytes, record.offset)
-            for record, _ in wanted
+            for record, _ in live_records
         ]
     )
     # Skip shards deleted in the meantime: an index rebuild could find the copy after the tombstone.
-    still = [
+    current = [
         (record, expected, body)
-        for (record, expected), body in zip(wanted, bodies, strict=True)
+        for (record, expected), body in zip(live_records, bodies, strict=True)
         if expected is None or drive.index.find(record.key) == expected
     ]
-    if not still:
+    if not current:
         return True
-    ticket, settled = make_awaitable_ticket(len(still))
-    parts = []
-    for number, (record, expected, body) in enumerate(still):
+    ticket, settled = make_awaitable_ticket(len(current))
+    copies = []
+    for number, (record, expected, body) in enumerate(current):
         at = HEADER_SIZE_BYTES + record.envelope_length
         payload = body[at : at + record.payload_length]
-        parts.append(
+        copies.append(
             PendingRecord(
                 drive,
                 RecordKind.MARK if record.kind == RecordKind.DAMAGED else record.kind,
@@ -208,11 +208,11 @@ async def _copy(
                 expected=expected if expected is not None else b"",
             )
         )
-    committer.submit(parts)
+    committer.submit(copies)
     outcomes = await settled
-    late = [part for part, outcome in zip(parts, outcomes, strict=True) if outcome is _MISSING]
-    if late:
-        await _invalidate_copies(drive, committer, late)
+    stale = [copy for copy, outcome in zip(copies, outcomes, strict=True) if outcome is _MISSING]
+    if stale:
+        await _invalidate_copies(drive, committer, stale)
     return all(outcome in _COMPLETED for outcome in outcomes)
 
 

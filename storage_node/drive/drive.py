@@ -357,14 +357,14 @@ class Drive:
 
     # -- what the committer calls ---------------------------------------------------------------
 
-    def apply(self, parts: list[PendingRecord], seconds: float) -> None:
+    def apply(self, records: list[PendingRecord], seconds: float) -> None:
         """Records are durable (or need not be): enter them into the index and settle. `seconds`:
         what the group took."""
         now = int(self._clock.monotonic() - self._run.began)
         put, stored, token = RecordKind.PUT, Outcome.STORED, self._run.token
         enter = self.index.put
         puts = 0
-        for part in parts:
+        for part in records:
             if part.kind is not put:
                 self._apply_other(part, now, seconds)
             elif part.expected is not None:
@@ -378,7 +378,7 @@ class Drive:
                 part.ticket.settle(part.position, stored)
         self.counters.puts += puts
         self.counters.put_seconds += puts * seconds
-        last = parts[-1]
+        last = records[-1]
         self._note(last.segment, scanned=last.offset + last.size_bytes)
 
     def _apply_other(self, part: PendingRecord, now: int, seconds: float) -> None:
@@ -541,7 +541,7 @@ class Drive:
             news = None if unnamed == self._unnamed else unnamed
             self.index.write_back(changes, marks, facts, dropped, news)
             self._unnamed = unnamed
-            self._flushes.after_write_back(boot, at_once=durably)
+            self._flushes.after_write_back(boot, force=durably)
 
         def ended_writing(writing: asyncio.Future[None]) -> None:
             error = writing.exception()

@@ -55,7 +55,7 @@ class DriveDirectory:
 
 
 def identify(
-    files: FileLayer, randomness: Randomness, folder: DriveDirectory
+    files: FileLayer, randomness: Randomness, directory: DriveDirectory
 ) -> DriveIdentity | None:
     """Return the identity of the drive in a directory, or None if the drive is missing.
 
@@ -63,22 +63,22 @@ def identify(
     OSError.
     """
     try:
-        identity = _read_and_check(files, folder)
+        identity = _read_and_check(files, directory)
     except LaterIncarnation:
         raise
     except DriveRejected as error:
-        restored = _restore_identity(files, folder)
+        restored = _restore_identity(files, directory)
         if restored is None:
             raise
         log.warning("%s The identity file was restored from the drive's segments.", error)
         return restored
     if identity is not None:
         return identity
-    return _create_or_adopt(files, randomness, folder)
+    return _create_or_adopt(files, randomness, directory)
 
 
-def _read_and_check(files: FileLayer, folder: DriveDirectory) -> DriveIdentity | None:
-    path = folder.path
+def _read_and_check(files: FileLayer, directory: DriveDirectory) -> DriveIdentity | None:
+    path = directory.path
     identity = read_identity(files, path)
     if identity is None:
         return None
@@ -86,42 +86,42 @@ def _read_and_check(files: FileLayer, folder: DriveDirectory) -> DriveIdentity |
         check_identity(
             identity,
             path,
-            cluster_id=folder.cluster_id,
-            slot=folder.slot,
-            incarnation=folder.incarnation,
+            cluster_id=directory.cluster_id,
+            slot=directory.slot,
+            incarnation=directory.incarnation,
         )
     except LaterIncarnation as error:
         if identity.has_checksum:
             raise
         raise IdentityUnverified(str(error)) from None
-    unexpected = folder.expected not in (None, identity.drive, identity.replaces)
-    if unexpected and not (folder.may_adopt and identity.adopted_by_drives_flag):
+    unexpected = directory.expected not in (None, identity.drive, identity.replaces)
+    if unexpected and not (directory.may_adopt and identity.adopted_by_drives_flag):
         raise ForeignContent(f"{path} is not the drive that the cluster map expects at this path.")
-    if unexpected and (restored := _restore_identity(files, folder)) is not None:
+    if unexpected and (restored := _restore_identity(files, directory)) is not None:
         return restored
-    if identity.incarnation < folder.incarnation:
-        return raise_incarnation(files, path, identity, folder.incarnation)
+    if identity.incarnation < directory.incarnation:
+        return raise_incarnation(files, path, identity, directory.incarnation)
     return identity
 
 
-def _restore_identity(files: FileLayer, folder: DriveDirectory) -> DriveIdentity | None:
+def _restore_identity(files: FileLayer, directory: DriveDirectory) -> DriveIdentity | None:
     """Rewrite and return the expected drive's identity if the segments name that drive. Otherwise
     return None.
     """
-    expected = folder.expected
-    if expected is None or _read_id_from_segments(files, folder.path) != expected:
+    expected = directory.expected
+    if expected is None or _read_id_from_segments(files, directory.path) != expected:
         return None
     identity = DriveIdentity(
-        folder.cluster_id, expected, folder.slot, folder.incarnation, folder.may_adopt
+        directory.cluster_id, expected, directory.slot, directory.incarnation, directory.may_adopt
     )
-    rewrite_identity(files, folder.path, identity)
-    fsync_directory(files, folder.path)
+    rewrite_identity(files, directory.path, identity)
+    fsync_directory(files, directory.path)
     return replace(identity, is_restored=True)
 
 
 def _read_id_from_segments(files: FileLayer, root: str) -> DriveId | None:
     """Return the drive id in the newest segment headers, or None unless they agree on one."""
-    named: set[DriveId] = set()
+    drive_ids: set[DriveId] = set()
     try:
         segments = list_segments(files, f"{root}/{SEGMENTS}")
     except (FileNotFoundError, NotADirectoryError):
@@ -133,8 +133,8 @@ def _read_id_from_segments(files: FileLayer, root: str) -> DriveId | None:
         finally:
             files.close(fd)
         if header is not None:
-            named.add(header[0])
-    return named.pop() if len(named) == 1 else None
+            drive_ids.add(header[0])
+    return drive_ids.pop() if len(drive_ids) == 1 else None
 
 
 def infer_identity(
@@ -198,10 +198,10 @@ def repair_segment_header(files: FileLayer, root: str, drive: DriveId, segment: 
 
 
 def _create_or_adopt(
-    files: FileLayer, randomness: Randomness, folder: DriveDirectory
+    files: FileLayer, randomness: Randomness, directory: DriveDirectory
 ) -> DriveIdentity | None:
-    path = folder.path
-    if folder.expected is None:
+    path = directory.path
+    if directory.expected is None:
         with contextlib.suppress(FileExistsError):
             files.mkdir(path)
         fsync_directory(files, os.path.dirname(path) or ".")
@@ -210,25 +210,25 @@ def _create_or_adopt(
     except (FileNotFoundError, NotADirectoryError):
         return None
     if not ALLOWED_IN_EMPTY_DRIVE.issuperset(names):
-        restored = _restore_identity(files, folder)
+        restored = _restore_identity(files, directory)
         if restored is None:
             raise ForeignContent(f"{path} is not empty and is not an Ostraka drive.")
         log.warning("%s/%s was missing and has been restored", path, IDENTITY_NAME)
         return restored
-    if folder.expected is not None and not folder.may_adopt:
+    if directory.expected is not None and not directory.may_adopt:
         # This is probably an unmounted mount point. Never write to it, but still use the other
         # drives.
         return None
-    if folder.expected is not None:
+    if directory.expected is not None:
         log.warning("drive %s is empty; giving it a new identity", path)
     created = create_identity(
         files,
         randomness,
         path,
-        cluster_id=folder.cluster_id,
-        slot=folder.slot,
-        incarnation=folder.incarnation,
-        adopted_by_drives_flag=folder.may_adopt,
+        cluster_id=directory.cluster_id,
+        slot=directory.slot,
+        incarnation=directory.incarnation,
+        adopted_by_drives_flag=directory.may_adopt,
     )
     # Flush before creating anything else, so that a crash cannot leave a non-empty directory
     # without an identity.

@@ -60,10 +60,10 @@ class PrelockedFiles(RealFiles):
 
     def lock(self, path: str) -> int:
         """Lock `path`, sharing the existing lock if this process already holds it."""
-        named = self.stat(path)  # outside the guard, because the drive may hang
+        path_status = self.stat(path)  # outside the guard, because the drive may hang
         with self._guard:
             held, status = self._held.get(path, (-1, None))
-            if status is not None and os.path.samestat(status, named):
+            if status is not None and os.path.samestat(status, path_status):
                 return os.dup(held)
         return super().lock(path)
 
@@ -96,5 +96,5 @@ def in_use_message(root: str) -> str:
 
 
 def _is_same_file(files: FileLayer, descriptor: int, path: str) -> bool:
-    held, named = files.fstat(descriptor), files.stat(path)
-    return (held.st_dev, held.st_ino) == (named.st_dev, named.st_ino)
+    held, path_status = files.fstat(descriptor), files.stat(path)
+    return (held.st_dev, held.st_ino) == (path_status.st_dev, path_status.st_ino)

@@ -65,7 +65,7 @@ class OpenedIndex:
     """
 
     index: ShardIndex
-    facts: dict[int, SegmentStats]
+    stats: dict[int, SegmentStats]
     active: ActiveSegment | None
     next_segment: int
     trust: IndexTrust
@@ -135,16 +135,16 @@ def _open_trusted(
     index = ShardIndex(path)
     keep = False
     try:
-        found = assess_trust(index, boot, drive, clean=clean)
-        if found is IndexTrust.NONE:
+        trust = assess_trust(index, boot, drive, clean=clean)
+        if trust is IndexTrust.NONE:
             return None
-        facts = index.segments()
-        _finish_removals(files, root, index, facts, segments)
-        last = max(facts, default=0)
-        if any(segment not in segments for segment in facts):
+        stats = index.segments()
+        _finish_removals(files, root, index, stats, segments)
+        last = max(stats, default=0)
+        if any(segment not in segments for segment in stats):
             raise IndexDamaged("the index lists segments that do not exist")
-        unread = [s for s in segments if s >= last or s not in facts]
-        if found is IndexTrust.WHOLE:
+        unread = [s for s in segments if s >= last or s not in stats]
+        if trust is IndexTrust.WHOLE:
             record_trust(index, boot, drive)
         elif unread and unread[0] < last:
             raise IndexDamaged("the index does not list an existing segment")
@@ -152,30 +152,30 @@ def _open_trusted(
             return None  # the drive is empty, so a new index is just as good
         # After a power cut, the last segment may contain garbage after its last record.
         active, replay = replay_segments(
-            files, root, index, facts, unread, continue_segment and found is IndexTrust.WHOLE
+            files, root, index, stats, unread, continue_segment and trust is IndexTrust.WHOLE
         )
         keep = True
     finally:
         if not keep:
             index.abandon()
     next_segment = segments[-1] + 1 if segments else 1
-    return OpenedIndex(index, facts, active, next_segment, found, replay)
+    return OpenedIndex(index, stats, active, next_segment, trust, replay)
 
 
 def _finish_removals(
     files: FileLayer,
     root: str,
     index: ShardIndex,
-    facts: dict[int, SegmentStats],
+    stats: dict[int, SegmentStats],
     segments: list[int],
 ) -> None:
     """Remove segments that were fully compacted but not deleted before the last shutdown."""
-    condemned = [s for s, known in facts.items() if known.dead_bytes == CONDEMNED]
+    condemned = [s for s, segment_stats in stats.items() if segment_stats.dead_bytes == CONDEMNED]
     for segment in condemned:
         if segment in segments:
             remove_segment(files, root, segment)
             segments.remove(segment)
-        del facts[segment]
+        del stats[segment]
     if condemned:
         index.write_back({}, {}, {}, condemned)
 
@@ -190,21 +190,21 @@ def rebuild_index(
     next start rebuilds from scratch. Raises OSError and IndexDamaged.
     """
     files, root, index = drive.files, drive.root, drive.index
-    facts: dict[int, SegmentStats] = {}
+    stats: dict[int, SegmentStats] = {}
     for segment in segments:
         if stopping():
             return None
         fd = files.open(f"{root}/{SEGMENTS}/{segment_name(segment)}", os.O_RDONLY)
         try:
-            facts[segment] = SegmentStats(_rebuild_segment(files, fd, segment, index), 0)
+            stats[segment] = SegmentStats(_rebuild_segment(files, fd, segment, index), 0)
         finally:
             files.close(fd)
     strays = _rebuild_files(drive, stopping)
     if strays is None:
         return None
-    facts = _count_dead(index, facts)
-    index.write_back({}, {}, facts)
-    return facts, strays
+    stats = _count_dead(index, stats)
+    index.write_back({}, {}, stats)
+    return stats, strays
 
 
 def _rebuild_segment(files: FileLayer, fd: int, segment: int, index: ShardIndex) -> int:
@@ -232,20 +232,24 @@ def _rebuild_files(drive: Drive, stopping: Callable[[], bool]) -> list[ShardId] 
     after full verification.
     """
     files, root, index = drive.files, drive.root, drive.index
-    aside = {name: parse_file_name(name) for name in files.listdir(f"{root}/{QUARANTINE}")}
-    quarantined = {shard_key(s.blob, s.index): name for name, s in aside.items() if s is not None}
+    quarantine_names = {
+        name: parse_file_name(name) for name in files.listdir(f"{root}/{QUARANTINE}")
+    }
+    quarantined = {
+        shard_key(s.blob, s.index): name for name, s in quarantine_names.items() if s is not None
+    }
     suspected = index.read_damaged_keys() | quarantined.keys()
     strays: list[ShardId] = []
-    for folder in sorted(files.listdir(f"{root}/{FILES}")):
+    for directory in sorted(files.listdir(f"{root}/{FILES}")):
         if stopping():
             return None
         changes: dict[bytes, bytes] = {}
         marks: dict[bytes, bool] = {}
-        for name in files.listdir(f"{root}/{FILES}/{folder}"):
+        for name in files.listdir(f"{root}/{FILES}/{directory}"):
             shard = parse_file_name(name)
             if shard is None:
                 log.warning(
-                    "%s/%s/%s/%s is not a shard file; ignoring it", root, FILES, folder, name
+                    "%s/%s/%s/%s is not a shard file; ignoring it", root, FILES, directory, name
                 )
                 continue
             key = shard_key(shard.blob, shard.index)
@@ -257,7 +261,7 @@ def _rebuild_files(drive: Drive, stopping: Callable[[], bool]) -> list[ShardId] 
             if entry is not None:
                 changes[key] = entry
             else:
-                log.warning("shard file %s/%s is damaged", folder, name)
+                log.warning("shard file %s/%s is damaged", directory, name)
                 strays.append(shard)
         index.write_back(changes, marks, {})
     lost = {}
@@ -283,9 +287,9 @@ def _read_file(drive: Drive, shard: ShardId, *, is_suspected: bool) -> bytes | N
     return read_unless_unreadable(files, root, read)
 
 
-def _count_dead(index: ShardIndex, facts: dict[int, SegmentStats]) -> dict[int, SegmentStats]:
+def _count_dead(index: ShardIndex, stats: dict[int, SegmentStats]) -> dict[int, SegmentStats]:
     """Compute each segment's dead bytes, which are those that no index entry refers to."""
-    live = dict.fromkeys(facts, 0)
+    live = dict.fromkeys(stats, 0)
     after = b""
     while rows := index.list_after(after, _BATCH_COUNT):
         for _, data in rows:
@@ -296,9 +300,9 @@ def _count_dead(index: ShardIndex, facts: dict[int, SegmentStats]) -> dict[int, 
         after = rows[-1][0]
     return {
         segment: SegmentStats(
-            known.scanned, known.scanned - SEGMENT_HEADER_SIZE_BYTES - live[segment]
+            segment_stats.scanned, segment_stats.scanned - SEGMENT_HEADER_SIZE_BYTES - live[segment]
         )
-        for segment, known in facts.items()
+        for segment, segment_stats in stats.items()
     }
 
 
@@ -310,7 +314,8 @@ def mark_clean(files: FileLayer, root: str) -> None:
 
 def _has_shard_files(files: FileLayer, root: str) -> bool:
     return any(
-        files.listdir(f"{root}/{FILES}/{folder}") for folder in files.listdir(f"{root}/{FILES}")
+        files.listdir(f"{root}/{FILES}/{directory}")
+        for directory in files.listdir(f"{root}/{FILES}")
     )
 
 

@@ -59,7 +59,7 @@ def replay_segments(
     files: FileLayer,
     root: str,
     index: ShardIndex,
-    facts: dict[int, SegmentStats],
+    stats: dict[int, SegmentStats],
     segments: list[int],
     continue_segment: bool,
 ) -> tuple[ActiveSegment | None, ReplayResult]:
@@ -71,19 +71,19 @@ def replay_segments(
     had_files: set[bytes] = set()
     active = None
     for segment in segments:
-        known = facts.get(segment, SegmentStats(SEGMENT_HEADER_SIZE_BYTES, 0))
+        indexed = stats.get(segment, SegmentStats(SEGMENT_HEADER_SIZE_BYTES, 0))
         fd = files.open(f"{root}/{SEGMENTS}/{segment_name(segment)}", os.O_RDWR)
         size = files.fstat(fd).st_size
-        end = known.scanned
-        for record in scan_segment(files, fd, segment, known.scanned, size):
+        end = indexed.scanned
+        for record in scan_segment(files, fd, segment, indexed.scanned, size):
             apply_record(record, segment, replay.changes, replay.marks, index)
             if record.kind not in (RecordKind.PUT, RecordKind.LOG):
                 had_files.add(record.key)
             end = record.offset + record.size_bytes
-        if end > known.scanned:
+        if end > indexed.scanned:
             # The process that wrote these records may have died before flushing them.
             files.fdatasync(fd)
-        facts[segment] = SegmentStats(end, known.dead_bytes)
+        stats[segment] = SegmentStats(end, indexed.dead_bytes)
         if continue_segment and segment == segments[-1] and size > end:
             active = ActiveSegment(segment, fd, end, size)
         else:
@@ -110,10 +110,10 @@ def _load_pending_renames(index: ShardIndex, replay: ReplayResult) -> set[bytes]
     to `replay`.
     """
     keys = index.meta(PENDING_RENAMES) or b""
-    found = {keys[at : at + KEY_SIZE_BYTES] for at in range(0, len(keys), KEY_SIZE_BYTES)}
-    for key in found - replay.changes.keys():
+    pending = {keys[at : at + KEY_SIZE_BYTES] for at in range(0, len(keys), KEY_SIZE_BYTES)}
+    for key in pending - replay.changes.keys():
         replay.changes[key] = index.find_stored(key) or DELETED
-    return found
+    return pending
 
 
 def apply_record(
@@ -129,18 +129,18 @@ def apply_record(
     key = record.key
     if not record.intact or record.kind == RecordKind.MARK:
         # The record is torn or corrupt. An earlier intact record of the shard remains valid.
-        known = changes.get(key)
-        if not (index.find_stored(key) if known is None else known):
+        entry = changes.get(key)
+        if not (index.find_stored(key) if entry is None else entry):
             marks[key] = True
         return
     if (
         record.kind in (RecordKind.TOMBSTONE, RecordKind.DAMAGED)
         and record.target != (segment, record.offset)  # else it covers all earlier records
     ):
-        known = changes.get(key)
-        if known is None:
-            known = index.find_stored(key)
-        if known and _is_superseded(record, segment, decode_entry(known)[:2]):
+        entry = changes.get(key)
+        if entry is None:
+            entry = index.find_stored(key)
+        if entry and _is_superseded(record, segment, decode_entry(entry)[:2]):
             return  # a compacted copy of an old delete; the shard was stored again since
     marks[key] = record.kind == RecordKind.DAMAGED
     if record.kind == RecordKind.PUT:
@@ -153,15 +153,15 @@ def apply_record(
         changes[key] = DELETED
 
 
-def _is_superseded(record: ScannedRecord, segment: int, place: tuple[int, int]) -> bool:
-    """Return whether the shard at `place` was stored after the copy that a tombstone or damage mark
+def _is_superseded(record: ScannedRecord, segment: int, location: tuple[int, int]) -> bool:
+    """Return whether the shard at `location` was stored after the copy that a tombstone or damage mark
     targets.
     """
-    if place > record.target:
+    if location > record.target:
         return True
     # The position of a FILE record is unknown, but only tombstones for shards in segments are ever
     # copied.
-    return place == _FILE != record.target and record.target != (segment, record.offset)
+    return location == _FILE != record.target and record.target != (segment, record.offset)
 
 
 def _reconcile_file(files: FileLayer, root: str, key: bytes, replay: ReplayResult) -> None:
@@ -195,8 +195,8 @@ def read_file_entry(files: FileLayer, path: str, shard: ShardId) -> bytes | None
     try:
         size = files.fstat(fd).st_size
         fixed = files.pread(fd, FOOTER_SIZE_BYTES, max(0, size - FOOTER_SIZE_BYTES))
-        wanted = min(size, tail_length(fixed))
-        footer = decode_footer(files.pread(fd, wanted, size - wanted), size)
+        tail_size = min(size, tail_length(fixed))
+        footer = decode_footer(files.pread(fd, tail_size, size - tail_size), size)
     finally:
         files.close(fd)
     if footer is None or footer.shard != shard:

@@ -38,16 +38,16 @@ def segment_name(segment: int) -> str:
     return f"{segment:08x}{_SUFFIX}"
 
 
-def list_segments(files: FileLayer, folder: str) -> list[int]:
+def list_segments(files: FileLayer, directory: str) -> list[int]:
     """Return the ids of the segments in a directory, in ascending order."""
     ids = []
-    for name in files.listdir(folder):
+    for name in files.listdir(directory):
         stem = name.removesuffix(_SUFFIX)
         if name.endswith(_SUFFIX) and len(stem) == 8:
             try:
                 ids.append(int(stem, 16))
             except ValueError:
-                log.warning("%s/%s is not a segment file; ignoring it", folder, name)
+                log.warning("%s/%s is not a segment file; ignoring it", directory, name)
     return sorted(ids)
 
 
@@ -56,9 +56,9 @@ def remove_segment(files: FileLayer, root: str, segment: int) -> None:
 
     The index forgets the segment next, and would be invalid if a power cut brought the file back.
     """
-    folder = f"{root}/{SEGMENTS}"
-    files.unlink(f"{folder}/{segment_name(segment)}")
-    fsync_directory(files, folder)
+    directory = f"{root}/{SEGMENTS}"
+    files.unlink(f"{directory}/{segment_name(segment)}")
+    fsync_directory(files, directory)
 
 
 class ActiveSegment:
@@ -83,7 +83,7 @@ class SegmentLog:
     def __init__(
         self,
         files: FileLayer,
-        folder: str,
+        directory: str,
         drive: DriveId,
         offload: Offload,
         on_error: Callable[[OSError], None],
@@ -98,7 +98,7 @@ class SegmentLog:
         """
         self.active = active
         self._files = files
-        self._directory = folder
+        self._directory = directory
         self._drive = drive
         self._offload = offload
         self._on_error = on_error

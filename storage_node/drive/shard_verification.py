@@ -38,11 +38,11 @@ def verify_shard(drive: Drive, shard: ShardId, entry: IndexEntry) -> bool:
                 return False
             body_at, envelope = 0, footer.envelope
         try:
-            described = decode_envelope(envelope)
+            decoded = decode_envelope(envelope)
         except ValueError:
             return False
         return is_intact(
-            described, entry.length, lambda at, length: files.pread(fd, length, body_at + at)
+            decoded, entry.length, lambda at, length: files.pread(fd, length, body_at + at)
         )
     finally:
         files.close(fd)

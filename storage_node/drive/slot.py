@@ -54,9 +54,9 @@ class DriveSlot:
     def report(self) -> DriveReport:
         """Return a report on the slot's drive, whether or not the drive is open."""
         drive = self.drive
-        mended = _format_repairs(self.repairs)
+        repairs = _format_repairs(self.repairs)
         if drive is not None and drive.recovering:
-            mended = mended.replace(INDEX_REBUILT, INDEX_REBUILDING)
+            repairs = repairs.replace(INDEX_REBUILT, INDEX_REBUILDING)
         return DriveReport(
             drive=drive.id if drive is not None else self.expected or DriveId(bytes(16)),
             path=self.path,
@@ -68,11 +68,13 @@ class DriveSlot:
             errors=self.errors + (drive.counters.errors if drive is not None else 0),
             reason=drive.reason if drive is not None else self.reason,
             busy=self.busy if drive is not None else 0.0,
-            repairs=mended,
+            repairs=repairs,
             device=drive.device if drive is not None else 0,
         )
 
 
-def _format_repairs(mended: Counter[str]) -> str:
-    times = [f"{what} ({count} times)" if count > 1 else what for what, count in [*mended.items()]]
+def _format_repairs(repairs: Counter[str]) -> str:
+    times = [
+        f"{repair} ({count} times)" if count > 1 else repair for repair, count in [*repairs.items()]
+    ]
     return "; ".join(times)

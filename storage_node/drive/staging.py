@@ -75,13 +75,13 @@ class ShardStager:
         self,
         files: FileLayer,
         flusher: Flusher,
-        stalls: FlushWatchdog,
+        watchdog: FlushWatchdog,
         committer: Committer,
         run: NodeRun,
     ) -> None:
         self._files = files
         self._flusher = flusher
-        self._watchdog = stalls
+        self._watchdog = watchdog
         self._committer = committer
         self._writer = DirectWriter(files)
         self._staged: dict[int, StagedFile] = {}
@@ -133,10 +133,10 @@ class ShardStager:
             return Outcome.MISSING
         path, drive = staged.path, staged.drive
         async with staged.appending:
-            carried, at = staged.remainder, staged.length
+            remainder, at = staged.remainder, staged.length
 
             def work() -> bytes:
-                return self._writer.append(path, carried, payload, at)
+                return self._writer.append(path, remainder, payload, at)
 
             try:
                 staged.remainder = await drive.apart("writing to a file", work)
@@ -145,7 +145,7 @@ class ShardStager:
                 if self._staged.pop(token, None) is not None:
                     self._remove(drive, path)
                 return drive.failed_by(error)
-            staged.length = at + len(carried) + len(payload) - len(staged.remainder)
+            staged.length = at + len(remainder) + len(payload) - len(staged.remainder)
         return Outcome.DONE
 
     def abort(self, tokens: Sequence[int]) -> None:
@@ -179,8 +179,8 @@ class ShardStager:
                         drive.close_apart(fd)
                 if item.claimed_path:
                     drive.release_path(item.claimed_path)
-            refused = [i.staged for i in items if outcomes[i.position] is not Outcome.STORED]
-            await asyncio.gather(*[self._unlink(one.drive, one.path) for one in refused])
+            failed = [i.staged for i in items if outcomes[i.position] is not Outcome.STORED]
+            await asyncio.gather(*[self._unlink(staged.drive, staged.path) for staged in failed])
         return tuple(outcomes)
 
     async def _run_commit_steps(self, items: list[_PendingCommit], outcomes: list[Outcome]) -> None:
@@ -219,14 +219,14 @@ class ShardStager:
         outcomes: list[Outcome],
     ) -> list[_PendingCommit]:
         """Run one commit step for all shards concurrently, and return the shards that passed."""
-        kept = []
+        passed = []
         results = await asyncio.gather(*[step(item) for item in items])
-        for item, refused in zip(items, results, strict=True):
-            if refused is None:
-                kept.append(item)
+        for item, failure in zip(items, results, strict=True):
+            if failure is None:
+                passed.append(item)
             else:
-                outcomes[item.position] = refused
-        return kept
+                outcomes[item.position] = failure
+        return passed
 
     async def _finish_file(self, item: _PendingCommit) -> Outcome | None:
         """Append the envelope and footer to a staged file. Return None on success, or the failure
@@ -236,30 +236,30 @@ class ShardStager:
         if staged.drive.failed:
             return Outcome.DRIVE_FAILED
         footer = encode_footer(staged.shard, item.envelope, item.length)
-        carried = staged.remainder
+        remainder = staged.remainder
 
         def work() -> tuple[int, bool]:
             fd = files.open(staged.path, os.O_RDWR)
             try:
-                if carried:
-                    files.pwritev(fd, [carried], staged.length)
-                whole = files.fstat(fd).st_size == item.length
-                if whole:
+                if remainder:
+                    files.pwritev(fd, [remainder], staged.length)
+                is_complete = files.fstat(fd).st_size == item.length
+                if is_complete:
                     files.pwritev(fd, [footer], item.length)
             except BaseException:
                 files.close(fd)
                 raise
-            return fd, whole
+            return fd, is_complete
 
         close = staged.drive.close_apart
         try:
-            item.fd, whole = await staged.drive.apart(
+            item.fd, is_complete = await staged.drive.apart(
                 "finishing a file", work, lambda late: close(late[0])
             )
         except OSError as error:
             return staged.drive.failed_by(error)
         # A file whose size differs from the declared length cannot be trusted.
-        return None if whole else Outcome.DAMAGED
+        return None if is_complete else Outcome.DAMAGED
 
     async def _append_file_records(
         self, items: list[_PendingCommit], outcomes: list[Outcome]
@@ -270,26 +270,26 @@ class ShardStager:
         if not items:
             return []
         ticket, done = make_awaitable_ticket(len(items))
-        parts = []
+        records = []
         for number, item in enumerate(items):
             shard = item.staged.shard
-            facts = FILE_LENGTHS.pack(item.length, len(item.envelope))
+            lengths = FILE_LENGTHS.pack(item.length, len(item.envelope))
             key = shard_key(shard.blob, shard.index)
             item.was_damaged = key in item.staged.drive.index.damaged
-            part = PendingRecord(
+            record = PendingRecord(
                 item.staged.drive,
                 RecordKind.FILE,
                 key,
                 ticket,
                 number,
-                record_size_bytes(0, len(facts)),
-                payload=facts,
-                checksum=xxhash.xxh3_64_intdigest(facts),
+                record_size_bytes(0, len(lengths)),
+                payload=lengths,
+                checksum=xxhash.xxh3_64_intdigest(lengths),
             )
-            parts.append(part)
-        self._committer.submit(parts)
-        noted = await done
-        for item, outcome in zip(items, noted, strict=True):
+            records.append(record)
+        self._committer.submit(records)
+        results = await done
+        for item, outcome in zip(items, results, strict=True):
             outcomes[item.position] = outcome
         return [item for item in items if outcomes[item.position] is Outcome.STORED]
 
@@ -299,13 +299,16 @@ class ShardStager:
         """
         staged, files = item.staged, self._files
         drive = staged.drive
-        path, folder = file_path(drive.root, staged.shard), file_directory(drive.root, staged.shard)
+        path, directory = (
+            file_path(drive.root, staged.shard),
+            file_directory(drive.root, staged.shard),
+        )
         item.claimed_path = path
 
         def work() -> int:
-            drive.file_folders.make(folder)
+            drive.file_folders.make(directory)
             files.rename(staged.path, path)
-            return files.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+            return files.open(directory, os.O_RDONLY | os.O_DIRECTORY)
 
         try:
             async with asyncio.timeout(REMOVAL_TIMEOUT_SECONDS):
@@ -316,10 +319,10 @@ class ShardStager:
         try:
             item.directory_fd = await drive.apart("renaming a file", work, drive.close_apart)
         except OSError as error:
-            refused = drive.failed_by(error)
+            failure = drive.failed_by(error)
             if not drive.failed:
                 await self._restore_previous_entry(item, path)
-            return refused
+            return failure
         drive.replaced(path)
         return None
 
@@ -371,11 +374,11 @@ def _without_failed(
     items: list[_PendingCommit], errors: Sequence[OSError | None], outcomes: list[Outcome]
 ) -> list[_PendingCommit]:
     """Fail the drives whose flush failed, and return the shards on the other drives."""
-    kept = []
+    passed = []
     for item, error in zip(items, errors, strict=True):
         if error is None:
-            kept.append(item)
+            passed.append(item)
         else:
             item.staged.drive.unflushed(error)
             outcomes[item.position] = Outcome.DRIVE_FAILED
-    return kept
+    return passed

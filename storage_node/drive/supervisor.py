@@ -192,35 +192,36 @@ class DriveSupervisor:
         openings = [
             asyncio.ensure_future(self._open_slot(p, first=True)) for p in self._drive_slots
         ]
-        for place, opening in zip(self._drive_slots, openings, strict=True):
-            place.maintenance = opening
+        for slot, opening in zip(self._drive_slots, openings, strict=True):
+            slot.maintenance = opening
         await self._await_openings()
-        out: list[DriveRejected] = []
-        for place, opening in zip(self._drive_slots, openings, strict=True):
+        rejections: list[DriveRejected] = []
+        for slot, opening in zip(self._drive_slots, openings, strict=True):
             if not opening.done():
                 log.warning(
-                    "drive %s is not responding; it will be used once it responds", place.path
+                    "drive %s is not responding; it will be used once it responds", slot.path
                 )
-                place.condition, place.reason = DriveCondition.FAILED, NOT_RESPONDING
-                place.maintenance = asyncio.ensure_future(self._finish_opening(place, opening))
-                place.maintenance.add_done_callback(_log_task_failure)
+                slot.condition, slot.reason = DriveCondition.FAILED, NOT_RESPONDING
+                slot.maintenance = asyncio.ensure_future(self._finish_opening(slot, opening))
+                slot.maintenance.add_done_callback(_log_task_failure)
                 continue
-            place.maintenance, error = None, opening.exception()
+            slot.maintenance, error = None, opening.exception()
             if isinstance(error, IdentityDamaged) or (
-                isinstance(error, ForeignContent) and place.expected is not None
+                isinstance(error, ForeignContent) and slot.expected is not None
             ):
-                log.warning("drive %s stays offline: %s", place.path, error)
-                self._mark_offline(place, DriveCondition.FAILED, str(error))
-                out.append(error)
+                log.warning("drive %s stays offline: %s", slot.path, error)
+                self._mark_offline(slot, DriveCondition.FAILED, str(error))
+                rejections.append(error)
             elif error is not None:
                 raise error
-            elif place.drive is None and place.condition is DriveCondition.MISSING:
-                log.warning("drive %s is missing: %s", place.path, place.reason)
-        doubtful = [error for error in out if isinstance(error, IdentityUnverified)]
-        if out and (
-            len(out) == len(self._drive_slots) or 2 * len(doubtful) >= len(self._drive_slots)
+            elif slot.drive is None and slot.condition is DriveCondition.MISSING:
+                log.warning("drive %s is missing: %s", slot.path, slot.reason)
+        unverified = [error for error in rejections if isinstance(error, IdentityUnverified)]
+        if rejections and (
+            len(rejections) == len(self._drive_slots)
+            or 2 * len(unverified) >= len(self._drive_slots)
         ):
-            raise out[0]
+            raise rejections[0]
 
     async def _await_openings(self) -> None:
         """Wait until all drives are open, or until the node can start without the slow ones."""
@@ -231,7 +232,7 @@ class DriveSupervisor:
             if p.maintenance and not p.maintenance.done()
         }:
             _, late = await asyncio.wait(pending, timeout=timeout)
-            unusable = sum(place.drive is None for place in self._drive_slots)
+            unusable = sum(slot.drive is None for slot in self._drive_slots)
             # A new drive has no id yet, so it cannot be reported as missing.
             are_known = all(pending[opening].expected is not None for opening in late)
             if not late or (are_known and unusable <= self._config.optional_drives):
@@ -239,42 +240,42 @@ class DriveSupervisor:
             paths = ", ".join(sorted(pending[opening].path for opening in late))
             log.warning("startup is waiting for drives that are not responding: %s", paths)
 
-    async def _finish_opening(self, place: DriveSlot, opening: "asyncio.Task[None]") -> None:
+    async def _finish_opening(self, slot: DriveSlot, opening: "asyncio.Task[None]") -> None:
         try:
             await opening
         except DriveRejected as error:
-            self._mark_offline(place, DriveCondition.FAILED, str(error))
+            self._mark_offline(slot, DriveCondition.FAILED, str(error))
         finally:
-            place.maintenance = None
+            slot.maintenance = None
 
     async def add_drive(self, config: DriveConfig) -> str:
         """Add a drive to the running node. Return "" on success, or the reason why the drive cannot
         be used.
         """
-        place = self._new_slot(config)
-        opening = asyncio.ensure_future(self._open_slot(place, first=True))
-        place.maintenance = opening
-        self._drive_slots.append(place)
+        slot = self._new_slot(config)
+        opening = asyncio.ensure_future(self._open_slot(slot, first=True))
+        slot.maintenance = opening
+        self._drive_slots.append(slot)
         try:
             await asyncio.wait([opening])
             error = opening.exception()
             if isinstance(error, DriveRejected):
-                place.reason = str(error)
+                slot.reason = str(error)
             elif error is not None:
                 raise error
         finally:
-            place.maintenance = None
-            if place.drive is None:
-                self._drive_slots.remove(place)
-        return "" if place.drive is not None else place.reason
+            slot.maintenance = None
+            if slot.drive is None:
+                self._drive_slots.remove(slot)
+        return "" if slot.drive is not None else slot.reason
 
-    async def remove_drive(self, slot: Slot) -> None:
+    async def remove_drive(self, number: Slot) -> None:
         """Close a slot's drive permanently, so that it can be unplugged."""
-        for place in [place for place in self._drive_slots if place.slot == slot]:
-            self._drive_slots.remove(place)
-            if place.maintenance is not None:
-                await asyncio.wait([place.maintenance])
-            await self._close_slot(place)
+        for slot in [slot for slot in self._drive_slots if slot.slot == number]:
+            self._drive_slots.remove(slot)
+            if slot.maintenance is not None:
+                await asyncio.wait([slot.maintenance])
+            await self._close_slot(slot)
 
     @property
     def slots(self) -> dict[Slot, DriveId | None]:
@@ -282,8 +283,8 @@ class DriveSupervisor:
         was never created.
         """
         return {
-            place.slot: place.expected if place.drive is None else place.drive.id
-            for place in self._drive_slots
+            slot.slot: slot.expected if slot.drive is None else slot.drive.id
+            for slot in self._drive_slots
         }
 
     def start(self) -> None:
@@ -296,16 +297,16 @@ class DriveSupervisor:
             self._task.cancel()
             with contextlib.suppress(asyncio.CancelledError):
                 await self._task
-        cares = [place.maintenance for place in self._drive_slots if place.maintenance is not None]
-        if cares:
-            await asyncio.wait([*cares, *self._write_backs], timeout=ROUND_TIMEOUT_SECONDS)
-        for place in self._drive_slots:
-            if place.rebuild is not None:
-                await asyncio.wait([place.rebuild])
+        tasks = [slot.maintenance for slot in self._drive_slots if slot.maintenance is not None]
+        if tasks:
+            await asyncio.wait([*tasks, *self._write_backs], timeout=ROUND_TIMEOUT_SECONDS)
+        for slot in self._drive_slots:
+            if slot.rebuild is not None:
+                await asyncio.wait([slot.rebuild])
 
     async def close(self) -> None:
-        for place in self._drive_slots:
-            await self._close_slot(place)
+        for slot in self._drive_slots:
+            await self._close_slot(slot)
 
     async def _watch(self) -> None:
         tick = 0
@@ -328,48 +329,46 @@ class DriveSupervisor:
         segment. Rounds of one drive never overlap, and a stalled drive delays only its own.
         """
         self._begin_round()
-        cares = [place.maintenance for place in self._drive_slots if place.maintenance is not None]
-        done, _ = await asyncio.wait(cares, timeout=ROUND_TIMEOUT_SECONDS)
+        tasks = [slot.maintenance for slot in self._drive_slots if slot.maintenance is not None]
+        done, _ = await asyncio.wait(tasks, timeout=ROUND_TIMEOUT_SECONDS)
         for task in done:
             task.result()
 
     def _begin_round(self) -> None:
-        for place in self._drive_slots:
-            if place.maintenance is None:
-                place.maintenance = asyncio.get_running_loop().create_task(
-                    self._maintain_slot(place)
-                )
-                place.maintenance.add_done_callback(_log_task_failure)
+        for slot in self._drive_slots:
+            if slot.maintenance is None:
+                slot.maintenance = asyncio.get_running_loop().create_task(self._maintain_slot(slot))
+                slot.maintenance.add_done_callback(_log_task_failure)
 
-    async def _maintain_slot(self, place: DriveSlot) -> None:
+    async def _maintain_slot(self, slot: DriveSlot) -> None:
         try:
-            drive = place.drive
+            drive = slot.drive
             if drive is not None and not drive.failed and await drive.prove_apart():
-                await self._measure(place, drive)
-                await self._check_identity_files(place, drive)
+                await self._measure(slot, drive)
+                await self._check_identity_files(slot, drive)
             if drive is not None and drive.failed:
-                await self._close_slot(place)
-            if place.drive is None and self._clock.monotonic() >= place.reopen_at:
-                await self._open_slot(place, first=False)
-            elif place.drive is not None:
-                await self._compact(place, place.drive)
+                await self._close_slot(slot)
+            if slot.drive is None and self._clock.monotonic() >= slot.reopen_at:
+                await self._open_slot(slot, first=False)
+            elif slot.drive is not None:
+                await self._compact(slot, slot.drive)
         finally:
-            place.maintenance = None
+            slot.maintenance = None
 
-    async def _compact(self, place: DriveSlot, drive: Drive) -> None:
+    async def _compact(self, slot: DriveSlot, drive: Drive) -> None:
         """Compact one segment, with a lower threshold if the disk is nearly full.
 
         Otherwise a drive full of small shards could stay full after almost half of them were
         deleted. Only one drive at a time uses the lower threshold, because drives may share a disk
         and compaction copies data before it frees any.
         """
-        room_bytes = max(0, place.free_bytes - 2 * self._config.reserve_file_size_bytes)
-        if drive.full and self._has_enough_space(place):
+        room_bytes = max(0, slot.free_bytes - 2 * self._config.reserve_file_size_bytes)
+        if drive.full and self._has_enough_space(slot):
             room_bytes = 0  # a quota is exhausted, which free space does not show
         is_others_turn = (
             self._compacting_for_space is not None and not self._compacting_for_space.failed
         )
-        if place.free_bytes >= SCARCE_SHARE * place.capacity_bytes or is_others_turn:
+        if slot.free_bytes >= SCARCE_SHARE * slot.capacity_bytes or is_others_turn:
             await compact_one(drive, self._committer, self._offload, room_bytes)
             return
         self._compacting_for_space = drive
@@ -379,178 +378,176 @@ class DriveSupervisor:
             if self._compacting_for_space is drive:
                 self._compacting_for_space = None
 
-    async def _check_identity_files(self, place: DriveSlot, drive: Drive) -> None:
+    async def _check_identity_files(self, slot: DriveSlot, drive: Drive) -> None:
         now = self._clock.monotonic()
-        if drive.failed or now < place.identity_check_at:
+        if drive.failed or now < slot.identity_check_at:
             return
-        place.identity_check_at = now + IDENTITY_CHECK_SECONDS
+        slot.identity_check_at = now + IDENTITY_CHECK_SECONDS
         try:
             await drive.apart(
                 "checking its identity files",
-                lambda: self._repair_identity_files(place, drive.identity),
+                lambda: self._repair_identity_files(slot, drive.identity),
             )
         except OSError as error:  # if the drive is failing, its regular writes will detect that
             log.warning("drive %s: cannot check its identity files: %s", drive.root, error)
 
-    def _repair_identity_files(self, place: DriveSlot, identity: DriveIdentity) -> None:
+    def _repair_identity_files(self, slot: DriveSlot, identity: DriveIdentity) -> None:
         """Repair the drive's identity file and last segment header.
 
         Only startup reads them otherwise, so damage could accumulate until nothing identifies the
         drive.
         """
-        root = place.path
+        root = slot.path
         if repair_identity(self._files, root, identity):
-            place.repairs[interface.IDENTITY_REPAIRED] += 1
-        self._repair_last_header(place, identity, list_segments(self._files, f"{root}/{SEGMENTS}"))
+            slot.repairs[interface.IDENTITY_REPAIRED] += 1
+        self._repair_last_header(slot, identity, list_segments(self._files, f"{root}/{SEGMENTS}"))
 
     def _repair_last_header(
-        self, place: DriveSlot, identity: DriveIdentity, segments: list[int]
+        self, slot: DriveSlot, identity: DriveIdentity, segments: list[int]
     ) -> None:
-        if segments and repair_segment_header(
-            self._files, place.path, identity.drive, segments[-1]
-        ):
-            place.repairs[interface.SEGMENT_HEADER_REPAIRED] += 1
+        if segments and repair_segment_header(self._files, slot.path, identity.drive, segments[-1]):
+            slot.repairs[interface.SEGMENT_HEADER_REPAIRED] += 1
 
     # -- Opening --
 
-    async def _open_slot(self, place: DriveSlot, *, first: bool) -> None:
+    async def _open_slot(self, slot: DriveSlot, *, first: bool) -> None:
         """Try to open a slot's drive. On failure, record the condition and reason in the slot."""
         try:
-            identity = await self._offload(lambda: self._lock_and_identify(place))
+            identity = await self._offload(lambda: self._lock_and_identify(slot))
             if identity is None:
-                self._mark_offline(place, DriveCondition.MISSING, interface.DIRECTORY_EMPTY)
+                self._mark_offline(slot, DriveCondition.MISSING, interface.DIRECTORY_EMPTY)
                 return
-            old = place.expected
+            old = slot.expected
             drive, segments, rebuild = await self._offload(
-                lambda: self._open_locked_drive(place, identity)
+                lambda: self._open_locked_drive(slot, identity)
             )
         except DriveRejected as error:
             if first:
                 raise
-            if str(error) != place.reason:
-                log.warning("drive %s stays offline: %s", place.path, error)
-            self._mark_offline(place, DriveCondition.FAILED, str(error))
+            if str(error) != slot.reason:
+                log.warning("drive %s stays offline: %s", slot.path, error)
+            self._mark_offline(slot, DriveCondition.FAILED, str(error))
             return
         except (OSError, IndexDamaged) as error:
-            if not place.reason:
-                log.warning("drive %s cannot be opened: %s", place.path, error)
+            if not slot.reason:
+                log.warning("drive %s cannot be opened: %s", slot.path, error)
             # Index damage may surface only here. The next attempt rebuilds the index.
-            place.index_damaged |= isinstance(error, IndexDamaged)
-            self._mark_offline(place, DriveCondition.FAILED, str(error))
+            slot.index_damaged |= isinstance(error, IndexDamaged)
+            self._mark_offline(slot, DriveCondition.FAILED, str(error))
             return
-        place.index_damaged = place.has_lost = False
-        place.was_opened, place.reason = True, ""
-        place.opened_at = self._clock.monotonic()
-        place.identity_check_at = place.opened_at + IDENTITY_CHECK_SECONDS
+        slot.index_damaged = slot.has_lost = False
+        slot.was_opened, slot.reason = True, ""
+        slot.opened_at = self._clock.monotonic()
+        slot.identity_check_at = slot.opened_at + IDENTITY_CHECK_SECONDS
         drive.on_failed = self._on_drive_failed
-        await self._measure(place, drive)
+        await self._measure(slot, drive)
         if old is not None and old != identity.drive and self._on_adopted is not None:
             try:
-                await self._on_adopted(place.slot, old, identity.drive)
+                await self._on_adopted(slot.slot, old, identity.drive)
             except PlacementError as error:
                 drive.fail(f"cannot record its new identity in the cluster map: {error}")
-                place.drive = drive  # the next round closes the drive and retries
+                slot.drive = drive  # the next round closes the drive and retries
                 return
         # Do not await between these lines: the drive must be reported and usable at the same
         # moment.
-        place.expected, place.drive = identity.drive, drive
+        slot.expected, slot.drive = identity.drive, drive
         self.drives[drive.id] = drive
-        log.info("drive %s is online", place.path)
+        log.info("drive %s is online", slot.path)
         if rebuild:
-            place.rebuild = asyncio.ensure_future(self._rebuild(place, drive, segments))
-        if place.count is not None:
-            place.counting = asyncio.ensure_future(self._count(place, drive, place.count))
+            slot.rebuild = asyncio.ensure_future(self._rebuild(slot, drive, segments))
+        if slot.count is not None:
+            slot.counting = asyncio.ensure_future(self._count(slot, drive, slot.count))
 
-    def _mark_offline(self, place: DriveSlot, condition: DriveCondition, reason: str) -> None:
-        place.condition, place.reason = condition, reason
+    def _mark_offline(self, slot: DriveSlot, condition: DriveCondition, reason: str) -> None:
+        slot.condition, slot.reason = condition, reason
         if condition is DriveCondition.FAILED:
-            place.reopen_at = self._clock.monotonic() + place.reopen_delay_seconds
-            place.reopen_delay_seconds = min(place.reopen_delay_seconds * 2, REOPEN_SECONDS_MAX)
+            slot.reopen_at = self._clock.monotonic() + slot.reopen_delay_seconds
+            slot.reopen_delay_seconds = min(slot.reopen_delay_seconds * 2, REOPEN_SECONDS_MAX)
 
-    def _lock_and_identify(self, place: DriveSlot) -> DriveIdentity | None:
+    def _lock_and_identify(self, slot: DriveSlot) -> DriveIdentity | None:
         """Return the drive's identity and keep its lock, or return None if the drive is missing.
 
         The lock comes first because identifying a drive can rewrite its identity file, which would take the drive
         away from a process that is using it. Raises DriveRefused and OSError.
         """
         config, identity = self._config, None
-        folder = DriveDirectory(
-            place.path,
-            place.slot,
+        directory = DriveDirectory(
+            slot.path,
+            slot.slot,
             config.cluster_id,
             config.incarnation,
-            place.expected,
-            place.may_adopt,
+            slot.expected,
+            slot.may_adopt,
         )
         try:
-            place.lock.acquire()
+            slot.lock.acquire()
             if config.admission is not None:
-                config.admission.check(place.path, place.slot)
-            identity = identify(self._files, self._randomness, folder)
+                config.admission.check(slot.path, slot.slot)
+            identity = identify(self._files, self._randomness, directory)
         finally:
             if identity is None:
-                place.lock.release()
+                slot.lock.release()
         return identity
 
     def _open_locked_drive(
-        self, place: DriveSlot, identity: DriveIdentity
+        self, slot: DriveSlot, identity: DriveIdentity
     ) -> tuple[Drive, list[int], bool]:
         """Open a locked drive, and release the lock if that fails. Raises OSError and IndexDamaged."""
         try:
             if not identity.has_checksum:
-                identity = rewrite_identity(self._files, place.path, identity)
-                fsync_directory(self._files, place.path)
-            place.lock.acquire()  # the identity file may have been replaced
-            return self._open_drive(place, identity)
+                identity = rewrite_identity(self._files, slot.path, identity)
+                fsync_directory(self._files, slot.path)
+            slot.lock.acquire()  # the identity file may have been replaced
+            return self._open_drive(slot, identity)
         except BaseException:
-            place.lock.release()
+            slot.lock.release()
             raise
 
     def _open_drive(
-        self, place: DriveSlot, identity: DriveIdentity
+        self, slot: DriveSlot, identity: DriveIdentity
     ) -> tuple[Drive, list[int], bool]:
         """Open a drive's segments and index. Runs in a worker thread. Raises OSError and
         IndexDamaged.
         """
-        files, root, config = self._files, place.path, self._config
+        files, root, config = self._files, slot.path, self._config
         status = files.stat(f"{root}/{IDENTITY_NAME}")
-        place.holds_reserve = has_reserve(files, root, config.reserve_file_size_bytes)
+        slot.holds_reserve = has_reserve(files, root, config.reserve_file_size_bytes)
         if is_scarce(files.space(root).free_bytes, config.reserve_file_size_bytes):
-            self._release_reserve(place)
+            self._release_reserve(slot)
         make_directories(files, root)
         empty_tmp(files, root)
-        if place.holds_reserve and not has_room(files, root):
-            self._release_reserve(place)
+        if slot.holds_reserve and not has_room(files, root):
+            self._release_reserve(slot)
         if config.admission is not None:
             config.admission.record(root)
-        if place.was_opened:  # a drive that is still stalled would delay writes again
+        if slot.was_opened:  # a drive that is still stalled would delay writes again
             probe_drive(files, root)
         segments = list_segments(files, f"{root}/{SEGMENTS}")
         if identity.is_restored:
-            place.repairs[interface.IDENTITY_REPAIRED] += 1
-        self._repair_last_header(place, identity, segments)
+            slot.repairs[interface.IDENTITY_REPAIRED] += 1
+        self._repair_last_header(slot, identity, segments)
         boot = make_boot_name(self._boot_id, files.stat(root))
-        place.index_size_bytes = max(
-            place.index_size_bytes,
+        slot.index_size_bytes = max(
+            slot.index_size_bytes,
             index_size_bytes(files, root),
             int(INDEX_SHARE * len(segments) * config.segment_size_bytes),
         )
         # After lost writes, the page cache may show data that is not on disk, unless the device has
         # changed.
-        is_doubtful = place.has_lost and boot == place.boot
+        is_suspect = slot.has_lost and boot == slot.boot
         opened = open_index(
             files,
             root,
             identity.drive,
             boot,
-            trusted=not (place.index_damaged or is_doubtful),
+            trusted=not (slot.index_damaged or is_suspect),
             # After a drive failure, the page cache may hold data that is not on disk.
-            continue_segment=not place.was_opened,
+            continue_segment=not slot.was_opened,
         )
         if opened.was_damaged:
-            place.repairs[interface.INDEX_REBUILT] += 1
+            slot.repairs[interface.INDEX_REBUILT] += 1
         is_whole = opened.trust is not IndexTrust.EARLIER
-        place.count = None if is_whole and opened.index.is_counted else ShardCounter(opened.index)
+        slot.count = None if is_whole and opened.index.is_counted else ShardCounter(opened.index)
         segment_log = SegmentLog(
             files,
             f"{root}/{SEGMENTS}",
@@ -580,12 +577,12 @@ class DriveSupervisor:
         )
         drive.is_counting = not is_whole
         if not drive.recovering:
-            place.index_size_bytes = 0
+            slot.index_size_bytes = 0
         drive.catch_up(opened.replay)
-        place.boot = boot
+        slot.boot = boot
         return drive, segments, drive.recovering
 
-    async def _count(self, place: DriveSlot, drive: Drive, count: ShardCounter) -> None:
+    async def _count(self, slot: DriveSlot, drive: Drive, count: ShardCounter) -> None:
         try:
             difference = await count.run(self._offload, self._clock)
             if difference is not None:
@@ -595,64 +592,64 @@ class DriveSupervisor:
         except OSError as error:
             drive.fail(f"its index could not be checked: {error}")
         finally:
-            place.count = place.counting = None
+            slot.count = slot.counting = None
 
-    async def _rebuild(self, place: DriveSlot, drive: Drive, segments: list[int]) -> None:
+    async def _rebuild(self, slot: DriveSlot, drive: Drive, segments: list[int]) -> None:
         log.warning("rebuilding the index of drive %s from %d segments", drive.root, len(segments))
         try:
-            found = await self._offload(
+            result = await self._offload(
                 lambda: rebuild_index(drive, segments, lambda: self._stopping)
             )
             # stopped; the drive is healthy and may still have writes to acknowledge
-            if found is None:
+            if result is None:
                 log.warning("the index of drive %s will be rebuilt at the next start", drive.root)
                 return
-            drive.recovered(*found, self._boot_name(drive))
+            drive.recovered(*result, self._boot_name(drive))
             log.warning("rebuilt the index of drive %s: %d shards", drive.root, drive.index.count)
         except IndexDamaged as error:
             drive.index_failed(error)
         except OSError as error:
             drive.fail(f"its index could not be rebuilt: {error}")
         finally:
-            place.rebuild = None
+            slot.rebuild = None
 
     def _boot_name(self, drive: Drive) -> str:
         return make_boot_name(self._boot_id, self._files.stat(drive.root))
 
     # -- Monitoring --
 
-    async def _measure(self, place: DriveSlot, drive: Drive) -> None:
+    async def _measure(self, slot: DriveSlot, drive: Drive) -> None:
         now, read_seconds = self._clock.monotonic(), drive.counters.get_seconds
         # Read time per second equals the mean number of reads in progress (Little's law).
-        since, before = place.measured_at, min(place.read_seconds, read_seconds)
-        place.busy = (read_seconds - before) / (now - since) if now > since > 0 else 0.0
-        place.measured_at, place.read_seconds = now, read_seconds
+        since, before = slot.measured_at, min(slot.read_seconds, read_seconds)
+        slot.busy = (read_seconds - before) / (now - since) if now > since > 0 else 0.0
+        slot.measured_at, slot.read_seconds = now, read_seconds
         try:
             space = await drive.apart("measuring free space", lambda: self._files.space(drive.root))
         except OSError as error:
             drive.fail(f"cannot measure its free space: {error}")
             return
-        place.capacity_bytes, place.free_bytes = space.capacity_bytes, space.free_bytes
+        slot.capacity_bytes, slot.free_bytes = space.capacity_bytes, space.free_bytes
         # Keep the space that the discarded index freed for the rebuilt one.
-        kept_bytes = place.index_size_bytes if drive.recovering else 0
-        if space.free_bytes < self._config.reserve_bytes + kept_bytes:
+        index_bytes = slot.index_size_bytes if drive.recovering else 0
+        if space.free_bytes < self._config.reserve_bytes + index_bytes:
             drive.filled(f"only {space.free_bytes} bytes are free")
         elif (
             drive.full
-            and self._has_enough_space(place)
+            and self._has_enough_space(slot)
             and not drive.holds_too_much
-            and now >= place.space_probe_at
+            and now >= slot.space_probe_at
         ):
-            await self._probe_for_space(place, drive)
-        await self._maintain_reserve(place, drive)
+            await self._probe_for_space(slot, drive)
+        await self._maintain_reserve(slot, drive)
 
-    def _has_enough_space(self, place: DriveSlot) -> bool:
+    def _has_enough_space(self, slot: DriveSlot) -> bool:
         """Return whether a full drive may accept shards again. The margin above the reserve
         prevents flapping.
         """
-        return place.free_bytes >= self._config.reserve_bytes * 5 // 4
+        return slot.free_bytes >= self._config.reserve_bytes * 5 // 4
 
-    async def _probe_for_space(self, place: DriveSlot, drive: Drive) -> None:
+    async def _probe_for_space(self, slot: DriveSlot, drive: Drive) -> None:
         """Make a full drive writable again if a test write succeeds. Free space does not reflect
         quotas or inodes.
         """
@@ -661,76 +658,76 @@ class DriveSupervisor:
             if await drive.apart("a test write", lambda: has_room(files, drive.root, 2 * size)):
                 drive.full, drive.reason = False, ""
                 return
-            place.space_probe_at = self._clock.monotonic() + SPACE_PROBE_SECONDS
-            await self._offload(lambda: self._release_reserve(place))
+            slot.space_probe_at = self._clock.monotonic() + SPACE_PROBE_SECONDS
+            await self._offload(lambda: self._release_reserve(slot))
         except OSError as error:
             drive.failed_by(error)
 
-    async def _maintain_reserve(self, place: DriveSlot, drive: Drive) -> None:
+    async def _maintain_reserve(self, slot: DriveSlot, drive: Drive) -> None:
         """Release the reserve file when the disk is full, and recreate it when there is space
         again.
         """
-        size, free_bytes = self._config.reserve_file_size_bytes, place.free_bytes
+        size, free_bytes = self._config.reserve_file_size_bytes, slot.free_bytes
         try:
-            if place.holds_reserve and is_scarce(free_bytes, size):
-                await self._offload(lambda: self._release_reserve(place))
+            if slot.holds_reserve and is_scarce(free_bytes, size):
+                await self._offload(lambda: self._release_reserve(slot))
             elif (
-                not (place.holds_reserve or drive.full)
+                not (slot.holds_reserve or drive.full)
                 and free_bytes >= self._config.reserve_bytes + 2 * size
             ):
                 await self._offload(lambda: make_reserve(self._files, drive.root, size))
-                place.holds_reserve = True
+                slot.holds_reserve = True
         except OSError as error:
             drive.failed_by(error)
 
-    def _release_reserve(self, place: DriveSlot) -> None:
-        if place.holds_reserve:
-            log.warning("drive %s is completely full; releasing its reserved space", place.path)
-        release_reserve(self._files, place.path)
-        place.holds_reserve = False
+    def _release_reserve(self, slot: DriveSlot) -> None:
+        if slot.holds_reserve:
+            log.warning("drive %s is completely full; releasing its reserved space", slot.path)
+        release_reserve(self._files, slot.path)
+        slot.holds_reserve = False
 
-    def _reserve_before_close(self, place: DriveSlot) -> None:
+    def _reserve_before_close(self, slot: DriveSlot) -> None:
         """Create the reserve file before closing, because other programs may fill the disk before
         the next start.
         """
-        root, size = place.path, self._config.reserve_file_size_bytes
-        if not place.holds_reserve and self._files.space(root).free_bytes >= size + size // 4:
+        root, size = slot.path, self._config.reserve_file_size_bytes
+        if not slot.holds_reserve and self._files.space(root).free_bytes >= size + size // 4:
             make_reserve(self._files, root, size)
-            place.holds_reserve = True
+            slot.holds_reserve = True
 
     def _on_drive_failed(self, drive: Drive) -> None:
         if self.drives.get(drive.id) is drive:  # else it was already closed and reopened
             del self.drives[drive.id]
         self._on_dropped(drive)
 
-    async def _close_slot(self, place: DriveSlot) -> None:
-        drive, place.drive = place.drive, None
+    async def _close_slot(self, slot: DriveSlot) -> None:
+        drive, slot.drive = slot.drive, None
         if drive is None:
             return
         self.drives.pop(drive.id, None)
-        if place.rebuild is not None:
-            await asyncio.wait([place.rebuild])
-        if place.count is not None and place.counting is not None:
-            place.count.stop()
-            await asyncio.wait([place.counting])
-        place.errors += drive.counters.errors
-        if self._clock.monotonic() - place.opened_at > STABLE_SECONDS:
-            place.reopen_delay_seconds = REOPEN_SECONDS_MIN
-        self._mark_offline(place, DriveCondition.FAILED, drive.reason)
+        if slot.rebuild is not None:
+            await asyncio.wait([slot.rebuild])
+        if slot.count is not None and slot.counting is not None:
+            slot.count.stop()
+            await asyncio.wait([slot.counting])
+        slot.errors += drive.counters.errors
+        if self._clock.monotonic() - slot.opened_at > STABLE_SECONDS:
+            slot.reopen_delay_seconds = REOPEN_SECONDS_MIN
+        self._mark_offline(slot, DriveCondition.FAILED, drive.reason)
         try:
-            if await drive.close(place.boot):
+            if await drive.close(slot.boot):
                 await self._offload(lambda: mark_clean(self._files, drive.root))
-                await self._offload(lambda: self._reserve_before_close(place))
+                await self._offload(lambda: self._reserve_before_close(slot))
         except OSError as error:
             log.warning("drive %s could not be closed cleanly: %s", drive.root, error)
         finally:
             # Read this last, because a running write-back may have found damage during the close.
-            place.index_damaged = place.index_damaged or drive.index_damaged
-            place.has_lost = place.has_lost or drive.has_lost
-            await self._offload(place.lock.release)
+            slot.index_damaged = slot.index_damaged or drive.index_damaged
+            slot.has_lost = slot.has_lost or drive.has_lost
+            await self._offload(slot.lock.release)
 
     def reports(self) -> tuple[DriveReport, ...]:
-        return tuple(place.report() for place in self._drive_slots)
+        return tuple(slot.report() for slot in self._drive_slots)
 
 
 def _log_task_failure(task: "asyncio.Task[Any]") -> None:

@@ -73,19 +73,19 @@ def pread_skipping_bad_blocks(files: FileLayer, fd: int, length: int, offset: in
     except OSError as error:
         if not may_be_bad_sector(error):
             raise
-    found = bytearray()
+    data = bytearray()
     unreadable = 0
-    while len(found) < length:
-        at = offset + len(found)
-        wanted = min(BLOCK_SIZE_BYTES - at % BLOCK_SIZE_BYTES, length - len(found))
+    while len(data) < length:
+        at = offset + len(data)
+        block_size = min(BLOCK_SIZE_BYTES - at % BLOCK_SIZE_BYTES, length - len(data))
         try:
-            piece = files.pread(fd, wanted, at)
+            piece = files.pread(fd, block_size, at)
         except OSError as error:
             unreadable += 1
             if not may_be_bad_sector(error) or unreadable > UNREADABLE_BLOCKS_MAX:
                 raise
-            piece = bytes(wanted)
-        found += piece
-        if len(piece) < wanted:
+            piece = bytes(block_size)
+        data += piece
+        if len(piece) < block_size:
             break
-    return bytes(found)
+    return bytes(data)

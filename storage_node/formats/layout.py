@@ -65,24 +65,24 @@ class ShardDirectories:
         fsync_directory(files, self._parent)
         self._durable = {f"{self._parent}/{name}" for name in files.listdir(self._parent)}
 
-    def make(self, folder: str) -> None:
+    def make(self, directory: str) -> None:
         """Create a subdirectory durably if it does not exist. Thread-safe. Raises OSError."""
-        if folder in self._durable:
+        if directory in self._durable:
             return
         with contextlib.suppress(FileExistsError):  # another thread created it
-            self._files.mkdir(folder)
+            self._files.mkdir(directory)
         fsync_directory(self._files, self._parent)
-        self._durable.add(folder)
+        self._durable.add(directory)
 
 
-def flush_shard_directory(files: FileLayer, folder: str) -> None:
+def flush_shard_directory(files: FileLayer, directory: str) -> None:
     """Flush a directory of shard files. A directory that was never created is skipped. Raises
     OSError.
     """
     try:
-        fsync_directory(files, folder)
+        fsync_directory(files, directory)
     except FileNotFoundError:
-        files.stat(os.path.dirname(folder))  # raises if the whole drive is missing
+        files.stat(os.path.dirname(directory))  # raises if the whole drive is missing
 
 
 def empty_tmp(files: FileLayer, root: str) -> None:

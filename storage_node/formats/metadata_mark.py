@@ -57,8 +57,8 @@ class MetadataMark(NamedTuple):
         """Return whether this mark is ahead of the same cluster's metadata at `present`."""
         if self.incarnation != present.incarnation:
             return self.incarnation > present.incarnation
-        place = (present.snapshot, present.part)
-        return self.revision > present.revision or (self.snapshot, self.part) > place
+        progress = (present.snapshot, present.part)
+        return self.revision > present.revision or (self.snapshot, self.part) > progress
 
 
 def encode_mark(mark: MetadataMark) -> bytes:
@@ -86,12 +86,12 @@ def read_newest_mark(
     """Return the cluster's newest mark on the given drives, or None. Unreadable drives are
     skipped.
     """
-    found: list[MetadataMark] = []
+    marks: list[MetadataMark] = []
     for root in roots:
         with contextlib.suppress(OSError):
             data = read_small_file(files, f"{root}/{MARK_NAME}", 2 * _BLOCK_SIZE_BYTES)
-            found += [mark for mark in decode_marks(data) if mark.cluster_id == cluster_id]
-    return max(found, default=None)
+            marks += [mark for mark in decode_marks(data) if mark.cluster_id == cluster_id]
+    return max(marks, default=None)
 
 
 def usable_drives_by_path(reports: Iterable[DriveReport]) -> dict[str, DriveId]:
@@ -159,8 +159,8 @@ class MetadataMarkWriter:
             try:
                 if not self._is_in_place(drive):
                     return
-                turn = self._last_block[root] = 1 - self._last_block.get(root, 1)
-                self._files.pwritev(fd, [encode_mark(mark)], turn * _BLOCK_SIZE_BYTES)
+                block = self._last_block[root] = 1 - self._last_block.get(root, 1)
+                self._files.pwritev(fd, [encode_mark(mark)], block * _BLOCK_SIZE_BYTES)
                 now = time.monotonic()
                 if last or now - self._flushed_at.get(root, 0.0) >= FLUSH_SECONDS:
                     self._files.fdatasync(fd)

@@ -203,8 +203,8 @@ def parse_record(view: Buffer, at: int, segment: int, offset: int) -> ScannedRec
         version,
         kind,
         index,
-        its_segment,
-        its_offset,
+        record_segment,
+        record_offset,
         blob,
         envelope_length,
         payload_length,
@@ -213,9 +213,9 @@ def parse_record(view: Buffer, at: int, segment: int, offset: int) -> ScannedRec
         payload_checksum,
         checksum,
     ) = _HEADER.unpack_from(view, at)
-    if magic != MAGIC or version != RECORD_VERSION or its_segment != segment:
+    if magic != MAGIC or version != RECORD_VERSION or record_segment != segment:
         return None
-    if its_offset != offset or envelope_length > ENVELOPE_SIZE_BYTES_MAX:
+    if record_offset != offset or envelope_length > ENVELOPE_SIZE_BYTES_MAX:
         return None
     if payload_length > SEGMENT_SHARD_SIZE_BYTES_MAX or not 1 <= kind <= _KIND_MAX or index > 255:
         return None
@@ -254,9 +254,9 @@ def scan_segment(
         at = position - base
         # The window must be able to hold the largest record, or reach the end of the segment.
         if at + RECORD_SIZE_BYTES_MAX > len(window) and base + len(window) < end:
-            wanted = min(_WINDOW_SIZE_BYTES, end - position)
-            raw = pread_skipping_bad_blocks(files, fd, wanted, position)
-            if len(raw) < wanted:
+            window_size = min(_WINDOW_SIZE_BYTES, end - position)
+            raw = pread_skipping_bad_blocks(files, fd, window_size, position)
+            if len(raw) < window_size:
                 end = position + len(raw)
             window, base, at = memoryview(raw), position, 0
         record = parse_record(window, at, segment, position)
@@ -264,18 +264,20 @@ def scan_segment(
             yield record
             position += record.size_bytes
             continue
-        found = _next_magic(raw, at + ALIGNMENT)
+        position_in_window = _next_magic(raw, at + ALIGNMENT)
         position = (
-            base + found if found >= 0 else max(position + ALIGNMENT, _resume_offset(base, raw))
+            base + position_in_window
+            if position_in_window >= 0
+            else max(position + ALIGNMENT, _resume_offset(base, raw))
         )
 
 
 def _next_magic(raw: bytes, at: int) -> int:
     """Return the position of the next aligned magic number in `raw`, or -1."""
-    found = raw.find(MAGIC, at)
-    while found >= 0 and found % ALIGNMENT:
-        found = raw.find(MAGIC, found + 1)
-    return found
+    position_in_window = raw.find(MAGIC, at)
+    while position_in_window >= 0 and position_in_window % ALIGNMENT:
+        position_in_window = raw.find(MAGIC, position_in_window + 1)
+    return position_in_window
 
 
 def _resume_offset(base: int, raw: bytes) -> int:

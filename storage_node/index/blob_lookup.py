@@ -71,11 +71,11 @@ class BlobLookup:
             recent = self._index.unwritten_changes(blobs)
             rows = dict(await self._offload(lambda: self._read(_FIND, bounds, len(bounds))))
         rows.update(recent)
-        found: dict[bytes, IndexRows] = {blob: [] for blob in blobs}
+        by_blob: dict[bytes, IndexRows] = {blob: [] for blob in blobs}
         for key in sorted(rows):
             if rows[key]:
-                found[key[:_BLOB_SIZE_BYTES]].append((key, rows[key]))
-        return found
+                by_blob[key[:_BLOB_SIZE_BYTES]].append((key, rows[key]))
+        return by_blob
 
     async def keys(self, blobs: Collection[bytes], bounds: bytes) -> bytes:
         """Return the concatenated shard keys of up to `LOOKUP_BLOBS_MAX` blobs. Raises
@@ -90,9 +90,9 @@ class BlobLookup:
             )
         if not recent:
             return keys
-        found = {keys[at : at + KEY_SIZE_BYTES] for at in range(0, len(keys), KEY_SIZE_BYTES)}
-        found.difference_update(recent)
-        return b"".join(sorted([*found, *(key for key, entry in recent.items() if entry)]))
+        key_set = {keys[at : at + KEY_SIZE_BYTES] for at in range(0, len(keys), KEY_SIZE_BYTES)}
+        key_set.difference_update(recent)
+        return b"".join(sorted([*key_set, *(key for key, entry in recent.items() if entry)]))
 
     async def list_after(self, key: bytes, limit: int) -> IndexRows:
         """Return the (key, entry) pairs after `key`, ignoring changes not yet written back. Raises
@@ -101,13 +101,13 @@ class BlobLookup:
         async with self._lock:
             return await self._offload(lambda: self._read(_AFTER, key, limit))
 
-    async def find_by_suffix(self, mark: bytes) -> IndexRows:
-        """Scan the whole index for shards whose blob id ends with `mark`.
+    async def find_by_suffix(self, suffix: bytes) -> IndexRows:
+        """Scan the whole index for shards whose blob id ends with `suffix`.
 
         Changes not yet written back are ignored. Raises IndexDamaged.
         """
         async with self._lock:
-            return await self._offload(lambda: self._read(_BY_SUFFIX, mark, len(mark)))
+            return await self._offload(lambda: self._read(_BY_SUFFIX, suffix, len(suffix)))
 
     def _read(self, statement: str, *parameters: object) -> IndexRows:
         data = self._query_joined(statement, _ROW_SIZE_BYTES, *parameters)

@@ -208,12 +208,12 @@ class ShardIndex:
         An index from an earlier version has no count. Until `adjust_count` is called, it is known
         only whether the index is empty.
         """
-        told = self.meta(_COUNT)
-        self._recorded_count = None if told is None else int.from_bytes(told, "big")
+        stored_count = self.meta(_COUNT)
+        self._recorded_count = None if stored_count is None else int.from_bytes(stored_count, "big")
         self.written_count = self._recorded_count or 0
         """The number of shards in the database file, as far as it is known."""
-        self.is_counted = told is not None
-        if told is None:
+        self.is_counted = stored_count is not None
+        if stored_count is None:
             self.written_count = len(self._run("SELECT 1 FROM shards LIMIT 1"))
             self.is_counted = not self.written_count
 
@@ -328,8 +328,8 @@ class ShardIndex:
         """Return the number of shards. A shard that was stored again counts twice until the next
         write-back.
         """
-        known = self._stored + self._flushing_change + self._recent_change
-        return max(0 if self.is_counted else 1, known)
+        total = self._stored + self._flushing_change + self._recent_change
+        return max(0 if self.is_counted else 1, total)
 
     @property
     def unwritten_count(self) -> int:
@@ -416,7 +416,7 @@ class ShardIndex:
                 )
                 write.executemany(
                     "INSERT OR REPLACE INTO segments VALUES (?, ?, ?)",
-                    [(s, facts.scanned, facts.dead_bytes) for s, facts in segments.items()],
+                    [(s, stats.scanned, stats.dead_bytes) for s, stats in segments.items()],
                 )
                 write.executemany(
                     "DELETE FROM segments WHERE segment = ?", [(s,) for s in dropped_segments]

@@ -28,7 +28,7 @@ class ShardCounter:
         self._read_bytes = 0
         self._connection = open_reader(index.path)
         self._after = b""
-        self._found = 0
+        self._count = 0
         self._stopping = False
         try:
             self._connection.execute("BEGIN")
@@ -48,7 +48,7 @@ class ShardCounter:
                     if await offload(step):
                         break
                     await clock.sleep(clock.monotonic() - began)
-            return None if self._stopping else self._found - self._expected
+            return None if self._stopping else self._count - self._expected
         finally:
             # An open reader prevents SQLite from resetting the write-ahead log.
             self._connection.close()
@@ -76,13 +76,13 @@ class ShardCounter:
     def _count_page(self) -> bool:
         """Count the next page of rows, and return whether it was the last."""
         try:
-            found, last = self._connection.execute(
+            count, last = self._connection.execute(
                 "SELECT count(*), max(key) FROM"
                 " (SELECT key FROM shards WHERE key > ? ORDER BY key LIMIT ?)",
                 (self._after, PAGE_SHARDS),
             ).fetchone()
         except sqlite3.Error as error:
             raise IndexDamaged(str(error)) from error
-        self._found += found
+        self._count += count
         self._after = last or b""
-        return bool(found < PAGE_SHARDS)
+        return bool(count < PAGE_SHARDS)

@@ -49,10 +49,10 @@ class ShardSpan(NamedTuple):
         if data is None:
             return None
         view = memoryview(data)
-        found = view if self.skip else pread(len(self.proof), self.proof_at)
-        if found is None:
+        proof_bytes = view if self.skip else pread(len(self.proof), self.proof_at)
+        if proof_bytes is None:
             return None
-        if len(view) != size or memoryview(found)[: len(self.proof)] != self.proof:
+        if len(view) != size or memoryview(proof_bytes)[: len(self.proof)] != self.proof:
             raise ShardMismatch(self.path)
         return view[self.skip :] if self.skip else data
 

@@ -60,16 +60,16 @@ def assess_trust(index: ShardIndex, boot: str, drive: DriveId, *, clean: bool) -
     written = index.meta(_ROW)
     if written is None:
         raise IndexDamaged("the index was emptied or never completed")
-    its_boot, _, its_drive = written.decode("ascii", "replace").partition("/")
-    if its_drive not in ("", drive.hex()):
+    stored_boot, _, stored_drive = written.decode("ascii", "replace").partition("/")
+    if stored_drive not in ("", drive.hex()):
         raise IndexDamaged("the index belongs to another drive")
-    if boot and its_boot == SUSPECT_PREFIX + boot:
+    if boot and stored_boot == SUSPECT_PREFIX + boot:
         raise IndexDamaged("some writes to the index may not have reached the disk")
-    if its_drive:
+    if stored_drive:
         index.enable_ordered_writes()
-    if clean or _is_same_boot(its_boot, boot):
+    if clean or _is_same_boot(stored_boot, boot):
         return IndexTrust.WHOLE
-    return IndexTrust.EARLIER if its_drive else IndexTrust.NONE
+    return IndexTrust.EARLIER if stored_drive else IndexTrust.NONE
 
 
 def _is_same_boot(written: str, boot: str) -> bool:
@@ -102,8 +102,8 @@ class IndexFlusher:
         self._flushed_at = clock.monotonic()
         self._index_fd: int | None = None
 
-    def after_write_back(self, boot: str | None, *, at_once: bool) -> None:
-        """Flush the index after a write-back if a flush is due, or if `at_once` is set.
+    def after_write_back(self, boot: str | None, *, force: bool) -> None:
+        """Flush the index after a write-back if a flush is due, or if `force` is set.
 
         If `boot` is given, first record the index as valid for that boot. Raises IndexDamaged and
         IndexFull.
@@ -114,7 +114,7 @@ class IndexFlusher:
         if not index.has_ordered_writes:
             if index.is_counted:
                 self._enable_ordered_writes()
-        elif at_once or self._clock.monotonic() - self._flushed_at >= FLUSH_SECONDS:
+        elif force or self._clock.monotonic() - self._flushed_at >= FLUSH_SECONDS:
             self._flush(f"{self._path}-wal")
             self._flushed_at = self._clock.monotonic()
 

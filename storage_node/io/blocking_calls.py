@@ -36,17 +36,17 @@ class BlockingCalls:
         """The time at which a call last started or finished."""
 
     async def __call__(
-        self, what: str, work: Callable[[], T], unwanted: Callable[[T], None] | None = None
+        self, operation: str, work: Callable[[], T], discard: Callable[[T], None] | None = None
     ) -> T:
         """Run `work` in a thread and return its result.
 
-        If the caller has stopped waiting, the result is passed to `unwanted` for cleanup. Raises
+        If the caller has stopped waiting, the result is passed to `discard` for cleanup. Raises
         TimeoutError (an OSError) if this call or an earlier one timed out.
         """
         if not self._is_stalled:
-            await self._acquire_slot(what)
+            await self._acquire_slot(operation)
         if self._is_stalled:
-            raise OSError(errno.ETIMEDOUT, f"{what} failed: the drive is stalled")
+            raise OSError(errno.ETIMEDOUT, f"{operation} failed: the drive is stalled")
         self._last_progress_at = asyncio.get_running_loop().time()
         running = self._offload(work)
         running.add_done_callback(self._release_slot)
@@ -56,9 +56,9 @@ class BlockingCalls:
             ended = bool(done)
         finally:
             if not ended:
-                running.add_done_callback(lambda late: _dispose(late, unwanted))
+                running.add_done_callback(lambda late: _dispose(late, discard))
         if not ended:
-            raise self._stall(what)
+            raise self._stall(operation)
         return running.result()
 
     def run_detached(self, work: Callable[[], object]) -> None:
@@ -69,7 +69,7 @@ class BlockingCalls:
             return
         running.add_done_callback(lambda ended: _dispose(ended, None))
 
-    async def _acquire_slot(self, what: str) -> None:
+    async def _acquire_slot(self, operation: str) -> None:
         if not self._slots.locked():
             await self._slots.acquire()
             return
@@ -79,7 +79,7 @@ class BlockingCalls:
             while not entering.done():
                 left_seconds = self._last_progress_at + self._call_seconds - loop.time()
                 if left_seconds <= 0:
-                    raise self._stall(what)
+                    raise self._stall(operation)
                 await asyncio.wait({entering}, timeout=left_seconds)
         except BaseException:
             if not entering.cancel():
@@ -92,12 +92,12 @@ class BlockingCalls:
         self._last_progress_at = running.get_loop().time()
         self._slots.release()
 
-    def _stall(self, what: str) -> OSError:
+    def _stall(self, operation: str) -> OSError:
         self._is_stalled = True
-        self._on_stalled(f"{what} stalled")
-        return OSError(errno.ETIMEDOUT, f"{what} stalled")
+        self._on_stalled(f"{operation} stalled")
+        return OSError(errno.ETIMEDOUT, f"{operation} stalled")
 
 
-def _dispose(late: "asyncio.Future[T]", unwanted: Callable[[T], None] | None) -> None:
-    if not late.cancelled() and late.exception() is None and unwanted is not None:
-        unwanted(late.result())
+def _dispose(late: "asyncio.Future[T]", discard: Callable[[T], None] | None) -> None:
+    if not late.cancelled() and late.exception() is None and discard is not None:
+        discard(late.result())

@@ -28,34 +28,34 @@ class DirectWriter:
         self._files = files
         self._buffers: deque[memoryview] = deque()
 
-    def append(self, path: str, carried: bytes, payload: Buffer, offset: int) -> bytes:
-        """Write `carried` at `offset`, followed by `payload`. Raises OSError.
+    def append(self, path: str, remainder: bytes, payload: Buffer, offset: int) -> bytes:
+        """Write `remainder` at `offset`, followed by `payload`. Raises OSError.
 
-        Returns the trailing bytes that do not fill a block. Pass them as `carried` in the next
+        Returns the trailing bytes that do not fill a block. Pass them as `remainder` in the next
         call.
         """
-        total = len(carried) + len(payload)
+        total = len(remainder) + len(payload)
         if not O_DIRECT or len(payload) < DIRECT_SIZE_BYTES_MIN or offset % BLOCK_SIZE_BYTES:
-            self._write(path, [carried, payload], offset)
+            self._write(path, [remainder, payload], offset)
             return b""
         try:
             fd = self._files.open(path, os.O_WRONLY | O_DIRECT)
         except OSError as error:
             if error.errno != errno.EINVAL:  # EINVAL: the file system has no direct I/O
                 raise
-            self._write(path, [carried, payload], offset)
+            self._write(path, [remainder, payload], offset)
             return b""
         try:
-            whole = total - total % BLOCK_SIZE_BYTES
-            self._write_blocks(fd, carried, memoryview(payload), whole, offset)
+            aligned_size = total - total % BLOCK_SIZE_BYTES
+            self._write_blocks(fd, remainder, memoryview(payload), aligned_size, offset)
         except OSError as error:
             if error.errno != errno.EINVAL:  # EINVAL: the device has larger blocks
                 raise
-            self._write(path, [carried, payload], offset)
+            self._write(path, [remainder, payload], offset)
             return b""
         finally:
             self._files.close(fd)
-        return bytes(memoryview(payload)[whole - len(carried) :])
+        return bytes(memoryview(payload)[aligned_size - len(remainder) :])
 
     def _write(self, path: str, buffers: list[Buffer], offset: int) -> None:
         fd = self._files.open(path, os.O_WRONLY)
@@ -65,7 +65,7 @@ class DirectWriter:
             self._files.close(fd)
 
     def _write_blocks(
-        self, fd: int, carried: bytes, payload: memoryview, whole: int, offset: int
+        self, fd: int, remainder: bytes, payload: memoryview, aligned_size: int, offset: int
     ) -> None:
         try:
             buffer = self._buffers.pop()
@@ -73,10 +73,10 @@ class DirectWriter:
             buffer = memoryview(mmap.mmap(-1, _COPY_SIZE_BYTES))
         try:
             done = 0
-            while done < whole:
-                size = min(_COPY_SIZE_BYTES, whole - done)
-                head = b"" if done else carried
-                start = done + len(head) - len(carried)
+            while done < aligned_size:
+                size = min(_COPY_SIZE_BYTES, aligned_size - done)
+                head = b"" if done else remainder
+                start = done + len(head) - len(remainder)
                 buffer[: len(head)] = head
                 buffer[len(head) : size] = payload[start : start + size - len(head)]
                 self._files.pwritev(fd, [buffer[:size]], offset + done)

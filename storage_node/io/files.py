@@ -226,8 +226,8 @@ class RealFiles:
         return os.fstat(fd)
 
     def space(self, path: str) -> DiskSpace:
-        facts = os.statvfs(path)
-        return DiskSpace(facts.f_blocks * facts.f_frsize, facts.f_bavail * facts.f_frsize)
+        usage = os.statvfs(path)
+        return DiskSpace(usage.f_blocks * usage.f_frsize, usage.f_bavail * usage.f_frsize)
 
     def sqlite_path(self, path: str) -> str:
         return path

@@ -126,8 +126,8 @@ class ShardCargo:
             ended()
 
         self._ticket.done = done
-        parts, self._records = self._records, []
-        return parts
+        segment_records, self._records = self._records, []
+        return segment_records
 
     def fail_offline_shards(self) -> None:
         """Settle the shards whose drives are offline as failed."""
@@ -185,8 +185,8 @@ class MetadataLog:
         self._turn += 1
         # A resent record may be older than records that the drive already holds.
         flushed = {} if is_late else self.flushed
-        one = _LogAppend(self._node, self._secret, record, cargo, done, target, flushed)
-        one.begin(None if everywhere else self._turn)
+        append = _LogAppend(self._node, self._secret, record, cargo, done, target, flushed)
+        append.begin(None if everywhere else self._turn)
 
 
 class _LogAppend:
@@ -209,7 +209,7 @@ class _LogAppend:
         self._node = node
         self._target = target
         self._record = record
-        self._cargo = [one for one in cargo if isinstance(one, ShardCargo)]
+        self._cargo = [cargo_item for cargo_item in cargo if isinstance(cargo_item, ShardCargo)]
         self._done = done
         self._pieces = [] if record is None else split_into_pieces(record, secret)
         self._tried: set[bytes] = set()
@@ -222,13 +222,13 @@ class _LogAppend:
         The record goes to the required number of drives, rotated by `turn`, or to all drives if
         `turn` is None.
         """
-        parts: list[PendingRecord] = []
+        segment_records: list[PendingRecord] = []
         self._left = len(self._cargo)
-        for one in self._cargo:
-            parts += one.take(self._count_completion)
+        for cargo_item in self._cargo:
+            segment_records += cargo_item.take(self._count_completion)
         if self._record is not None:
             drives = self._node.log_drives()
-            flushed = {part.drive for part in parts}
+            flushed = {segment_record.drive for segment_record in segment_records}
             if turn is not None:
                 # Prefer drives that are flushed anyway, and rotate so that every drive has recent
                 # records.
@@ -236,24 +236,24 @@ class _LogAppend:
                 drives = drives[shift:] + drives[:shift]
                 drives.sort(key=lambda d: (d.full, d not in flushed))
                 drives = drives[: self._record.copies]
-            parts += self._make_log_records(drives)
-        self._submit(parts)
-        for one in self._cargo:
-            one.fail_offline_shards()
-        if not parts and not self._cargo:
+            segment_records += self._make_log_records(drives)
+        self._submit(segment_records)
+        for cargo_item in self._cargo:
+            cargo_item.fail_offline_shards()
+        if not segment_records and not self._cargo:
             self._finish_or_retry()
 
-    def _submit(self, parts: list[PendingRecord]) -> None:
-        if not parts:
+    def _submit(self, segment_records: list[PendingRecord]) -> None:
+        if not segment_records:
             return
         try:
-            self._node.submit_log(parts)
+            self._node.submit_log(segment_records)
         except NodeBusy:  # the node was closed
-            for part in parts:
-                part.ticket.settle(part.position, Outcome.DRIVE_FAILED)
+            for segment_record in segment_records:
+                segment_record.ticket.settle(segment_record.position, Outcome.DRIVE_FAILED)
 
     def _make_log_records(self, drives: Collection[Drive]) -> list[PendingRecord]:
-        parts = []
+        segment_records = []
         for drive in drives:
             self._tried.add(drive.id)
             self._left += 1
@@ -262,7 +262,7 @@ class _LogAppend:
             )
             for position, (key, payload, checksum) in enumerate(self._pieces):
                 size, kind = record_size_bytes(0, len(payload)), RecordKind.LOG
-                parts.append(
+                segment_records.append(
                     PendingRecord(
                         drive,
                         kind,
@@ -275,7 +275,7 @@ class _LogAppend:
                         target=self._target,
                     )
                 )
-        return parts
+        return segment_records
 
     def _on_copy_done(self, slot: int, outcomes: list[Outcome]) -> None:
         if outcomes.count(Outcome.STORED) == len(outcomes):
@@ -313,8 +313,8 @@ def split_into_pieces(record: LogRecord, secret: bytes) -> list[tuple[bytes, byt
     count = -(-len(data) // PIECE_SIZE_BYTES)
     pieces = []
     for number in range(count):
-        part = data[number * PIECE_SIZE_BYTES : (number + 1) * PIECE_SIZE_BYTES]
-        body = _NUMBERS.pack(number, count) + part
+        chunk = data[number * PIECE_SIZE_BYTES : (number + 1) * PIECE_SIZE_BYTES]
+        body = _NUMBERS.pack(number, count) + chunk
         payload = _compute_mac(secret, key, body) + body
         pieces.append((key, payload, _checksum(payload)))
     return pieces
@@ -345,20 +345,22 @@ def read_tail(
         try:
             return files.pread(fd, length, offset)
         except OSError:
-            found = pread_skipping_bad_blocks(files, fd, length, offset)
+            data = pread_skipping_bad_blocks(files, fd, length, offset)
             on_bad_block()
-            return found
+            return data
 
     pieces: dict[bytes, dict[int, _LogPiece]] = {}
     records: list[LogRecord] = []
     for window in islice(_read_windows_backward(files, root, pread), windows_max):
         is_enough = False
         for piece in _find_pieces(window, secret):
-            own = pieces.setdefault(piece.key, {})
-            own[piece.number] = piece
-            if len(own) == piece.total:
+            record_pieces = pieces.setdefault(piece.key, {})
+            record_pieces[piece.number] = piece
+            if len(record_pieces) == piece.total:
                 try:
-                    record = decode_record(b"".join([own[n].data for n in range(piece.total)]))
+                    record = decode_record(
+                        b"".join([record_pieces[n].data for n in range(piece.total)])
+                    )
                 except (LogDamaged, KeyError):
                     continue
                 records.append(record)
@@ -377,13 +379,13 @@ def read_newest_incarnation(files: FileLayer, root: str, secret: bytes) -> int:
         _read_windows_backward(files, root, partial(pread_skipping_bad_blocks, files)),
         TAIL_WINDOWS_MAX,
     ):
-        found = [0]
+        incarnations = [0]
         for piece in _find_pieces(window, secret):
             if piece.total == 1:
                 with contextlib.suppress(LogDamaged):
-                    found.append(decode_record(piece.data).incarnation)
-        if max(found):
-            return max(found)
+                    incarnations.append(decode_record(piece.data).incarnation)
+        if max(incarnations):
+            return max(incarnations)
     return 0
 
 
@@ -426,25 +428,25 @@ def _read_windows_backward(
             files.close(fd)
 
 
-def _find_records(window: _SegmentWindow, mark: bytes) -> Iterator[tuple[int, ScannedRecord]]:
-    """Yield (position, record) for the intact records in the window that start with `mark`."""
-    at = window.data.find(mark)
+def _find_records(window: _SegmentWindow, prefix: bytes) -> Iterator[tuple[int, ScannedRecord]]:
+    """Yield (position, record) for the intact records in the window that start with `prefix`."""
+    at = window.data.find(prefix)
     while 0 <= at < window.length:
         if (window.start + at) % ALIGNMENT == 0:
             record = parse_record(window.data, at, window.segment, window.start + at)
             if record is not None and record.intact:
                 yield at, record
-        at = window.data.find(mark, at + 1)
+        at = window.data.find(prefix, at + 1)
 
 
 def _find_pieces(window: _SegmentWindow, secret: bytes) -> list[_LogPiece]:
-    found = []
+    pieces = []
     for at, record in _find_records(window, LOG_RECORD_PREFIX):
         body = at + HEADER_SIZE_BYTES + record.envelope_length
-        code = window.data[body : body + _MAC_SIZE_BYTES]
+        mac = window.data[body : body + _MAC_SIZE_BYTES]
         rest = window.data[body + _MAC_SIZE_BYTES : body + record.payload_length]
-        if hmac.compare_digest(code, _compute_mac(secret, record.key, rest)):
+        if hmac.compare_digest(mac, _compute_mac(secret, record.key, rest)):
             number, count = _NUMBERS.unpack_from(rest)
             is_copy = record.target == OUT_OF_ORDER_LOG
-            found.append(_LogPiece(record.key, is_copy, number, count, rest[_NUMBERS.size :]))
-    return found
+            pieces.append(_LogPiece(record.key, is_copy, number, count, rest[_NUMBERS.size :]))
+    return pieces

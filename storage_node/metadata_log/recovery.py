@@ -58,10 +58,12 @@ class LogTail:
             return 0 if is_in_file else max(0, last.copies - len(self.roots))
         # Drives added since then hold no records. Records in bad blocks cannot be recovered, but
         # offline drives may have copies.
-        away = last.drives - len(self.roots)
+        offline_count = last.drives - len(self.roots)
         if last.members and self.slots and not self._has_gap():
-            away = len(set(last.members) - {self.slots[root] for root in self.roots})
-        return max(0, min(away, away + len(self.partly_readable) - last.copies + 1))
+            offline_count = len(set(last.members) - {self.slots[root] for root in self.roots})
+        return max(
+            0, min(offline_count, offline_count + len(self.partly_readable) - last.copies + 1)
+        )
 
     def _has_gap(self) -> bool:
         """Return whether earlier records are missing. They may be on drives that have since left
@@ -79,15 +81,15 @@ class LogTail:
         read.
         """
         needed = set(record.needs)
-        there: dict[bytes, set[int]] = {}
-        least: dict[bytes, int] = {}
+        indexes: dict[bytes, set[int]] = {}
+        required: dict[bytes, int] = {}
         for root in self.roots if needed else ():
             for blob, index, k in find_shards_in_tail(
                 self.files, root, self.secret, needed, record.before
             ):
-                there.setdefault(blob, set()).add(index)
-                least[blob] = k
-        lost = [blob for blob in needed if len(there.get(blob, ())) < least.get(blob, 1)]
+                indexes.setdefault(blob, set()).add(index)
+                required[blob] = k
+        lost = [blob for blob in needed if len(indexes.get(blob, ())) < required.get(blob, 1)]
         if lost:
             log.warning(
                 "the last metadata batch was interrupted before it was acknowledged; discarding it"
@@ -96,37 +98,39 @@ class LogTail:
 
 
 def read_log(
-    files: FileLayer, paths: Sequence[str], here: Sequence[str], secret: bytes, since: LogPosition
+    files: FileLayer, paths: Sequence[str], online: Sequence[str], secret: bytes, since: LogPosition
 ) -> LogTail:
-    """Read the metadata log after `since` from the online drives `here`.
+    """Read the metadata log after `since` from the online drives `online`.
 
     `paths` lists all drives of the store. No process may write to them during the call.
     """
     place = since.place or _NO_TERM
-    partly: set[str] = set()
+    partly_readable: set[str] = set()
 
     def tail(root: str) -> list[LogRecord] | None:
         try:
-            passed_over = partial(partly.add, root)
-            return read_tail(files, root, secret, place.incarnation, since.revision, passed_over)
+            on_bad_block = partial(partly_readable.add, root)
+            return read_tail(files, root, secret, place.incarnation, since.revision, on_bad_block)
         except OSError as error:
             log.warning("cannot read the metadata log on drive %s: %s", root, error)
             return None
 
-    with ThreadPoolExecutor(max(1, len(here))) as threads:
-        tails = dict(zip(here, threads.map(tail, here), strict=True))
-    away = [path for path in paths if tails.get(path) is None]
-    roots = [root for root in here if root not in away]
+    with ThreadPoolExecutor(max(1, len(online))) as threads:
+        tails = dict(zip(online, threads.map(tail, online), strict=True))
+    offline = [path for path in paths if tails.get(path) is None]
+    roots = [root for root in online if root not in offline]
     records = [record for root in roots for record in tails[root] or ()]
-    return LogTail(files, roots, secret, since, records, away, partly.intersection(roots))
+    return LogTail(
+        files, roots, secret, since, records, offline, partly_readable.intersection(roots)
+    )
 
 
-def read_log_incarnation(files: FileLayer, here: Sequence[str], secret: bytes) -> int:
+def read_log_incarnation(files: FileLayer, online: Sequence[str], secret: bytes) -> int:
     """Return the newest metadata incarnation that wrote a log to these drives, or 0 if there is
     none.
     """
     newest = 0
-    for root in here:
+    for root in online:
         try:
             newest = max(newest, read_newest_incarnation(files, root, secret))
         except OSError as error:
@@ -153,11 +157,11 @@ def bring_up_to_date(
         # The file predates the log: it was restored from a backup, or the store is about to start a
         # log.
         return LogPosition(0, None) if has_log() else None
-    found = read(since)
-    require_drives(found)
-    if has_voided_changes(found.records, since.revision, since.place):
+    log_tail = read(since)
+    require_drives(log_tail)
+    if has_voided_changes(log_tail.records, since.revision, since.place):
         return LogPosition(0, since.place)
-    end = found.follow(since.revision, since.place)
+    end = log_tail.follow(since.revision, since.place)
     if end.is_broken:
         return since
     if end.records:
@@ -173,14 +177,17 @@ def is_log_ahead(path: str, read: Callable[[LogPosition], LogTail]) -> bool:
     since = read_position(path)
     if since is None or since.place is None:
         return False
-    found = read(since)
-    end = found.follow(since.revision, since.place)
-    is_overtaken_there = has_voided_changes(found.records, since.revision, since.place)
-    return bool(end.records) or end.is_broken or is_overtaken_there
+    log_tail = read(since)
+    end = log_tail.follow(since.revision, since.place)
+    is_void = has_voided_changes(log_tail.records, since.revision, since.place)
+    return bool(end.records) or end.is_broken or is_void
 
 
 def fill_from_log(
-    draft: MetadataDraft, found: LogTail, since: LogPosition, is_wanted: Callable[[KeyValue], bool]
+    draft: MetadataDraft,
+    log_tail: LogTail,
+    since: LogPosition,
+    is_wanted: Callable[[KeyValue], bool],
 ) -> int | None:
     """Apply the log records after `since` to a draft that holds the metadata at that position.
 
@@ -188,7 +195,7 @@ def fill_from_log(
     Keys with leases are skipped.
     """
     assert since.place is not None
-    end = found.follow(since.revision, since.place)
+    end = log_tail.follow(since.revision, since.place)
     if not end.is_begun or end.is_broken:
         return None
     if end.records:

@@ -105,11 +105,11 @@ class _LocalDrive:
     """Read-only access to the index and files of one drive on this host."""
 
     def __init__(
-        self, root: str, files: RealFiles, counts: DirectReadStats, apart: BlockingCalls
+        self, root: str, files: RealFiles, counts: DirectReadStats, calls: BlockingCalls
     ) -> None:
         self.root = root
         self.counts = counts
-        self.calls = apart
+        self.calls = calls
         self._files = files
         self._fds = FdCache(files, DRIVE_FILES_MAX)
         self._locations: dict[bytes, _CachedLocation] = {}
@@ -188,10 +188,10 @@ class _LocalDrive:
         Raises OSError.
         """
         key = shard_key(shard.blob, shard.index)
-        place = self._locations.get(key)
-        if place is None:
+        location = self._locations.get(key)
+        if location is None:
             return None
-        path, offset, start, shard_length, begins_with = place
+        path, offset, start, shard_length, begins_with = location
         size = start + min(length, shard_length)
         try:
             fd = self._descriptor(path)
@@ -223,11 +223,11 @@ class _LocalDrive:
     def _remember(self, key: bytes, span: ShardSpan, entry: IndexEntry) -> None:
         if entry.envelope_length > _ENVELOPE_SIZE_BYTES_MAX:
             return
-        places = self._locations
-        if len(places) >= CACHED_LOCATIONS_MAX:
-            del places[next(iter(places))]
+        locations = self._locations
+        if len(locations) >= CACHED_LOCATIONS_MAX:
+            del locations[next(iter(locations))]
         start = HEADER_SIZE_BYTES + entry.envelope_length
-        places[key] = _CachedLocation(span.path, entry.offset, start, entry.length, span.proof)
+        locations[key] = _CachedLocation(span.path, entry.offset, start, entry.length, span.proof)
 
     def _segment_path(self, segment: int) -> str:
         path = self._paths.get(segment)
@@ -276,8 +276,8 @@ class LocalNodeClient(NodeClient):
 
     def forget(self, drive: DriveId, shard: ShardId) -> None:
         """Drop the cached location of a shard whose data failed its checksum."""
-        if (known := self._drives.get(drive)) is not None:
-            known.forget(shard)
+        if (local_drive := self._drives.get(drive)) is not None:
+            local_drive.forget(shard)
 
     async def get(self, reads: Sequence[GetShard]) -> tuple[Buffer | Outcome, ...]:
         if self._needs_refresh:
@@ -286,23 +286,26 @@ class LocalNodeClient(NodeClient):
         for position, read in enumerate(reads):
             if read.length <= DIRECT_READ_SIZE_BYTES_MAX and read.drive in self._drives:
                 by_drive.setdefault(read.drive, []).append(position)
-        parts = [
+        batches = [
             (drive_id, positions[start : start + READ_BATCH_SIZE])
             for drive_id, positions in by_drive.items()
             for start in range(0, len(positions), READ_BATCH_SIZE)
         ]
-        found = await asyncio.gather(
-            *[self._read_in_thread(drive_id, [reads[p] for p in part]) for drive_id, part in parts]
+        batch_results = await asyncio.gather(
+            *[
+                self._read_in_thread(drive_id, [reads[p] for p in batch])
+                for drive_id, batch in batches
+            ]
         )
         results: list[Any] = [None] * len(reads)
-        for (_, part), one in zip(parts, found, strict=True):
-            for position, data in zip(part, one, strict=True):
+        for (_, batch), batch_result in zip(batches, batch_results, strict=True):
+            for position, data in zip(batch, batch_result, strict=True):
                 results[position] = data
-        left = [position for position, result in enumerate(results) if result is None]
-        if left:
-            answers = await super().get([reads[position] for position in left])
-            for position, answer in zip(left, answers, strict=True):
-                results[position] = answer
+        remaining = [position for position, result in enumerate(results) if result is None]
+        if remaining:
+            responses = await super().get([reads[position] for position in remaining])
+            for position, response in zip(remaining, responses, strict=True):
+                results[position] = response
         return tuple(results)
 
     def _read_now(self, read: GetShard) -> Buffer | None:
@@ -341,21 +344,21 @@ class LocalNodeClient(NodeClient):
 
             # Allocate on the loop's thread: each worker thread has its own malloc arena, which
             # would retain the freed memory.
-            places = [
+            targets = [
                 None if span is None else (span, allocate_buffer(span.skip + span.length))
                 for span in spans
             ]
 
             def work() -> list[Buffer | None]:
-                return [None if place is None else drive.read_span(*place) for place in places]
+                return [None if target is None else drive.read_span(*target) for target in targets]
 
-            found = await drive.calls("a read", work)
+            results = await drive.calls("a read", work)
         except _LOCAL_READ_ERRORS:
             self._disable_direct_reads(drive_id, drive)
             return [None] * len(reads)
-        sizes = [len(data) for data in found if data is not None]
+        sizes = [len(data) for data in results if data is not None]
         drive.counts.add(len(sizes), sum(sizes), monotonic() - began)
-        return found
+        return results
 
     def _disable_direct_reads(self, drive_id: DriveId, drive: _LocalDrive) -> None:
         """Send this drive's reads through the node until the next drive report."""
@@ -378,8 +381,8 @@ class LocalNodeClient(NodeClient):
                 try:
                     counts = self.direct_reads.setdefault(drive_id, DirectReadStats())
                     # A timeout raises in the reader, which handles it.
-                    apart = BlockingCalls(self._threads, lambda _: None, READ_TIMEOUT_SECONDS)
-                    self._drives[drive_id] = _LocalDrive(path, self._files, counts, apart)
+                    calls = BlockingCalls(self._threads, lambda _: None, READ_TIMEOUT_SECONDS)
+                    self._drives[drive_id] = _LocalDrive(path, self._files, counts, calls)
                 except sqlite3.Error:  # the drive is not on this host, or is going offline
                     continue
         self._release_deleted()

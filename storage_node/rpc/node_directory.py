@@ -65,8 +65,8 @@ class NodeDirectory(Mapping[str, NodeInterface]):
         self._update_clients()
 
     def __getitem__(self, name: str) -> NodeInterface:
-        known = self._clients.get(name)
-        return UnregisteredNode(name) if known is None else known[1]
+        entry = self._clients.get(name)
+        return UnregisteredNode(name) if entry is None else entry[1]
 
     def __iter__(self) -> Iterator[str]:
         return iter(tuple(self._clients))
@@ -89,18 +89,18 @@ class NodeDirectory(Mapping[str, NodeInterface]):
 
     def _update_clients(self) -> None:
         for name, record in self._view.nodes.items():
-            known, way = self._clients.get(name), (record.address, record.tls, record.boot_id)
-            if known is None or known[0] != way:
+            entry, key = self._clients.get(name), (record.address, record.tls, record.boot_id)
+            if entry is None or entry[0] != key:
                 self._drop(name)
-                self._clients[name] = (way, self._connect(record))
-        gone = [name for name in self._clients if name not in self._view.nodes]
-        for name in gone[: max(len(gone) - UNREGISTERED_CLIENTS_MAX, 0)]:
+                self._clients[name] = (key, self._connect(record))
+        unregistered = [name for name in self._clients if name not in self._view.nodes]
+        for name in unregistered[: max(len(unregistered) - UNREGISTERED_CLIENTS_MAX, 0)]:
             self._drop(name)
 
     def _drop(self, name: str) -> None:
-        known = self._clients.pop(name, None)
-        if known is not None:
-            task = asyncio.get_running_loop().create_task(known[1].close())
+        entry = self._clients.pop(name, None)
+        if entry is not None:
+            task = asyncio.get_running_loop().create_task(entry[1].close())
             self._closing.add(task)
             task.add_done_callback(self._closing.discard)
 

@@ -94,8 +94,8 @@ class PutAndCommitClient:
         """
         size = sum(map(len, payload))
         message = PutAndCommitMessage(shards, txn.compares, txn.success, txn.failure, size)
-        told: asyncio.Future[PutAndCommitResult] = self._loop.create_future()
-        self._waiting.append(_PendingWrite(message, payload, told))
+        future: asyncio.Future[PutAndCommitResult] = self._loop.create_future()
+        self._waiting.append(_PendingWrite(message, payload, future))
         # Each envelope contains the object record, and so does the transaction.
         self._waiting_bytes += size + (len(shards) + 1) * len(shards[0].envelope)
         if self._waiting_bytes >= BATCH_SIZE_BYTES:
@@ -103,7 +103,7 @@ class PutAndCommitClient:
         elif not self._is_send_scheduled:
             self._is_send_scheduled = True
             self._loop.call_soon(self._send)
-        return await told
+        return await future
 
     def _send(self) -> None:
         self._is_send_scheduled = False
@@ -112,8 +112,8 @@ class PutAndCommitClient:
             return
         call = self._rpc.call(
             NodeVerb.PUT_AND_COMMIT,
-            wire.encode([one.message for one in waiting]),
-            [part for one in waiting for part in one.payload],
+            wire.encode([write.message for write in waiting]),
+            [part for write in waiting for part in write.payload],
             timeout_seconds=TIMEOUT_SECONDS,
         )
         call.add_done_callback(partial(_deliver_responses, waiting))
@@ -122,24 +122,24 @@ class PutAndCommitClient:
 def _deliver_responses(waiting: list[_PendingWrite], call: "asyncio.Future[Reply]") -> None:
     """Resolve each pending write's future from the response to their shared RPC."""
     try:
-        answers = _read_responses(call.result().header)
-        for one, answer in zip(waiting, answers, strict=True):
-            if answer.error is not None:
-                _fail(one, RemoteError(*answer.error))
-            elif not one.future.done():
-                outcomes = wire.decode_outcomes(answer.outcomes, len(one.message.shards))
-                result = None if answer.result is None else unpack_txn_result(*answer.result)
-                one.future.set_result((outcomes, result))
+        responses = _read_responses(call.result().header)
+        for write, response in zip(waiting, responses, strict=True):
+            if response.error is not None:
+                _fail(write, RemoteError(*response.error))
+            elif not write.future.done():
+                outcomes = wire.decode_outcomes(response.outcomes, len(write.message.shards))
+                result = None if response.result is None else unpack_txn_result(*response.result)
+                write.future.set_result((outcomes, result))
     except (ResponseLost, NotSent, RemoteError) as error:
-        for one in waiting:
-            _fail(one, error)
+        for write in waiting:
+            _fail(write, error)
     except (ProtocolError, ValueError) as error:
-        for one in waiting:
-            _fail(one, ResponseLost(f"invalid response from the node: {error}"))
+        for write in waiting:
+            _fail(write, ResponseLost(f"invalid response from the node: {error}"))
 
 
-def _fail(one: _PendingWrite, error: ResponseLost | NotSent | RemoteError) -> None:
-    if not one.future.done():
-        own = txn_failure(error)
-        own.__cause__ = error
-        one.future.set_exception(own)
+def _fail(write: _PendingWrite, error: ResponseLost | NotSent | RemoteError) -> None:
+    if not write.future.done():
+        failure = txn_failure(error)
+        failure.__cause__ = error
+        write.future.set_exception(failure)

@@ -49,9 +49,9 @@ class _BatchResponse:
         self._responses: list[PutAndCommitResponse | None] = [None] * count
         self._left = count
 
-    def add(self, number: int, answer: PutAndCommitResponse) -> None:
+    def add(self, number: int, response: PutAndCommitResponse) -> None:
         """Record the response to the write at position `number`."""
-        self._responses[number] = answer
+        self._responses[number] = response
         self._left -= 1
         if self._left == 0:
             self.request.reply(wire.encode(self._responses))
@@ -64,8 +64,8 @@ class _WritePromise:
 
     __slots__ = ("_batch", "_number", "outcomes")
 
-    def __init__(self, answers: _BatchResponse, number: int, shards: int) -> None:
-        self._batch = answers
+    def __init__(self, batch: _BatchResponse, number: int, shards: int) -> None:
+        self._batch = batch
         self._number = number
         self.outcomes = [Outcome.DRIVE_FAILED] * shards
 
@@ -81,10 +81,10 @@ class _WritePromise:
             return
         if isinstance(error, PlacementError | ValueError):
             failure = to_remote_error(error)
-            told = failure.code, failure.message
+            details = failure.code, failure.message
         else:
-            told = int(ErrorCode.INTERNAL), f"{type(error).__name__}: {error}"
-        self._batch.add(self._number, PutAndCommitResponse(b"", None, told))
+            details = int(ErrorCode.INTERNAL), f"{type(error).__name__}: {error}"
+        self._batch.add(self._number, PutAndCommitResponse(b"", None, details))
 
     def reply_not_stored(self) -> None:
         """Report that the transaction was dropped because some shard was not stored."""
@@ -108,18 +108,20 @@ def serve_put_and_commit(node: Node, owner: MetadataOwner) -> Mapping[int, Handl
             messages = wire.require_batch_size(_read_messages(request.header))
         except (ProtocolError, ValueError) as error:
             raise to_remote_error(error) from error
-        answers = _BatchResponse(request, len(messages))
+        batch = _BatchResponse(request, len(messages))
         start = 0
         for number, message in enumerate(messages):
             end = start + message.size_bytes
-            member = _WritePromise(answers, number, len(message.shards))
+            promise = _WritePromise(batch, number, len(message.shards))
             try:
-                carry_out(message, request.payload[start:end], member)
+                start_write(message, request.payload[start:end], promise)
             except ValueError as error:
-                member.set_exception(error)
+                promise.set_exception(error)
             start = end
 
-    def carry_out(message: PutAndCommitMessage, payload: memoryview, member: _WritePromise) -> None:
+    def start_write(
+        message: PutAndCommitMessage, payload: memoryview, promise: _WritePromise
+    ) -> None:
         """Store one write's shards and submit its transaction. Raises ValueError for an invalid
         shard.
         """
@@ -127,20 +129,20 @@ def serve_put_and_commit(node: Node, owner: MetadataOwner) -> Mapping[int, Handl
         txn = Txn(message.compares, message.success, message.failure)
         if shards and owner.takes_cargo:
             cargo = ShardCargo(node, shards, payload)
-            member.outcomes = cargo.outcomes
-            owner.submit_to(txn, member, cargo)
+            promise.outcomes = cargo.outcomes
+            owner.submit_to(txn, promise, cargo)
             return
 
         def done(outcomes: list[Outcome]) -> None:
-            member.outcomes = outcomes
+            promise.outcomes = outcomes
             if outcomes.count(_STORED) == len(outcomes):
-                owner.submit_to(txn, member)
+                owner.submit_to(txn, promise)
             else:
-                member.reply_not_stored()
+                promise.reply_not_stored()
 
         try:
             node.put(shards, payload, done)
         except NodeBusy:  # the client retries with a separate put, which reports the reason
-            member.reply_not_stored()
+            promise.reply_not_stored()
 
     return {NodeVerb.PUT_AND_COMMIT: put_and_commit}

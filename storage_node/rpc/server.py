@@ -147,8 +147,10 @@ class _NodeHandlers:
 
     async def locate(self, request: Request) -> None:
         blobs = [BlobId(blob) for blob in wire.require_batch_size(_read_locate(request.header))]
-        found = await self._node.locate(blobs)
-        request.reply(wire.encode([[wire.info_to_wire(info) for info in infos] for infos in found]))
+        results = await self._node.locate(blobs)
+        request.reply(
+            wire.encode([[wire.info_to_wire(info) for info in infos] for infos in results])
+        )
 
     async def holders(self, request: Request) -> None:
         blobs = [BlobId(blob) for blob in wire.require_batch_size(_read_locate(request.header))]
@@ -156,8 +158,8 @@ class _NodeHandlers:
 
     async def stat(self, request: Request) -> None:
         message, verify = _read_stat(request.header)
-        found = await self._node.stat(_parse_shards(message), verify=verify)
-        request.reply(wire.encode([wire.info_or_outcome_to_wire(value) for value in found]))
+        results = await self._node.stat(_parse_shards(message), verify=verify)
+        request.reply(wire.encode([wire.info_or_outcome_to_wire(value) for value in results]))
 
     async def delete(self, request: Request) -> None:
         outcomes = await self._node.delete(_parse_shards(_read_delete(request.header)))
@@ -184,8 +186,8 @@ class _NodeHandlers:
         request.reply(wire.encode_outcomes([]))
 
     async def damaged(self, request: Request) -> None:
-        found = await self._node.damaged(min(_read_limit(request.header), wire.BATCH_COUNT_MAX))
-        request.reply(wire.encode([(drive, s.blob, s.index) for drive, s in found]))
+        results = await self._node.damaged(min(_read_limit(request.header), wire.BATCH_COUNT_MAX))
+        request.reply(wire.encode([(drive, s.blob, s.index) for drive, s in results]))
 
     async def reports(self, request: Request) -> None:
         added = _read_reports(request.header) or 0

@@ -198,18 +198,18 @@ def info_from_wire(fields: InfoTuple) -> ShardInfo:
 
 
 def holders_from_wire(
-    answer: HoldersResponse, blobs: Sequence[BlobId]
+    response: HoldersResponse, blobs: Sequence[BlobId]
 ) -> tuple[list[ShardHolder], ...]:
     """Return the holders of each blob. Raises ProtocolError if the response names other blobs."""
-    found: dict[bytes, list[ShardHolder]] = {blob: [] for blob in blobs}
+    holders: dict[bytes, list[ShardHolder]] = {blob: [] for blob in blobs}
     try:
-        for drive, keys in answer:
+        for drive, keys in response:
             holder = DriveId(drive)
             for blob, index in _KEY.iter_unpack(keys):
-                found[blob].append((holder, index))
+                holders[blob].append((holder, index))
     except (KeyError, struct.error):
         raise ProtocolError("the response lists shards that were not requested") from None
-    return tuple([found[blob] for blob in blobs])
+    return tuple([holders[blob] for blob in blobs])
 
 
 def info_or_outcome_to_wire(value: ShardInfo | Outcome) -> InfoTuple | int:
@@ -255,13 +255,13 @@ def report_to_wire(report: DriveReport, *, added: int) -> tuple[object, ...]:
 def report_from_wire(message: ReportMessage) -> DriveReport:
     """Decode a drive report. Raises ProtocolError for an unknown drive condition."""
     try:
-        known = DriveCondition(message.condition)
+        condition = DriveCondition(message.condition)
     except ValueError:
         raise ProtocolError(f"unknown drive condition: {message.condition}") from None
     return DriveReport(
         DriveId(message.drive),
         message.path,
-        known,
+        condition,
         message.capacity_bytes,
         message.free_bytes,
         message.shards,

@@ -39,15 +39,15 @@ class AppliedTxn(NamedTuple):
 
 def count_client_txns(waiting: list[QueuedTxn]) -> int:
     """Return the number of transactions that clients are waiting for."""
-    return len(waiting) - sum([one.is_background for one in waiting])
+    return len(waiting) - sum([txn.is_background for txn in waiting])
 
 
 def split_next_batch(waiting: list[QueuedTxn]) -> tuple[list[QueuedTxn], list[QueuedTxn]]:
     """Split the queue into the next batch and the transactions that keep waiting."""
-    duties = [one for one in waiting if one.is_background]
+    duties = [txn for txn in waiting if txn.is_background]
     allowed = max(BACKGROUND_TXNS_MIN, 2 * (len(waiting) - len(duties)))
     if len(duties) <= allowed:
         return waiting[:BATCH_MAX], waiting[BATCH_MAX:]
-    clients = [one for one in waiting if not one.is_background]
-    now = clients[:BATCH_MAX] + duties[:allowed]
-    return now, clients[BATCH_MAX:] + duties[allowed:]
+    clients = [txn for txn in waiting if not txn.is_background]
+    batch = clients[:BATCH_MAX] + duties[:allowed]
+    return batch, clients[BATCH_MAX:] + duties[allowed:]

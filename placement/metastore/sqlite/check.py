@@ -51,14 +51,14 @@ class RowCheck:
 
     def check_next(self, connection: sqlite3.Connection, rows: int = CHECK_BATCH_ROWS) -> bool:
         """Verify the next rows, and return whether more may follow. Raises RowDamaged."""
-        found = connection.execute(SELECT_FROM_KEY, (self._next, rows)).fetchall()
-        if found:
-            keys, _ = verify_rows(found)
+        page = connection.execute(SELECT_FROM_KEY, (self._next, rows)).fetchall()
+        if page:
+            keys, _ = verify_rows(page)
             if keys[-1] < self._next:
                 raise RowDamaged("rows are out of order")
-            add_rows(self.sums, keys, [row[3] for row in found])
+            add_rows(self.sums, keys, [row[3] for row in page])
             self._next = keys[-1] + b"\x00"
-        return len(found) == rows
+        return len(page) == rows
 
     def apply(self, changes: Iterable[Change]) -> None:
         """Account for changes that were committed to already verified rows."""
@@ -79,13 +79,13 @@ class RowVerifier:
     Use it only on the owner's event loop.
     """
 
-    def __init__(self, path: str, facts: StoreHeader, revision: Callable[[], int]) -> None:
-        """Start from the sums in `facts`. `revision` returns the committed revision. Raises
+    def __init__(self, path: str, header: StoreHeader, revision: Callable[[], int]) -> None:
+        """Start from the sums in `header`. `revision` returns the committed revision. Raises
         RowDamaged.
         """
         self._path = path
-        self._header = facts
-        self._sums = RowSums(facts.sums)
+        self._header = header
+        self._sums = RowSums(header.sums)
         self._changes: list[Change] = []
         """The changes of the open SQLite transaction."""
         self._revision = revision
@@ -135,8 +135,8 @@ class RowVerifier:
                         more = self._check_next(check, connection)
                         if more is False:
                             break
-                        took = loop.time() - at
-                        pause = took * (1 / share - 1) if more else _PAUSE_SECONDS
+                        elapsed = loop.time() - at
+                        pause = elapsed * (1 / share - 1) if more else _PAUSE_SECONDS
                         await asyncio.sleep(pause)
                 check.require_sums(self._sums.committed)
             finally:
@@ -151,10 +151,10 @@ class RowVerifier:
         """
         connection.execute("BEGIN")
         try:
-            facts = read_header(connection)
-            if facts is None or facts.revision < self._revision():
+            header = read_header(connection)
+            if header is None or header.revision < self._revision():
                 raise RowDamaged("the file is older than its last commit")
-            if facts.revision > self._revision():
+            if header.revision > self._revision():
                 return None
             return check.check_next(connection)
         finally:
@@ -165,8 +165,8 @@ def read_sums(connection: sqlite3.Connection) -> Sums:
     """Add up the stored checksums of all rows, without verifying them."""
     sums: Sums = {}
     rows = connection.execute("SELECT key, checksum FROM kv")
-    while found := rows.fetchmany(_OFFLINE_BATCH_ROWS):
-        add_rows(sums, *zip(*found, strict=True))
+    while page := rows.fetchmany(_OFFLINE_BATCH_ROWS):
+        add_rows(sums, *zip(*page, strict=True))
     return sums
 
 
@@ -175,9 +175,9 @@ def check_rows(connection: sqlite3.Connection) -> None:
 
     Format 1 has no checksums and always passes.
     """
-    facts = read_header(connection)
-    if facts is not None and facts.sums:
+    header = read_header(connection)
+    if header is not None and header.sums:
         check = RowCheck()
         while check.check_next(connection, _OFFLINE_BATCH_ROWS):
             pass
-        check.require_sums(decode_sums(facts.sums))
+        check.require_sums(decode_sums(header.sums))

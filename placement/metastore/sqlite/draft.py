@@ -67,8 +67,8 @@ class MetadataDraft:
         """Apply puts and deletes in order, recording them all at `revision`."""
         self._revision = revision
         last = dict(changes)
-        gone = [key for key, value in last.items() if value is None]
-        for key in gone:
+        deleted = [key for key, value in last.items() if value is None]
+        for key in deleted:
             del last[key]
         seed = checksum_seed(revision, revision, 1, 0)
         checksums = map(digest, map(add, last, last.values()), itertools.repeat(seed))
@@ -79,8 +79,8 @@ class MetadataDraft:
         at_once = 3 * _ROWS_PER_INSERT
         whole = len(fields) - len(fields) % at_once
         try:
-            if gone:
-                self._connection.executemany(DELETE_ROW, [(key,) for key in gone])
+            if deleted:
+                self._connection.executemany(DELETE_ROW, [(key,) for key in deleted])
             self._connection.executemany(
                 f"INSERT OR REPLACE INTO kv VALUES {', '.join([row] * _ROWS_PER_INSERT)}",  # noqa: S608
                 [fields[n : n + at_once] for n in range(0, whole, at_once)],
@@ -99,21 +99,21 @@ class MetadataDraft:
         """Record that the store has a log on its drives, and that `records` were applied up to the
         term `place`.
         """
-        use = LogState(self._connection)
-        use.set_term(place)
-        use.write_term()
+        log_state = LogState(self._connection)
+        log_state.set_term(place)
+        log_state.write_term()
         for record in records_to_resend(records):
-            use.add_to_backlog(record)
+            log_state.add_to_backlog(record)
 
     def finish(self, old_path: str) -> None:
         """Replace the current metadata file with the draft. The current file, if any, is renamed to
         `old_path`.
         """
         try:
-            facts = read_header(self._connection)
-            assert facts is not None
+            header = read_header(self._connection)
+            assert header is not None
             sums = encode_sums(read_sums(self._connection))
-            write_header(self._connection, facts._replace(revision=self._revision, sums=sums))
+            write_header(self._connection, header._replace(revision=self._revision, sums=sums))
             self._connection.execute("COMMIT")
             self._connection.close()
             _flush(self._draft, os.O_RDWR)
@@ -132,14 +132,14 @@ class MetadataDraft:
             remove_database(self._draft)
 
 
-def move_database(path: str, aside: str) -> None:
+def move_database(path: str, new_path: str) -> None:
     """Rename a database and its WAL, replacing any database at the new path. Raises OSError."""
     if not any(os.path.exists(path + suffix) for suffix in _SUFFIXES):
         return
-    remove_database(aside)
+    remove_database(new_path)
     for suffix in _SUFFIXES:
         with contextlib.suppress(FileNotFoundError):
-            os.rename(path + suffix, aside + suffix)
+            os.rename(path + suffix, new_path + suffix)
     _flush(os.path.dirname(path), os.O_RDONLY | os.O_DIRECTORY)
 
 

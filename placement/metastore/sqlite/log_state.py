@@ -76,18 +76,18 @@ def read_position(path: str) -> LogPosition | None:
     """
     try:
         with closing(sqlite3.connect(f"{Path(path).as_uri()}?immutable=1", uri=True)) as connection:
-            facts = read_header(connection)
-            if facts is None or LogState(connection).place == _NO_TERM:
-                return None if facts is None else LogPosition(facts.revision, None)
+            header = read_header(connection)
+            if header is None or LogState(connection).place == _NO_TERM:
+                return None if header is None else LogPosition(header.revision, None)
     except sqlite3.DatabaseError:
         # After an interrupted checkpoint, the file is consistent only together with its WAL.
         repair_wal_after_crash(path)
     with closing(sqlite3.connect(path, isolation_level=None)) as connection:
-        facts = read_header(connection)
-        if facts is None:
+        header = read_header(connection)
+        if header is None:
             return None
         place = LogState(connection).place
-        return LogPosition(facts.revision, None if place == _NO_TERM else place)
+        return LogPosition(header.revision, None if place == _NO_TERM else place)
 
 
 class FileState(NamedTuple):
@@ -115,15 +115,17 @@ def read_file_state(
     with closing(sqlite3.connect(f"{Path(path).as_uri()}?{mode}", uri=True)) as connection:
         connection.text_factory = reject_text
         load_schema(connection)
-        facts, use = read_header(connection), LogState(connection)
-        if facts is None or facts.cluster_id != cluster_id or use.place == _NO_TERM:
+        header, log_state = read_header(connection), LogState(connection)
+        if header is None or header.cluster_id != cluster_id or log_state.place == _NO_TERM:
             return None
         if verifies:
             check_rows(connection)
-        logged = next((record.before for record in use.read_backlog()), facts.revision)
+        logged = next((record.before for record in log_state.read_backlog()), header.revision)
         # Only the current format can hold the key.
-        found = None if facts.format_version == 1 else SqliteReader(connection).get(key)
-        return FileState(facts.revision, use.place, logged, b"" if found is None else found.value)
+        key_value = None if header.format_version == 1 else SqliteReader(connection).get(key)
+        return FileState(
+            header.revision, log_state.place, logged, b"" if key_value is None else key_value.value
+        )
 
 
 def apply_records(
@@ -136,18 +138,20 @@ def apply_records(
     with closing(sqlite3.connect(path, isolation_level=None)) as connection:
         load_schema(connection)
         connection.execute("PRAGMA synchronous=FULL")
-        facts = upgrade_tables(connection, report_progress)
-        sums = RowSums(facts.sums)
-        use = LogState(connection)
+        header = upgrade_tables(connection, report_progress)
+        sums = RowSums(header.sums)
+        log_state = LogState(connection)
         connection.execute("BEGIN IMMEDIATE")
         for record in records:
             apply_record(connection, sums, record)
         for record in records_to_resend(records):
-            use.add_to_backlog(record)
+            log_state.add_to_backlog(record)
         if records:
-            write_header(connection, facts._replace(revision=records[-1].after, sums=sums.encode()))
-        use.set_term(newest)
-        use.write_term()
+            write_header(
+                connection, header._replace(revision=records[-1].after, sums=sums.encode())
+            )
+        log_state.set_term(newest)
+        log_state.write_term()
         connection.execute("COMMIT")
 
 
@@ -187,8 +191,8 @@ class LogState:
         record.
         """
         self._is_startup_term = False
-        found = connection.execute("SELECT 1 FROM sqlite_master WHERE name = 'log_place'")
-        self.has_log = found.fetchone() is not None
+        tables = connection.execute("SELECT 1 FROM sqlite_master WHERE name = 'log_place'")
+        self.has_log = tables.fetchone() is not None
         if self.has_log:
             self.place = _read_term(connection)
 
@@ -327,11 +331,11 @@ class LogState:
         """
         if not self._is_first:
             return
-        found = SqliteReader(self._connection).scan(
+        key_values = SqliteReader(self._connection).scan(
             b"", EVERYTHING_AFTER, INITIAL_RECORD_KEYS_MAX + 1
         )
-        if len(found) <= INITIAL_RECORD_KEYS_MAX:
-            self.add_to_backlog(LogRecord(*self.place, 0, revision, 1, found))
+        if len(key_values) <= INITIAL_RECORD_KEYS_MAX:
+            self.add_to_backlog(LogRecord(*self.place, 0, revision, 1, key_values))
 
     def make_term_record(self, revision: int, copies: int) -> LogRecord:
         """Build the first record of the current term, which changes no keys."""
@@ -343,8 +347,8 @@ class LogState:
 
 
 def _read_term(connection: sqlite3.Connection) -> TermId:
-    facts = read_header(connection)
-    if facts is None or facts.format_version == 1:
+    header = read_header(connection)
+    if header is None or header.format_version == 1:
         row = connection.execute("SELECT incarnation, term FROM log_place").fetchone()
         return TermId(*(row or _NO_TERM))
     row = connection.execute("SELECT incarnation, term, checksum FROM log_place").fetchone()

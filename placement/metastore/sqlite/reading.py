@@ -59,11 +59,11 @@ class CommittedReader:
             try:
                 file = _file_id(path)
                 connection = undo.enter_context(closing(connect_to_read(path)))
-                facts = read_header(connection)
+                header = read_header(connection)
             except sqlite3.Error as error:
                 note_damage(path, error)
                 raise MetastoreUnavailable(f"cannot read {path}: {error}") from error
-            if facts is None:
+            if header is None:
                 raise MetastoreUnavailable(f"{path} contains no metadata")
             undo.pop_all()
         self._file = file
@@ -93,13 +93,13 @@ class CommittedReader:
             raise RequestTooLarge(f"{count} keys exceed the limit of {OPERATIONS_MAX}")
         try:
             rows = self._execute(SELECT_KEYS[count], keys).fetchall()
-            found = {kv.key: kv for kv in decode_rows(rows)}
-            for key in keys if len(found) < count else ():
-                if key not in found:
+            by_key = {kv.key: kv for kv in decode_rows(rows)}
+            for key in keys if len(by_key) < count else ():
+                if key not in by_key:
                     self._reader.check_gap(key)
         except sqlite3.Error as error:
             raise self._handle_read_error(error) from error
-        return tuple(map(found.get, keys))
+        return tuple(map(by_key.get, keys))
 
     def get_guarded(self, key: bytes, guard: bytes) -> GuardedValue:
         """Read a key together with the revision of the key `guard`, from one snapshot."""
@@ -199,7 +199,7 @@ class CommittedReader:
 def _file_id(path: str) -> tuple[int, int]:
     """Return the device and inode of `path`, or (0, 0) if it does not exist."""
     try:
-        facts = os.stat(path)
+        status = os.stat(path)
     except FileNotFoundError:
         return 0, 0
-    return facts.st_dev, facts.st_ino
+    return status.st_dev, status.st_ino

@@ -46,8 +46,8 @@ class SpaceReserve:
 
     def free_bytes(self) -> int:
         """Return the free space on the database's file system. Raises OSError."""
-        facts = os.statvfs(self._directory)
-        return facts.f_bavail * facts.f_frsize
+        usage = os.statvfs(self._directory)
+        return usage.f_bavail * usage.f_frsize
 
     def has_plenty(self) -> bool:
         """Return whether a test file of `PLENTY_SIZE_BYTES` can be allocated."""
@@ -57,8 +57,8 @@ class SpaceReserve:
         """Return whether even a small file cannot be allocated. This detects exhausted quotas,
         which free space does not show.
         """
-        refusal = self._try_allocate(SCARCE_SIZE_BYTES)
-        return refusal is not None and refusal.errno in NO_SPACE_ERRNOS
+        error = self._try_allocate(SCARCE_SIZE_BYTES)
+        return error is not None and error.errno in NO_SPACE_ERRNOS
 
     def _try_allocate(self, size_bytes: int) -> OSError | None:
         try:

@@ -102,12 +102,12 @@ def verify_rows(rows: Sequence[tuple[bytes, bytes, int, bytes]]) -> tuple[list[b
         return [], []
     keys, values, seeds, checksums = map(list, zip(*rows, strict=True))
     try:
-        found = list(map(digest, map(add, keys, values), seeds))
+        computed = list(map(digest, map(add, keys, values), seeds))
     except TypeError:
         raise row_damaged_error(keys[0]) from None
-    if found != checksums:
+    if computed != checksums:
         raise row_damaged_error(
-            next(row[0] for row, checksum in zip(rows, found, strict=True) if row[3] != checksum)
+            next(row[0] for row, checksum in zip(rows, computed, strict=True) if row[3] != checksum)
         )
     return keys, values
 
@@ -196,6 +196,6 @@ def _checksum_to_int(checksum: bytes) -> int:
     return int.from_bytes(checksum, "little")
 
 
-def decode_rows(found: Iterable[Any]) -> list[KeyValue]:
+def decode_rows(rows: Iterable[Any]) -> list[KeyValue]:
     """Verify rows selected with `COLUMNS` and return them as KeyValues. Raises RowDamaged."""
-    return list(starmap(decode_row, found))
+    return list(starmap(decode_row, rows))

@@ -76,14 +76,14 @@ def _select_keys(count: int) -> str:
 
     `key IN (…)` would first build an index of the keys, which costs more than reading two of them.
     """
-    one = f"SELECT {COLUMNS} FROM kv WHERE key = ?"  # noqa: S608
+    select_one = f"SELECT {COLUMNS} FROM kv WHERE key = ?"  # noqa: S608
     if count == 0:
         return f"SELECT {COLUMNS} FROM kv WHERE 0"  # noqa: S608
     if count <= 2:
-        return " UNION ALL ".join([one] * count)
-    asked = ", ".join(["(?)"] * count)
+        return " UNION ALL ".join([select_one] * count)
+    placeholders = ", ".join(["(?)"] * count)
     return (
-        f"WITH asked(name) AS (VALUES {asked})"  # noqa: S608
+        f"WITH asked(name) AS (VALUES {placeholders})"  # noqa: S608
         f" SELECT {COLUMNS} FROM asked CROSS JOIN kv ON key = name"
     )
 
@@ -167,14 +167,14 @@ def read_header(connection: sqlite3.Connection) -> StoreHeader | None:
         (version,) = connection.execute("SELECT format_version FROM meta").fetchone() or (None,)
         if version == 1:
             return StoreHeader(*connection.execute(_SELECT_HEADER_V1).fetchone())
-        facts = _read_current_header(connection)
+        header = _read_current_header(connection)
     except UnicodeDecodeError as error:  # SQLite's message quotes a corrupt table name
         raise RowDamaged(f"the database schema is damaged: {error}") from error
-    if facts.min_reader_version > FORMAT_VERSION:
+    if header.min_reader_version > FORMAT_VERSION:
         raise MetastoreUnavailable(
-            f"the metadata has format {facts.format_version}; this program reads {FORMAT_VERSION}"
+            f"the metadata has format {header.format_version}; this program reads {FORMAT_VERSION}"
         )
-    return facts
+    return header
 
 
 def _read_current_header(connection: sqlite3.Connection) -> StoreHeader:
@@ -182,23 +182,23 @@ def _read_current_header(connection: sqlite3.Connection) -> StoreHeader:
     if row is None:
         raise RowDamaged("the header row is missing")
     *fields, checksum = row
-    facts = StoreHeader(*fields)
-    if checksum != _header_checksum(facts):
+    header = StoreHeader(*fields)
+    if checksum != _header_checksum(header):
         raise RowDamaged("the header row fails its checksum")
-    return facts
+    return header
 
 
-def write_header(connection: sqlite3.Connection, facts: StoreHeader) -> None:
+def write_header(connection: sqlite3.Connection, header: StoreHeader) -> None:
     """Update the header row within the open transaction."""
     connection.execute(
         "UPDATE meta SET format_version = ?, min_reader_version = ?, revision = ?, cluster_id = ?,"
         " sums = ?, checksum = ?",
-        (*facts, _header_checksum(facts)),
+        (*header, _header_checksum(header)),
     )
 
 
-def _header_checksum(facts: StoreHeader) -> bytes:
-    return checksum_fields(facts.cluster_id, facts.sums, numbers=facts[:3])
+def _header_checksum(header: StoreHeader) -> bytes:
+    return checksum_fields(header.cluster_id, header.sums, numbers=header[:3])
 
 
 def read_revision(connection: sqlite3.Connection) -> int:
@@ -251,10 +251,10 @@ class SqliteReader:
             f"SELECT {COLUMNS} FROM kv WHERE {where} ORDER BY key LIMIT ?",  # noqa: S608
             (*bounds, limit or -1),
         ).fetchall()
-        found = decode_rows(rows)
-        if range_end is not None or not found:
-            self.check_gap(key, found[-1].key if found else key)
-        return [without_value(kv) for kv in found] if keys_only else found
+        key_values = decode_rows(rows)
+        if range_end is not None or not key_values:
+            self.check_gap(key, key_values[-1].key if key_values else key)
+        return [without_value(kv) for kv in key_values] if keys_only else key_values
 
     def check_gap(self, start: bytes, end: bytes | None = None) -> None:
         """Verify the rows just before `start` and just after `end`, which defaults to `start`.
@@ -267,11 +267,11 @@ class SqliteReader:
 
     def count(self, key: bytes, range_end: bytes | None) -> int:
         where, bounds = _where(key, range_end)
-        found: int = self._execute(
+        count: int = self._execute(
             f"SELECT count(*) FROM kv WHERE {where}",  # noqa: S608
             bounds,
         ).fetchone()[0]
-        return found
+        return count
 
     def put(self, kv: KeyValue) -> None:
         raise AssertionError("a reader cannot write")
@@ -309,9 +309,9 @@ class SqliteSpace:
         cache = self._cache
         missing = sorted({key for key in keys if key not in cache})
         for start in range(0, len(missing), OPERATIONS_MAX):
-            part = missing[start : start + OPERATIONS_MAX]
-            rows = self._connection.execute(SELECT_KEYS[len(part)], part).fetchall()
-            cache.update(dict.fromkeys(part))
+            batch = missing[start : start + OPERATIONS_MAX]
+            rows = self._connection.execute(SELECT_KEYS[len(batch)], batch).fetchall()
+            cache.update(dict.fromkeys(batch))
             for kv in decode_rows(rows):
                 self._remember(kv)
 
@@ -360,13 +360,13 @@ class SqliteSpace:
             return
         dirty, self._dirty = self._dirty, {}
         # Write in key order, so that neighboring keys hit recently used pages.
-        gone = [(key,) for key, kv in dirty.items() if kv is None]
-        kept = [encode_row(kv) for kv in dirty.values() if kv is not None]
-        if gone:
-            self._connection.executemany(DELETE_ROW, sorted(gone))
-        if kept:
-            kept.sort()
-            self._connection.executemany(PUT_ROW, kept)
+        deletes = [(key,) for key, kv in dirty.items() if kv is None]
+        puts = [encode_row(kv) for kv in dirty.values() if kv is not None]
+        if deletes:
+            self._connection.executemany(DELETE_ROW, sorted(deletes))
+        if puts:
+            puts.sort()
+            self._connection.executemany(PUT_ROW, puts)
         self.rows_written += len(dirty)
 
     def begin_journal(self) -> None:

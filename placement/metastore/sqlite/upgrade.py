@@ -47,11 +47,11 @@ def open_tables(
     if read_header(connection) is None:
         create_tables(connection, cluster_id)
         sync_directory(path)
-    facts = upgrade_tables(connection, report_progress)
-    if cluster_id and facts.cluster_id != cluster_id:
+    header = upgrade_tables(connection, report_progress)
+    if cluster_id and header.cluster_id != cluster_id:
         raise MetastoreUnavailable(f"{path} belongs to another cluster")
     connection.text_factory = reject_text
-    return facts
+    return header
 
 
 def upgrade_tables(
@@ -61,26 +61,26 @@ def upgrade_tables(
 
     No other process may have the file open. An interrupted upgrade starts over.
     """
-    facts = read_header(connection)
-    assert facts is not None
-    if facts.format_version >= FORMAT_VERSION:
-        return facts
+    header = read_header(connection)
+    assert header is not None
+    if header.format_version >= FORMAT_VERSION:
+        return header
     for table, names in _ADDED_COLUMNS.items():
-        there = {column[1] for column in connection.execute(f"PRAGMA table_info({table})")}
-        for name in names if there else ():
-            if name not in there:
+        columns = {column[1] for column in connection.execute(f"PRAGMA table_info({table})")}
+        for name in names if columns else ():
+            if name not in columns:
                 connection.execute(f"ALTER TABLE {table} ADD COLUMN {name} BLOB")
     sums = _add_checksums(connection, report_progress)
     connection.execute("BEGIN IMMEDIATE")
     for lease, seconds in connection.execute("SELECT id, ttl_seconds FROM lease").fetchall():
         put_lease(connection, lease, seconds)
     _add_log_checksums(connection)
-    facts = StoreHeader(
-        FORMAT_VERSION, MIN_READER_VERSION, facts.revision, facts.cluster_id, sums.encode()
+    header = StoreHeader(
+        FORMAT_VERSION, MIN_READER_VERSION, header.revision, header.cluster_id, sums.encode()
     )
-    write_header(connection, facts)
+    write_header(connection, header)
     connection.execute("COMMIT")
-    return facts
+    return header
 
 
 def _add_checksums(
@@ -88,8 +88,8 @@ def _add_checksums(
 ) -> RowSums:
     sums = RowSums()
     last, done = b"", 0
-    while found := connection.execute(_ROWS, (last, UPGRADE_BATCH_ROWS)).fetchall():
-        rows = [KeyValue(*row) for row in found]
+    while page := connection.execute(_ROWS, (last, UPGRADE_BATCH_ROWS)).fetchall():
+        rows = [KeyValue(*row) for row in page]
         connection.execute("BEGIN IMMEDIATE")
         connection.executemany(
             "UPDATE kv SET checksum = ? WHERE key = ?", [(checksum_of(kv), kv.key) for kv in rows]

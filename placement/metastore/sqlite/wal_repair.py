@@ -119,41 +119,45 @@ def repair_wal(database: str) -> WalRepairResult:
 
 
 def _repair(fd: int, database: str) -> WalRepairResult:
-    header = os.pread(fd, HEADER_SIZE_BYTES, 0)
-    if len(header) < HEADER_SIZE_BYTES:
+    header_bytes = os.pread(fd, HEADER_SIZE_BYTES, 0)
+    if len(header_bytes) < HEADER_SIZE_BYTES:
         return WalRepairResult()
-    changes: list[_Patch] = []
-    form = _parse_header(header)
-    if form is None:
-        for changed in _single_bit_variants(header):
-            form = _parse_header(changed)
-            if form is not None and _is_valid_frame_at(fd, form, HEADER_SIZE_BYTES, form.sums):
-                changes.append(_Patch(0, changed))
+    patches: list[_Patch] = []
+    header = _parse_header(header_bytes)
+    if header is None:
+        for changed in _single_bit_variants(header_bytes):
+            header = _parse_header(changed)
+            if header is not None and _is_valid_frame_at(
+                fd, header, HEADER_SIZE_BYTES, header.sums
+            ):
+                patches.append(_Patch(0, changed))
                 break
         else:
             return WalRepairResult()
-    sums, place, committed = form.sums, HEADER_SIZE_BYTES, 0
-    is_cut = False
-    while not is_cut and (frames := _read_frames(fd, form, place)):
+    sums, offset, committed = header.sums, HEADER_SIZE_BYTES, 0
+    is_truncated = False
+    while not is_truncated and (frames := _read_frames(fd, header, offset)):
         for frame, added in frames:
-            after = _weights(2 + form.page_size_bytes // 4).after(sums, added)
-            if _FRAME_HEAD.unpack_from(frame)[2:] != (*form.salts, *after):
-                change = _find_patch(fd, database, form, _DamagedFrame(place, frame, after))
-                if change is None or len(changes) >= REPAIRS_MAX:
-                    is_cut = True
+            after = _weights(2 + header.page_size_bytes // 4).after(sums, added)
+            if _FRAME_HEAD.unpack_from(frame)[2:] != (*header.salts, *after):
+                patch = _find_patch(fd, database, header, _DamagedFrame(offset, frame, after))
+                if patch is None or len(patches) >= REPAIRS_MAX:
+                    is_truncated = True
                     break
-                changes.append(change)
-                frame = change.data
+                patches.append(patch)
+                frame = patch.data
             sums = _stored_sums(frame)
-            committed = place if _database_pages(frame) else committed
-            place += form.frame_size_bytes
-    sure = list(takewhile(lambda change: change.required_commit_offset <= committed, changes))
-    if len(sure) < len(changes):
-        place = changes[len(sure)].offset
-        is_cut = True
-    for change in sure:
-        os.pwrite(fd, change.data, change.offset)
-    return WalRepairResult(len(sure), is_cut and _has_later_commits(fd, form, place))
+            committed = offset if _database_pages(frame) else committed
+            offset += header.frame_size_bytes
+    safe_patches = list(takewhile(lambda patch: patch.required_commit_offset <= committed, patches))
+    if len(safe_patches) < len(patches):
+        offset = patches[len(safe_patches)].offset
+        is_truncated = True
+    for patch in safe_patches:
+        os.pwrite(fd, patch.data, patch.offset)
+    return WalRepairResult(
+        len(safe_patches), is_truncated and _has_later_commits(fd, header, offset)
+    )
 
 
 class _DamagedFrame(NamedTuple):
@@ -174,24 +178,26 @@ class _Patch(NamedTuple):
     required_commit_offset: int = 0
 
 
-def _find_patch(fd: int, database: str, form: _WalHeader, frame: _DamagedFrame) -> _Patch | None:
+def _find_patch(fd: int, database: str, header: _WalHeader, frame: _DamagedFrame) -> _Patch | None:
     """Return the patch that repairs a damaged frame, or None if there is no unambiguous one."""
-    fixes = _find_single_bit_fixes(frame.data, form, frame.after)
+    fixes = _find_single_bit_fixes(frame.data, header, frame.after)
     if len(fixes) > 1:
         # A page's last word has the same weight as the second sum, so let the next frame decide.
-        behind = frame.offset + form.frame_size_bytes
-        fixes = [fix for fix in fixes if _is_valid_frame_at(fd, form, behind, _stored_sums(fix))]
+        next_offset = frame.offset + header.frame_size_bytes
+        fixes = [
+            fix for fix in fixes if _is_valid_frame_at(fd, header, next_offset, _stored_sums(fix))
+        ]
     if len(fixes) == 1:
         return _Patch(frame.offset, fixes[0])
     # Decide whether the flipped bit is in the frame header or in the page.
-    sizes = [_nearest_commit_size(fd, form, frame.offset, step) for step in (-1, 1)]
+    sizes = [_nearest_commit_size(fd, header, frame.offset, step) for step in (-1, 1)]
     heads = [fix for fix in fixes if fix[:8] != frame.data[:8]]
     likely = [fix for fix in heads if _is_likely_head(fix, sizes)]
     if likely:
-        is_told = len(likely) == 1 and not _is_likely_head(frame.data, sizes)
-        return _Patch(frame.offset, likely[0]) if is_told else None
+        is_unambiguous = len(likely) == 1 and not _is_likely_head(frame.data, sizes)
+        return _Patch(frame.offset, likely[0]) if is_unambiguous else None
     fixes = [fix for fix in fixes if fix not in heads]
-    copies = list(_find_page_copies(fd, database, form, frame.offset))
+    copies = list(_find_page_copies(fd, database, header, frame.offset))
     likely = [
         fix for fix in fixes if _is_likely_fix(frame.data, fix, [copy.page for copy in copies])
     ]
@@ -205,28 +211,28 @@ def _find_patch(fd: int, database: str, form: _WalHeader, frame: _DamagedFrame) 
     return _Patch(frame.offset, within[0], later) if within and later is not None else None
 
 
-def _parse_header(header: bytes) -> _WalHeader | None:
+def _parse_header(data: bytes) -> _WalHeader | None:
     """Parse a WAL header. Return None if it is damaged or invalid."""
-    magic, version, page_size, _, *salts, first, second = _HEADER.unpack(header)
+    magic, version, page_size, _, *salts, first, second = _HEADER.unpack(data)
     if magic & ~1 != _MAGIC or version != _VERSION or page_size not in _PAGE_SIZES:
         return None
-    form = _WalHeader(page_size, (salts[0], salts[1]), (first, second), bool(magic & 1))
-    words = form.words_of(header[:24])
+    header = _WalHeader(page_size, (salts[0], salts[1]), (first, second), bool(magic & 1))
+    words = header.words_of(data[:24])
     weights = _weights(len(words))
-    return form if weights.after((0, 0), _weighted_sums(words, weights)) == form.sums else None
+    return header if weights.after((0, 0), _weighted_sums(words, weights)) == header.sums else None
 
 
-def _nearest_commit_size(fd: int, form: _WalHeader, place: int, step: int) -> int:
+def _nearest_commit_size(fd: int, header: _WalHeader, offset: int, step: int) -> int:
     """Return the database size in pages at the nearest commit before (`step` -1) or after (1) a
     frame, or 0 if there is none.
     """
-    at = place + step * form.frame_size_bytes
+    at = offset + step * header.frame_size_bytes
     while at >= HEADER_SIZE_BYTES and len(head := os.pread(fd, 16, at)) == 16:
-        if head[8:] != struct.pack(">2I", *form.salts):
+        if head[8:] != struct.pack(">2I", *header.salts):
             break
         if pages := _database_pages(head):
             return pages
-        at += step * form.frame_size_bytes
+        at += step * header.frame_size_bytes
     return 0
 
 
@@ -235,10 +241,12 @@ def _is_likely_head(frame: bytes, sizes: Sequence[int]) -> bool:
     commits.
     """
     number, pages = int.from_bytes(frame[:4]), _database_pages(frame)
-    known = [size for size in sizes if size]
-    if not known:
+    commit_sizes = [size for size in sizes if size]
+    if not commit_sizes:
         return True
-    return 0 < number <= max(known) and (not pages or min(known) <= pages <= max(known))
+    return 0 < number <= max(commit_sizes) and (
+        not pages or min(commit_sizes) <= pages <= max(commit_sizes)
+    )
 
 
 class _PageCopy(NamedTuple):
@@ -248,24 +256,28 @@ class _PageCopy(NamedTuple):
     page: bytes
 
 
-def _find_page_copies(fd: int, database: str, form: _WalHeader, place: int) -> Iterator[_PageCopy]:
+def _find_page_copies(
+    fd: int, database: str, header: _WalHeader, offset: int
+) -> Iterator[_PageCopy]:
     """Yield the copies of a frame's page from the nearest earlier frame, the nearest later frame
     and the database.
     """
-    size = form.frame_size_bytes
-    number = os.pread(fd, 4, place)
+    size = header.frame_size_bytes
+    number = os.pread(fd, 4, offset)
     for step in (-size, size):
-        at = place + step
+        at = offset + step
         while at >= HEADER_SIZE_BYTES and len(head := os.pread(fd, 16, at)) == 16:
-            if head[8:] != struct.pack(">2I", *form.salts):
+            if head[8:] != struct.pack(">2I", *header.salts):
                 break
             if head[:4] == number:
-                yield _PageCopy(at, os.pread(fd, form.page_size_bytes, at + FRAME_HEAD_SIZE_BYTES))
+                yield _PageCopy(
+                    at, os.pread(fd, header.page_size_bytes, at + FRAME_HEAD_SIZE_BYTES)
+                )
                 break
             at += step
     with contextlib.suppress(OSError), open(database, "rb") as file:
-        start = (int.from_bytes(number) - 1) * form.page_size_bytes
-        yield _PageCopy(0, os.pread(file.fileno(), form.page_size_bytes, start))
+        start = (int.from_bytes(number) - 1) * header.page_size_bytes
+        yield _PageCopy(0, os.pread(file.fileno(), header.page_size_bytes, start))
 
 
 def _is_likely_fix(frame: bytes, fix: bytes, copies: Sequence[bytes]) -> bool:
@@ -289,14 +301,14 @@ def _flip_bit(data: bytes, at: int, bit: int) -> bytes:
     return data[:at] + bytes([data[at] ^ 1 << bit]) + data[at + 1 :]
 
 
-def _is_valid_frame_at(fd: int, form: _WalHeader, place: int, sums: WalSums) -> bool:
-    """Return whether the frame at `place` has a valid checksum when continued from `sums`."""
-    frame = os.pread(fd, form.frame_size_bytes, place)
-    if len(frame) < form.frame_size_bytes:
+def _is_valid_frame_at(fd: int, header: _WalHeader, offset: int, sums: WalSums) -> bool:
+    """Return whether the frame at `offset` has a valid checksum when continued from `sums`."""
+    frame = os.pread(fd, header.frame_size_bytes, offset)
+    if len(frame) < header.frame_size_bytes:
         return False
-    weights = _weights(2 + form.page_size_bytes // 4)
-    after = weights.after(sums, _weighted_sums(_checksummed_words(frame, form), weights))
-    return _FRAME_HEAD.unpack_from(frame)[2:] == (*form.salts, *after)
+    weights = _weights(2 + header.page_size_bytes // 4)
+    after = weights.after(sums, _weighted_sums(_checksummed_words(frame, header), weights))
+    return _FRAME_HEAD.unpack_from(frame)[2:] == (*header.salts, *after)
 
 
 def _weighted_sums(words: Words, weights: _Weights) -> WalSums:
@@ -304,18 +316,18 @@ def _weighted_sums(words: Words, weights: _Weights) -> WalSums:
     return int(first), int(second)
 
 
-def _read_frames(fd: int, form: _WalHeader, place: int) -> list[tuple[bytes, WalSums]]:
+def _read_frames(fd: int, header: _WalHeader, offset: int) -> list[tuple[bytes, WalSums]]:
     """Read the next complete frames, each with its contribution to the sums."""
-    size = form.frame_size_bytes
-    data = os.pread(fd, size * _FRAMES_PER_READ, place)
+    size = header.frame_size_bytes
+    data = os.pread(fd, size * _FRAMES_PER_READ, offset)
     frames = [data[at : at + size] for at in range(0, len(data) - size + 1, size)]
-    weights = _weights(2 + form.page_size_bytes // 4)
-    return [(frame, _weighted_sums(_checksummed_words(frame, form), weights)) for frame in frames]
+    weights = _weights(2 + header.page_size_bytes // 4)
+    return [(frame, _weighted_sums(_checksummed_words(frame, header), weights)) for frame in frames]
 
 
-def _checksummed_words(frame: bytes, form: _WalHeader) -> Words:
+def _checksummed_words(frame: bytes, header: _WalHeader) -> Words:
     """Return the words of a frame that its checksum covers."""
-    return form.words_of(frame[:8] + frame[FRAME_HEAD_SIZE_BYTES:])
+    return header.words_of(frame[:8] + frame[FRAME_HEAD_SIZE_BYTES:])
 
 
 def _stored_sums(frame: bytes) -> WalSums:
@@ -328,51 +340,51 @@ def _database_pages(frame: bytes) -> int:
     return int.from_bytes(frame[4:8])
 
 
-def _find_single_bit_fixes(frame: bytes, form: _WalHeader, after: WalSums) -> list[bytes]:
+def _find_single_bit_fixes(frame: bytes, header: _WalHeader, after: WalSums) -> list[bytes]:
     """Return every variant of `frame` that differs by one bit and has a valid checksum.
 
     `after` holds the sums computed from the frame's current bytes.
     """
-    should = struct.pack(">4I", *form.salts, *after)
+    expected = struct.pack(">4I", *header.salts, *after)
     fixes = []
-    if (int.from_bytes(frame[8:24]) ^ int.from_bytes(should)).bit_count() == 1:
-        fixes.append(frame[:8] + should + frame[FRAME_HEAD_SIZE_BYTES:])
-    if frame[8:16] != should[:8]:
+    if (int.from_bytes(frame[8:24]) ^ int.from_bytes(expected)).bit_count() == 1:
+        fixes.append(frame[:8] + expected + frame[FRAME_HEAD_SIZE_BYTES:])
+    if frame[8:16] != expected[:8]:
         return fixes  # other salts mean a leftover frame from before the WAL was reset
     stored = _stored_sums(frame)
     missing = [np.uint32((stored[side] - after[side]) & 0xFFFF_FFFF) for side in (0, 1)]
-    words = _checksummed_words(frame, form)
+    words = _checksummed_words(frame, header)
     weights = _weights(len(words)).words
     for bit in range(32):
         value = np.uint32(1 << bit)
         change = np.where(words & value, np.uint32(-(1 << bit) & 0xFFFF_FFFF), value)
-        found = (weights[:, 0] * change == missing[0]) & (weights[:, 1] * change == missing[1])
-        for word in found.nonzero()[0]:
-            at = 4 * int(word) + (3 - bit // 8 if form.big_endian else bit // 8)
+        matches = (weights[:, 0] * change == missing[0]) & (weights[:, 1] * change == missing[1])
+        for word in matches.nonzero()[0]:
+            at = 4 * int(word) + (3 - bit // 8 if header.big_endian else bit // 8)
             at += 0 if at < 8 else FRAME_HEAD_SIZE_BYTES - 8
             fixes.append(_flip_bit(frame, at, bit % 8))
     return fixes
 
 
-def _has_later_commits(fd: int, form: _WalHeader, place: int) -> bool:
-    """Return whether durable commits follow the damaged frame at `place`.
+def _has_later_commits(fd: int, header: _WalHeader, offset: int) -> bool:
+    """Return whether durable commits follow the damaged frame at `offset`.
 
     A transaction starts only after the previous one is flushed, so a valid frame after a commit
     frame proves that.
     """
     committed = False
     before: WalSums | None = None
-    weights = _weights(2 + form.page_size_bytes // 4)
+    weights = _weights(2 + header.page_size_bytes // 4)
     with contextlib.suppress(struct.error):
-        while frames := _read_frames(fd, form, place):
+        while frames := _read_frames(fd, header, offset):
             for frame, added in frames:
                 _, pages, *salts, first, second = _FRAME_HEAD.unpack_from(frame)
                 if before is not None:
-                    if (salts[0], salts[1]) != form.salts:
+                    if (salts[0], salts[1]) != header.salts:
                         return False  # a leftover frame from before the WAL was reset
                     if committed and weights.after(before, added) == (first, second):
                         return True
                 committed = committed or pages != 0
                 before = (first, second)
-                place += form.frame_size_bytes
+                offset += header.frame_size_bytes
     return False
