@@ -20,8 +20,9 @@ from storage_node.drive.committer import (
     WriteTicket,
     make_awaitable_ticket,
 )
-from storage_node.drive.drive import Drive, LogFloor, NodeRun
+from storage_node.drive.drive import Drive, NodeRun
 from storage_node.drive.recovery import read_boot_id
+from storage_node.drive.segment_usage import LogFloor
 from storage_node.drive.shard_verification import verify_shard
 from storage_node.drive.staging import ShardStager
 from storage_node.drive.supervisor import DriveConfig, DriveSupervisor, NodeConfig, OnAdopted
@@ -193,7 +194,7 @@ class Node:
     def is_in_place(self, drive_id: DriveId) -> bool:
         """Return whether a drive is in use and its path still leads to it. Safe in any thread. Raises OSError."""
         drive = self._drives.get(drive_id)
-        return drive is not None and drive.is_in_place()
+        return drive is not None and drive.probe.is_in_place()
 
     async def run_maintenance(self) -> None:
         """Run one maintenance round: close failed drives, reopen returned ones, measure space and
@@ -281,8 +282,10 @@ class Node:
 
     def log_drives(self) -> list[Drive]:
         """Return the drives that can take metadata log records, with full drives last."""
-        staying = [d for d in self._drives.values() if not d.failed and d.id not in self.leaving]
-        return sorted(staying, key=lambda d: d.full)
+        staying = [
+            d for d in self._drives.values() if not d.health.has_failed and d.id not in self.leaving
+        ]
+        return sorted(staying, key=lambda d: d.health.is_full)
 
     def submit_log(self, records: Sequence[PendingRecord]) -> None:
         """Queue metadata log records, even if the write queue is full. Raises NodeBusy if the node
@@ -306,14 +309,14 @@ class Node:
                 continue
             key = shard_key(shard.blob, shard.index)
             entry = drive.find(key)
-            if entry is not None or drive.recovering or key in drive.index.damaged:
+            if entry is not None or drive.health.is_rebuilding or key in drive.index.damaged:
                 # Target all copies of a shard in a segment, because compaction may be writing one
                 # right now.
-                in_segment = drive.recovering if entry is None else entry.segment
+                in_segment = drive.health.is_rebuilding if entry is None else entry.segment
                 tombstones.append(
                     (drive, key, ALL_EARLIER_RECORDS if in_segment else (0, 0), position)
                 )
-            elif not drive.failed:
+            elif not drive.health.has_failed:
                 outcomes[position] = Outcome.MISSING
         if tombstones:
             settled = await self._append_markers(RecordKind.TOMBSTONE, [w[:3] for w in tombstones])
@@ -441,7 +444,7 @@ class Node:
         if entry is None:
             return None
         try:
-            return drive.read_now(read.shard, entry, read.offset, read.length)
+            return drive.reader.try_read(read.shard, entry, read.offset, read.length)
         except (OSError, ShardMismatch):
             return None
 
@@ -451,19 +454,19 @@ class Node:
             return Outcome.DRIVE_FAILED
         entry = drive.find(shard_key(read.shard.blob, read.shard.index))
         if entry is None:
-            return Outcome.DRIVE_FAILED if drive.failed else Outcome.MISSING
+            return Outcome.DRIVE_FAILED if drive.health.has_failed else Outcome.MISSING
         return await self._read(drive, read, entry)
 
     async def _read(self, drive: Drive, read: GetShard, entry: IndexEntry) -> Buffer | Outcome:
         began = self._clock.monotonic()
         try:
-            return await drive.read(read.shard, entry, read.offset, read.length)
+            return await drive.reader.read(read.shard, entry, read.offset, read.length)
         except (FileNotFoundError, ShardMismatch) as error:
             return await _classify_missing_shard(
                 drive, read.shard, entry, error
             ) or await self._get(read)
         except OSError as error:
-            return await drive.unreadable(error)
+            return await drive.probe.handle_read_error(error)
         finally:
             drive.counters.get_seconds += self._clock.monotonic() - began
 
@@ -479,7 +482,7 @@ class Node:
                 try:
                     rows = await drive.lookup.find(page)
                 except IndexDamaged as error:
-                    drive.index_failed(error)
+                    drive.health.handle_index_damage(error)
                     continue
                 for blob in page:
                     by_blob[blob] += [
@@ -505,7 +508,7 @@ class Node:
                         continue
                     holders.append((drive.id, await drive.lookup.keys(page, bounds)))
                 except IndexDamaged as error:
-                    drive.index_failed(error)
+                    drive.health.handle_index_damage(error)
                 await self.yielding.pause(began)
         return holders
 
@@ -515,7 +518,7 @@ class Node:
             try:
                 rows = drive.index.find_blob(blob)
             except IndexDamaged as error:
-                drive.index_failed(error)
+                drive.health.handle_index_damage(error)
                 continue
             infos += [_make_shard_info(drive, key, decode_entry(data), b"") for key, data in rows]
         return tuple(infos)
@@ -536,18 +539,18 @@ class Node:
         key = shard_key(shard.blob, shard.index)
         entry = drive.find(key)
         if entry is None:
-            if drive.failed:
+            if drive.health.has_failed:
                 return Outcome.DRIVE_FAILED
             return Outcome.DAMAGED if key in drive.index.damaged else Outcome.MISSING
         try:
-            envelope = await drive.read_envelope(shard, entry)
+            envelope = await drive.reader.read_envelope(shard, entry)
             if verify and not await self._offload(lambda: verify_shard(drive, shard, entry)):
                 return Outcome.DAMAGED
         except (FileNotFoundError, ShardMismatch) as error:
             outcome = await _classify_missing_shard(drive, shard, entry, error)
             return outcome or await self._stat(drive, shard, verify)
         except OSError as error:
-            return await drive.unreadable(error)
+            return await drive.probe.handle_read_error(error)
         return _make_shard_info(drive, key, entry, envelope)
 
     async def list(
@@ -555,12 +558,12 @@ class Node:
     ) -> tuple[ShardInfo, ...]:
         """List a drive's shards in key order. Raises KeyError if the drive is offline."""
         drive = self._drives[drive_id]
-        await drive.write_back()
+        await drive.index_writer.write_back()
         key = b"" if after is None else shard_key(after.blob, after.index)
         try:
             rows = await drive.lookup.list_after(key, min(limit, LIST_LIMIT_MAX))
         except IndexDamaged as error:
-            drive.index_failed(error)
+            drive.health.handle_index_damage(error)
             raise KeyError(drive_id) from error
         return await self._describe_rows(drive, rows)
 
@@ -569,11 +572,11 @@ class Node:
         is offline.
         """
         drive = self._drives[drive_id]
-        await drive.write_back()
+        await drive.index_writer.write_back()
         try:
             rows = await drive.lookup.find_by_suffix(suffix)
         except IndexDamaged as error:
-            drive.index_failed(error)
+            drive.health.handle_index_damage(error)
             raise KeyError(drive_id) from error
         return await self._describe_rows(drive, rows)
 
@@ -583,11 +586,11 @@ class Node:
         for number, (row_key, data) in enumerate(rows):
             entry = decode_entry(data)
             try:
-                envelope = await drive.read_envelope(parse_shard_key(row_key), entry)
+                envelope = await drive.reader.read_envelope(parse_shard_key(row_key), entry)
             except (FileNotFoundError, ShardMismatch):
                 envelope = b""
             except OSError as error:
-                if await drive.unreadable(error) is not Outcome.DAMAGED:
+                if await drive.probe.handle_read_error(error) is not Outcome.DAMAGED:
                     raise KeyError(drive.id) from error
                 envelope = b""
             results.append(_make_shard_info(drive, row_key, entry, envelope))
@@ -603,16 +606,16 @@ class Node:
         missing.
         """
         drive = self._drives.get(drive_id)
-        if drive is None or drive.failed:
+        if drive is None or drive.health.has_failed:
             return
         key = shard_key(shard.blob, shard.index)
         if key in drive.index.damaged:
             return
         entry = drive.find(key)
         if entry is None:
-            if drive.recovering or drive.failed:
+            if drive.health.is_rebuilding or drive.health.has_failed:
                 return
-        elif not entry.segment and drive.is_claimed(shard):
+        elif not entry.segment and drive.file_changes.is_claimed(shard):
             return  # the shard is being committed right now
         else:
             try:
@@ -621,9 +624,9 @@ class Node:
             except FileNotFoundError:
                 pass
             except OSError as error:
-                if await drive.unreadable(error) is not Outcome.DAMAGED:
+                if await drive.probe.handle_read_error(error) is not Outcome.DAMAGED:
                     return
-            if not await drive.prove_apart():
+            if not await drive.probe.verify_in_thread():
                 return
             current = drive.find(key)
             if current != entry:
@@ -661,7 +664,7 @@ class Node:
         committer = self._committer
         return {
             "groups": committer.groups,
-            "group_parts": committer.parts,
+            "group_parts": committer.records,
             "flush_seconds": committer.flush_seconds,
             "staged": self._stager.count,
             "now_ms": self._clock.now_ms(),
@@ -688,7 +691,7 @@ async def _classify_missing_shard(
     Returns None if compaction has moved the shard, in which case the caller should look it up
     again.
     """
-    if not await drive.prove_apart():
+    if not await drive.probe.verify_in_thread():
         return Outcome.DRIVE_FAILED
     if drive.find(shard_key(shard.blob, shard.index)) != entry:
         return None

@@ -23,6 +23,8 @@ import msgspec
 from placement.runtime.batch_delay import BatchDelay
 from placement.runtime.cpu_pressure import CpuPressure, no_cpu_pressure
 from storage_node.drive.counters import DriveCounters
+from storage_node.drive.health import DriveHealth
+from storage_node.drive.probe import DriveProbe
 from storage_node.drive.segments import SegmentLog
 from storage_node.formats.segment_record import PADDING, RecordKind, encode_head
 from storage_node.interface import Buffer, Outcome
@@ -71,31 +73,15 @@ def make_awaitable_ticket(count: int) -> tuple[WriteTicket, asyncio.Future[list[
 
 
 class CommitTarget(Protocol):
-    """What a group commit asks of a drive. See `storage_node.drive.drive`."""
+    """The parts of a `Drive` that the committer uses."""
 
     counters: DriveCounters
-    failed: bool
-    full: bool
+    health: DriveHealth
     log: SegmentLog
-
-    def prove(self) -> bool:
-        """Whether the drive is still the one that was written to."""
-        ...
+    probe: DriveProbe
 
     def apply(self, records: "list[PendingRecord]", seconds: float) -> None:
-        """Enter flushed records into the index, and settle them."""
-        ...
-
-    def fail(self, reason: str) -> None:
-        """Use the drive no more."""
-        ...
-
-    def unflushed(self, error: OSError) -> None:
-        """The same where a flush failed or is late."""
-        ...
-
-    def failed_by(self, error: OSError) -> Outcome:
-        """The same for an error, and the outcome that it means."""
+        """Enter flushed records into the index and settle their tickets."""
         ...
 
 
@@ -229,7 +215,7 @@ class Committer:
         written: list[tuple[CommitTarget, list[PendingRecord]]] = []
         to_flush: list[CommitTarget] = []
         for drive, records in group.items():
-            accepted = self._admit(drive, records) if drive.failed or drive.full else records
+            accepted = records if drive.health.is_writable else self._admit(drive, records)
             if not accepted:
                 continue
             size = sum([record.size_bytes for record in accepted])
@@ -245,7 +231,7 @@ class Committer:
             await self._flush_all(to_flush)
         seconds = self._loop.time() - began
         for drive, records in written:
-            if drive.failed or not drive.prove():
+            if drive.health.has_failed or not drive.probe.verify():
                 _settle(records, Outcome.DRIVE_FAILED)
             else:
                 drive.apply(records, seconds)
@@ -256,7 +242,7 @@ class Committer:
 
         A full drive rejects only new shards.
         """
-        if drive.failed:
+        if drive.health.has_failed:
             _settle(records, Outcome.DRIVE_FAILED)
             return []
         accepted = []
@@ -280,14 +266,14 @@ class Committer:
             # Do not cancel the task on timeout: its thread cannot be interrupted.
             done, _ = await asyncio.wait((room,), timeout=self._room_seconds)
             if not done:
-                drive.fail("preparing a segment timed out")
+                drive.health.fail("preparing a segment timed out")
                 room.add_done_callback(_forget_result)
             else:
                 room.result()
         except OSError as error:
-            _settle(records, drive.failed_by(error))
+            _settle(records, drive.health.handle_error(error))
             return False
-        if drive.failed:  # it failed during the wait
+        if drive.health.has_failed:  # it failed during the wait
             _settle(records, Outcome.DRIVE_FAILED)
             return False
         return True
@@ -296,7 +282,7 @@ class Committer:
         fds = []
         for drive in tuple(drives):
             if drive.log.active is None:  # the drive failed and was closed in the meantime
-                assert drive.failed
+                assert drive.health.has_failed
                 drives.remove(drive)
             else:
                 fds.append(drive.log.active.fd)
@@ -308,7 +294,7 @@ class Committer:
             drive.counters.flushes += 1
             drive.counters.flush_seconds += seconds
             if error is not None:
-                drive.unflushed(error)
+                drive.health.handle_flush_error(error)
 
 
 def _append(drive: CommitTarget, records: list[PendingRecord], size: int) -> bool:
@@ -316,7 +302,7 @@ def _append(drive: CommitTarget, records: list[PendingRecord], size: int) -> boo
     try:
         drive.log.append(_encode_records(drive, records), size)
     except OSError as error:
-        _settle(records, drive.failed_by(error))
+        _settle(records, drive.health.handle_error(error))
         return False
     drive.counters.groups += 1
     drive.counters.written_bytes += size

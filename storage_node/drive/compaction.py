@@ -10,9 +10,8 @@ from itertools import islice
 
 from storage_node.drive.committer import Committer, NodeBusy, PendingRecord, make_awaitable_ticket
 from storage_node.drive.drive import Drive
-from storage_node.drive.segments import remove_segment, segment_name
+from storage_node.drive.segments import remove_segment, segment_path
 from storage_node.formats.bad_sectors import pread_skipping_bad_blocks
-from storage_node.formats.layout import SEGMENTS
 from storage_node.formats.log_keys import is_needed
 from storage_node.formats.segment_record import (
     HEADER_SIZE_BYTES,
@@ -57,20 +56,22 @@ async def compact_one(
     A segment qualifies if more than half of it is dead, or if more than `dead_share` is dead and
     its live records fit into `room_bytes`.
     """
-    if drive.failed or drive.recovering:
+    if drive.health.has_failed or drive.health.is_rebuilding:
         return False
     segment = _choose_segment(drive, room_bytes, dead_share)
     if segment is None:
         return False
     try:
-        return await _compact(drive, committer, offload, segment, drive.facts[segment].scanned)
+        return await _compact(
+            drive, committer, offload, segment, drive.usage.stats[segment].scanned
+        )
     except NodeBusy:
         return False  # client writes have priority
     except IndexDamaged as error:
-        drive.index_failed(error)
+        drive.health.handle_index_damage(error)
         return False
     except OSError as error:
-        drive.failed_by(error)
+        drive.health.handle_error(error)
         return False
 
 
@@ -82,10 +83,17 @@ def _choose_segment(drive: Drive, room_bytes: int, dead_share: float) -> int | N
     """
     best, best_share = None, dead_share
     smallest, smallest_live_bytes = None, 0
-    for segment, stats in drive.sealed_segments():
-        size, dead = stats.scanned - SEGMENT_HEADER_SIZE_BYTES, drive.dead_bytes(segment)
+    # Keep the last segment, so that its id is never reused. After a power cut, the index may still
+    # condemn an earlier segment with that id.
+    active = drive.log.active
+    last = active.id if active is not None else max(drive.usage.stats, default=0)
+    for segment, stats in drive.usage.stats.items():
+        size, dead = (
+            stats.scanned - SEGMENT_HEADER_SIZE_BYTES,
+            drive.usage.reclaimable_bytes(segment),
+        )
         live_bytes = size - dead
-        if stats.dead_bytes < 0:
+        if segment == last or stats.dead_bytes < 0:
             continue
         if live_bytes > room_bytes:
             if dead > DEAD_SHARE * size and (smallest is None or live_bytes < smallest_live_bytes):
@@ -101,19 +109,19 @@ async def _compact(
     drive: Drive, committer: Committer, offload: Offload, segment: int, end: int
 ) -> bool:
     files = drive.files
-    path = f"{drive.root}/{SEGMENTS}/{segment_name(segment)}"
-    fd = await drive.apart(
-        "opening a segment", lambda: files.open(path, os.O_RDONLY), drive.close_apart
+    path = segment_path(drive.root, segment)
+    fd = await drive.calls(
+        "opening a segment", lambda: files.open(path, os.O_RDONLY), drive.close_in_thread
     )
     try:
         scan = scan_segment(files, fd, segment, SEGMENT_HEADER_SIZE_BYTES, end)
-        oldest = min(drive.facts)
+        oldest = min(drive.usage.stats)
         live_records: list[tuple[ScannedRecord, bytes | None]] = []
         size = 0
         while records := await offload(lambda: list(islice(scan, SCAN_BATCH_SIZE))):
             for record in records:
                 if record.kind == RecordKind.LOG:
-                    keep, expected = is_needed(record.key, drive.log_floor.covered), None
+                    keep, expected = is_needed(record.key, drive.usage.log_floor.covered), None
                 else:
                     keep, expected = _check_live(drive.index, record, segment, oldest)
                 if not keep:
@@ -127,15 +135,16 @@ async def _compact(
         if live_records and not await _copy(drive, committer, offload, fd, live_records):
             return False
     finally:
-        drive.close_apart(fd)
-    drive.condemn_segment(segment)
+        drive.close_in_thread(fd)
+    drive.usage.condemn(segment)
     # If the index is full, it still lists the segment. A crash in that state causes an index
     # rebuild.
-    await drive.write_back(durably=True)
-    if drive.failed:
+    await drive.index_writer.write_back(durably=True)
+    if drive.health.has_failed:
         return False
     await offload(lambda: remove_segment(files, drive.root, segment))
-    drive.drop_segment(segment)
+    drive.usage.drop(segment)
+    drive.reader.fds.drop(path)
     log.info("compacted segment %d of drive %s", segment, drive.root)
     return True
 

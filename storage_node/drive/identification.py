@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 
 from placement.ids import DriveId, Slot
 from placement.runtime.clock import Randomness
-from storage_node.drive.segments import list_segments, segment_name
+from storage_node.drive.segments import list_segments, segment_path
 from storage_node.formats.identity import (
     ALLOWED_IN_EMPTY_DRIVE,
     IDENTITY_NAME,
@@ -127,7 +127,7 @@ def _read_id_from_segments(files: FileLayer, root: str) -> DriveId | None:
     except (FileNotFoundError, NotADirectoryError):
         return None
     for segment in segments[-SEGMENT_HEADERS_MAX:]:
-        fd = files.open(f"{root}/{SEGMENTS}/{segment_name(segment)}", os.O_RDONLY)
+        fd = files.open(segment_path(root, segment), os.O_RDONLY)
         try:
             header = decode_segment_header(files.pread(fd, SEGMENT_HEADER_SIZE_BYTES, 0))
         finally:
@@ -185,7 +185,7 @@ def repair_segment_header(files: FileLayer, root: str, drive: DriveId, segment: 
 
     Segment headers are needed to restore a lost identity file.
     """
-    fd = files.open(f"{root}/{SEGMENTS}/{segment_name(segment)}", os.O_RDWR)
+    fd = files.open(segment_path(root, segment), os.O_RDWR)
     try:
         header = files.pread(fd, SEGMENT_HEADER_SIZE_BYTES, 0)
         if len(header) < SEGMENT_HEADER_SIZE_BYTES or decode_segment_header(header) is not None:

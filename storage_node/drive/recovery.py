@@ -14,13 +14,19 @@ from dataclasses import dataclass
 
 from placement.ids import DriveId
 from storage_node.drive.drive import Drive
+from storage_node.drive.health import IndexState
 from storage_node.drive.segment_replay import (
     ReplayResult,
     apply_record,
     read_file_entry,
     replay_segments,
 )
-from storage_node.drive.segments import ActiveSegment, list_segments, remove_segment, segment_name
+from storage_node.drive.segments import (
+    ActiveSegment,
+    list_segments,
+    remove_segment,
+    segment_path,
+)
 from storage_node.drive.shard_verification import verify_shard
 from storage_node.formats.bad_sectors import read_unless_unreadable
 from storage_node.formats.layout import (
@@ -180,6 +186,26 @@ def _finish_removals(
         index.write_back({}, {}, {}, condemned)
 
 
+def apply_replay(drive: Drive, replay: ReplayResult) -> None:
+    """Enter replayed records into a newly opened drive's in-memory index."""
+    index = drive.index
+    for key, entry in replay.changes.items():
+        if entry:
+            index.put(key, entry)
+        else:
+            index.remove(key)
+    for key, is_damaged in replay.marks.items():
+        if is_damaged:
+            index.mark(key)
+        else:
+            index.unmark(key)
+    for shard, quarantine in replay.removals.items():
+        drive.file_changes.remove(shard, quarantine=quarantine)
+    for shard in replay.unquarantined:
+        drive.file_changes.remove_quarantined(shard)
+    drive.usage.changed |= replay.segments
+
+
 def rebuild_index(
     drive: Drive, segments: list[int], stopping: Callable[[], bool]
 ) -> tuple[dict[int, SegmentStats], list[ShardId]] | None:
@@ -194,17 +220,49 @@ def rebuild_index(
     for segment in segments:
         if stopping():
             return None
-        fd = files.open(f"{root}/{SEGMENTS}/{segment_name(segment)}", os.O_RDONLY)
+        fd = files.open(segment_path(root, segment), os.O_RDONLY)
         try:
             stats[segment] = SegmentStats(_rebuild_segment(files, fd, segment, index), 0)
         finally:
             files.close(fd)
-    strays = _rebuild_files(drive, stopping)
-    if strays is None:
+    skipped = _rebuild_files(drive, stopping)
+    if skipped is None:
         return None
     stats = _count_dead(index, stats)
     index.write_back({}, {}, stats)
-    return stats, strays
+    return stats, skipped
+
+
+def finish_rebuild(
+    drive: Drive, stats: dict[int, SegmentStats], skipped: list[ShardId], boot: str
+) -> None:
+    """Put a rebuilt index into service, given the result of `rebuild_index`.
+
+    The files of `skipped` shards are removed unless the shard was stored again. The index becomes
+    trusted only with the write-back that removes them, because a later process would not do so.
+    """
+    for segment, (scanned, dead_bytes) in stats.items():
+        drive.usage.update(segment, scanned, dead_bytes)  # adds to deletes during the rebuild
+    drive.health.index_state = IndexState.READY
+    drive.index_writer.boot_to_trust = boot
+    drive.index.reload()
+    for shard in skipped:
+        key = shard_key(shard.blob, shard.index)
+        entry = drive.find(key)
+        if entry is None or entry.segment:
+            drive.file_changes.remove(shard, quarantine=key in drive.index.damaged)
+
+
+async def finish_count(drive: Drive, difference: int, boot: str) -> None:
+    """Act on a completed count that found `difference` more shards than the index recorded."""
+    await drive.index_writer.wait_idle()
+    health = drive.health
+    if health.index_state is not IndexState.VERIFYING:
+        drive.index.adjust_count(difference)
+    elif difference:
+        health.handle_index_damage(IndexDamaged(f"its entry count is off by {difference:+}"))
+    else:
+        health.index_state, drive.index_writer.boot_to_trust = IndexState.READY, boot
 
 
 def _rebuild_segment(files: FileLayer, fd: int, segment: int, index: ShardIndex) -> int:
@@ -239,7 +297,7 @@ def _rebuild_files(drive: Drive, stopping: Callable[[], bool]) -> list[ShardId] 
         shard_key(s.blob, s.index): name for name, s in quarantine_names.items() if s is not None
     }
     suspected = index.read_damaged_keys() | quarantined.keys()
-    strays: list[ShardId] = []
+    skipped: list[ShardId] = []
     for directory in sorted(files.listdir(f"{root}/{FILES}")):
         if stopping():
             return None
@@ -254,7 +312,7 @@ def _rebuild_files(drive: Drive, stopping: Callable[[], bool]) -> list[ShardId] 
                 continue
             key = shard_key(shard.blob, shard.index)
             if index.find_stored(key) is not None:
-                strays.append(shard)
+                skipped.append(shard)
                 continue
             entry = _read_file(drive, shard, is_suspected=key in suspected)
             marks[key] = entry is None
@@ -262,7 +320,7 @@ def _rebuild_files(drive: Drive, stopping: Callable[[], bool]) -> list[ShardId] 
                 changes[key] = entry
             else:
                 log.warning("shard file %s/%s is damaged", directory, name)
-                strays.append(shard)
+                skipped.append(shard)
         index.write_back(changes, marks, {})
     lost = {}
     for key, name in quarantined.items():
@@ -271,7 +329,7 @@ def _rebuild_files(drive: Drive, stopping: Callable[[], bool]) -> list[ShardId] 
         else:
             files.unlink(f"{root}/{QUARANTINE}/{name}")
     index.write_back({}, lost, {})
-    return strays
+    return skipped
 
 
 def _read_file(drive: Drive, shard: ShardId, *, is_suspected: bool) -> bytes | None:

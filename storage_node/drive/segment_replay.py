@@ -3,11 +3,10 @@
 import os
 from dataclasses import dataclass, field
 
-from storage_node.drive.segments import ActiveSegment, segment_name
+from storage_node.drive.segments import ActiveSegment, segment_path
 from storage_node.formats.bad_sectors import read_unless_unreadable
 from storage_node.formats.layout import (
     QUARANTINE,
-    SEGMENTS,
     file_directory,
     file_path,
     flush_shard_directory,
@@ -72,7 +71,7 @@ def replay_segments(
     active = None
     for segment in segments:
         indexed = stats.get(segment, SegmentStats(SEGMENT_HEADER_SIZE_BYTES, 0))
-        fd = files.open(f"{root}/{SEGMENTS}/{segment_name(segment)}", os.O_RDWR)
+        fd = files.open(segment_path(root, segment), os.O_RDWR)
         size = files.fstat(fd).st_size
         end = indexed.scanned
         for record in scan_segment(files, fd, segment, indexed.scanned, size):

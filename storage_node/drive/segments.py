@@ -38,6 +38,11 @@ def segment_name(segment: int) -> str:
     return f"{segment:08x}{_SUFFIX}"
 
 
+def segment_path(root: str, segment: int) -> str:
+    """Return the path of a segment of the drive at `root`."""
+    return f"{root}/{SEGMENTS}/{segment_name(segment)}"
+
+
 def list_segments(files: FileLayer, directory: str) -> list[int]:
     """Return the ids of the segments in a directory, in ascending order."""
     ids = []

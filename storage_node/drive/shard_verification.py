@@ -18,7 +18,7 @@ def verify_shard(drive: Drive, shard: ShardId, entry: IndexEntry) -> bool:
     if not entry.is_plausible:
         return False
     files = drive.files
-    fd = files.open(drive.path_of(shard, entry), os.O_RDONLY)
+    fd = files.open(drive.reader.path_of(shard, entry), os.O_RDONLY)
     try:
         if entry.segment:
             size = record_size(entry.envelope_length, entry.length)

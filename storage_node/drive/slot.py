@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 
 from placement.ids import DriveId, Slot
 from storage_node.drive.drive import Drive
+from storage_node.drive.health import IndexRisk
 from storage_node.drive.lock import DriveLock
 from storage_node.index.shard_count import ShardCounter
 from storage_node.interface import INDEX_REBUILDING, INDEX_REBUILT, DriveCondition, DriveReport
@@ -28,7 +29,6 @@ class DriveSlot:
     capacity_bytes: int = 0
     free_bytes: int = 0
     errors: int = 0
-    written_bytes: int = 0
     busy: float = 0.0
     read_seconds: float = 0.0
     measured_at: float = 0.0
@@ -37,10 +37,9 @@ class DriveSlot:
     opened_at: float = 0.0
     space_probe_at: float = 0.0
     identity_check_at: float = 0.0
-    index_damaged: bool = False
+    index_risk: IndexRisk = IndexRisk.NONE
     index_size_bytes: int = 0
     """The size that the index may reach while it is being rebuilt."""
-    has_lost: bool = False
     boot: str = ""
     """The boot name (see `make_boot_name`) under which the slot's drive was last opened."""
     was_opened: bool = False
@@ -55,21 +54,21 @@ class DriveSlot:
         """Return a report on the slot's drive, whether or not the drive is open."""
         drive = self.drive
         repairs = _format_repairs(self.repairs)
-        if drive is not None and drive.recovering:
+        if drive is not None and drive.health.is_rebuilding:
             repairs = repairs.replace(INDEX_REBUILT, INDEX_REBUILDING)
         return DriveReport(
             drive=drive.id if drive is not None else self.expected or DriveId(bytes(16)),
             path=self.path,
-            condition=drive.condition if drive is not None else self.condition,
+            condition=drive.health.condition if drive is not None else self.condition,
             capacity_bytes=self.capacity_bytes,
             free_bytes=self.free_bytes,
             shards=drive.index.count if drive is not None else 0,
             quarantined=len(drive.index.damaged) if drive is not None else 0,
             errors=self.errors + (drive.counters.errors if drive is not None else 0),
-            reason=drive.reason if drive is not None else self.reason,
+            reason=drive.health.reason if drive is not None else self.reason,
             busy=self.busy if drive is not None else 0.0,
             repairs=repairs,
-            device=drive.device if drive is not None else 0,
+            device=drive.probe.device if drive is not None else 0,
         )
 
 

@@ -103,9 +103,9 @@ class ShardStager:
         """Create a temporary file for a shard. Return its token and path, or the failure
         outcome.
         """
-        if drive.failed:
+        if drive.health.has_failed:
             return Outcome.DRIVE_FAILED
-        if drive.full or len(self._staged) + self._opening >= STAGED_COUNT_MAX:
+        if drive.health.is_full or len(self._staged) + self._opening >= STAGED_COUNT_MAX:
             return Outcome.DRIVE_FULL
         self._last_token = token = self._last_token + 1
         path = f"{drive.root}/{TMP}/{token:x}"
@@ -116,9 +116,9 @@ class ShardStager:
 
         self._opening += 1
         try:
-            await drive.apart("creating a file", work, lambda _: self._remove(drive, path))
+            await drive.calls("creating a file", work, lambda _: self._remove(drive, path))
         except OSError as error:
-            return drive.failed_by(error)
+            return drive.health.handle_error(error)
         finally:
             self._opening -= 1
         if _has_failed(drive):  # its temporary files are deleted when it is reopened
@@ -139,12 +139,12 @@ class ShardStager:
                 return self._writer.append(path, remainder, payload, at)
 
             try:
-                staged.remainder = await drive.apart("writing to a file", work)
+                staged.remainder = await drive.calls("writing to a file", work)
             except OSError as error:
                 # The file's contents are unknown after the error, so discard it.
                 if self._staged.pop(token, None) is not None:
                     self._remove(drive, path)
-                return drive.failed_by(error)
+                return drive.health.handle_error(error)
             staged.length = at + len(remainder) + len(payload) - len(staged.remainder)
         return Outcome.DONE
 
@@ -176,9 +176,9 @@ class ShardStager:
                 drive = item.staged.drive
                 for fd in (item.fd, item.directory_fd):
                     if fd >= 0:
-                        drive.close_apart(fd)
+                        drive.close_in_thread(fd)
                 if item.claimed_path:
-                    drive.release_path(item.claimed_path)
+                    drive.file_changes.release(item.claimed_path)
             failed = [i.staged for i in items if outcomes[i.position] is not Outcome.STORED]
             await asyncio.gather(*[self._unlink(staged.drive, staged.path) for staged in failed])
         return tuple(outcomes)
@@ -198,7 +198,7 @@ class ShardStager:
         for item in await self._flush_directories(items, outcomes):
             drive = item.staged.drive
             # The drive has just completed a flush, so this blocking check is safe.
-            if drive.failed or not drive.prove():
+            if drive.health.has_failed or not drive.probe.verify():
                 outcomes[item.position] = Outcome.DRIVE_FAILED
             else:
                 drive.counters.commits += 1
@@ -233,7 +233,7 @@ class ShardStager:
         outcome.
         """
         staged, files = item.staged, self._files
-        if staged.drive.failed:
+        if staged.drive.health.has_failed:
             return Outcome.DRIVE_FAILED
         footer = encode_footer(staged.shard, item.envelope, item.length)
         remainder = staged.remainder
@@ -251,13 +251,13 @@ class ShardStager:
                 raise
             return fd, is_complete
 
-        close = staged.drive.close_apart
+        close = staged.drive.close_in_thread
         try:
-            item.fd, is_complete = await staged.drive.apart(
+            item.fd, is_complete = await staged.drive.calls(
                 "finishing a file", work, lambda late: close(late[0])
             )
         except OSError as error:
-            return staged.drive.failed_by(error)
+            return staged.drive.health.handle_error(error)
         # A file whose size differs from the declared length cannot be trusted.
         return None if is_complete else Outcome.DAMAGED
 
@@ -306,24 +306,25 @@ class ShardStager:
         item.claimed_path = path
 
         def work() -> int:
-            drive.file_folders.make(directory)
+            drive.directories.make(directory)
             files.rename(staged.path, path)
             return files.open(directory, os.O_RDONLY | os.O_DIRECTORY)
 
         try:
             async with asyncio.timeout(REMOVAL_TIMEOUT_SECONDS):
-                await drive.free_path(path)
+                await drive.index_writer.wait_for_removal(path)
         except TimeoutError:
-            drive.fail("removing an older file timed out")
+            drive.health.fail("removing an older file timed out")
             return Outcome.DRIVE_FAILED
+        drive.reader.fds.drop(path)
         try:
-            item.directory_fd = await drive.apart("renaming a file", work, drive.close_apart)
+            item.directory_fd = await drive.calls("renaming a file", work, drive.close_in_thread)
         except OSError as error:
-            failure = drive.failed_by(error)
-            if not drive.failed:
+            failure = drive.health.handle_error(error)
+            if not drive.health.has_failed:
                 await self._restore_previous_entry(item, path)
             return failure
-        drive.replaced(path)
+        drive.reader.fds.drop(path)  # a concurrent read may have opened the older file
         return None
 
     async def _restore_previous_entry(self, item: _PendingCommit, path: str) -> None:
@@ -335,11 +336,11 @@ class ShardStager:
         drive, shard = item.staged.drive, item.staged.shard
         key = shard_key(shard.blob, shard.index)
         try:
-            older = await drive.apart(
+            older = await drive.calls(
                 "reading a file's footer", lambda: read_file_entry(self._files, path, shard)
             )
         except OSError as error:
-            drive.failed_by(error)
+            drive.health.handle_error(error)
             return
         if older is None:
             drive.index.remove(key)
@@ -355,19 +356,19 @@ class ShardStager:
         task.add_done_callback(self._removals.discard)
 
     async def _unlink(self, drive: Drive, path: str) -> None:
-        if drive.failed:  # it may hang; temporary files are deleted when it is reopened
+        if drive.health.has_failed:  # it may hang; temporary files are deleted when it is reopened
             return
         try:
-            await drive.apart("removing a file", lambda: self._files.unlink(path))
+            await drive.calls("removing a file", lambda: self._files.unlink(path))
         except FileNotFoundError:
             pass
         except OSError as error:
-            if not drive.failed:
-                drive.failed_by(error)
+            if not drive.health.has_failed:
+                drive.health.handle_error(error)
 
 
 def _has_failed(drive: Drive) -> bool:
-    return drive.failed
+    return drive.health.has_failed
 
 
 def _without_failed(
@@ -379,6 +380,6 @@ def _without_failed(
         if error is None:
             passed.append(item)
         else:
-            item.staged.drive.unflushed(error)
+            item.staged.drive.health.handle_flush_error(error)
             outcomes[item.position] = Outcome.DRIVE_FAILED
     return passed

@@ -9,6 +9,7 @@ import contextlib
 import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Protocol
 
 from placement.errors import PlacementError
@@ -22,10 +23,9 @@ from storage_node.drive.disk_reserve import (
     has_reserve,
     has_room,
     is_scarce,
-    make_reserve,
-    release_reserve,
 )
-from storage_node.drive.drive import Drive, LogFloor, NodeRun
+from storage_node.drive.drive import Drive, NodeRun
+from storage_node.drive.health import IndexRisk, IndexState
 from storage_node.drive.identification import (
     DriveDirectory,
     identify,
@@ -33,7 +33,16 @@ from storage_node.drive.identification import (
     repair_segment_header,
 )
 from storage_node.drive.lock import DriveLock
-from storage_node.drive.recovery import index_size_bytes, mark_clean, open_index, rebuild_index
+from storage_node.drive.recovery import (
+    apply_replay,
+    finish_count,
+    finish_rebuild,
+    index_size_bytes,
+    mark_clean,
+    open_index,
+    rebuild_index,
+)
+from storage_node.drive.segment_usage import LogFloor, SegmentUsage
 from storage_node.drive.segments import (
     PREWRITE_SIZE_BYTES,
     SEGMENT_SIZE_BYTES,
@@ -41,6 +50,7 @@ from storage_node.drive.segments import (
     list_segments,
 )
 from storage_node.drive.slot import REOPEN_SECONDS_MIN, DriveSlot
+from storage_node.drive.space import DriveSpaceMonitor
 from storage_node.formats.bad_sectors import probe_drive
 from storage_node.formats.identity import (
     IDENTITY_NAME,
@@ -51,7 +61,7 @@ from storage_node.formats.identity import (
     IdentityUnverified,
     rewrite_identity,
 )
-from storage_node.formats.layout import SEGMENTS, ShardDirectories, empty_tmp, make_directories
+from storage_node.formats.layout import SEGMENTS, empty_tmp, make_directories
 from storage_node.index.index import IndexDamaged
 from storage_node.index.shard_count import ShardCounter
 from storage_node.index.trust import IndexTrust, make_boot_name
@@ -69,8 +79,6 @@ SCARCE_SHARE = 0.1
 """Compaction becomes more aggressive when less than this fraction of a disk is free."""
 INDEX_SHARE = 0.1
 """An estimate of the largest size of an index, as a fraction of the size of its segments."""
-SPACE_PROBE_SECONDS = 10.0
-"""The interval between test writes to a drive that rejected a write for lack of space."""
 IDENTITY_CHECK_SECONDS = 3600.0
 """The interval between checks of a drive's identity file and last segment header. It is long enough
 for them to leave the page cache.
@@ -83,6 +91,12 @@ ROUND_TIMEOUT_SECONDS = 10.0
 """How long to wait for a maintenance round. A stalled drive's round continues in the background."""
 
 NOT_RESPONDING = "it has not responded since the start"
+
+_INDEX_STATES = {
+    IndexTrust.NONE: IndexState.REBUILDING,
+    IndexTrust.EARLIER: IndexState.VERIFYING,
+    IndexTrust.WHOLE: IndexState.READY,
+}
 
 OnAdopted = Callable[[Slot, DriveId, DriveId], Awaitable[None]]
 """A callback that receives (slot, old id, new id) when a slot's drive gets a new identity."""
@@ -166,6 +180,9 @@ class DriveSupervisor:
         self._randomness = randomness
         self._offload = offload
         self._committer = committer
+        self._space = DriveSpaceMonitor(
+            files, clock, offload, config.reserve_bytes, config.reserve_file_size_bytes
+        )
         self._boot_id = boot_id
         self._node_run = run
         self._call_seconds = call_seconds
@@ -314,8 +331,8 @@ class DriveSupervisor:
             await self._clock.sleep(WRITE_BACK_TICK_SECONDS)
             tick += 1
             for drive in list(self.drives.values()):
-                if drive.write_back_due and not drive.is_writing_back:
-                    task = asyncio.get_running_loop().create_task(drive.write_back())
+                if drive.index_writer.check_due() and not drive.index_writer.is_running:
+                    task = asyncio.get_running_loop().create_task(drive.index_writer.write_back())
                     self._write_backs.add(task)
                     task.add_done_callback(self._write_backs.discard)
                     task.add_done_callback(_log_task_failure)
@@ -343,10 +360,14 @@ class DriveSupervisor:
     async def _maintain_slot(self, slot: DriveSlot) -> None:
         try:
             drive = slot.drive
-            if drive is not None and not drive.failed and await drive.prove_apart():
-                await self._measure(slot, drive)
+            if (
+                drive is not None
+                and not drive.health.has_failed
+                and await drive.probe.verify_in_thread()
+            ):
+                await self._space.measure(slot, drive)
                 await self._check_identity_files(slot, drive)
-            if drive is not None and drive.failed:
+            if drive is not None and drive.health.has_failed:
                 await self._close_slot(slot)
             if slot.drive is None and self._clock.monotonic() >= slot.reopen_at:
                 await self._open_slot(slot, first=False)
@@ -363,10 +384,11 @@ class DriveSupervisor:
         and compaction copies data before it frees any.
         """
         room_bytes = max(0, slot.free_bytes - 2 * self._config.reserve_file_size_bytes)
-        if drive.full and self._has_enough_space(slot):
+        if drive.health.is_full and self._space.has_enough_space(slot):
             room_bytes = 0  # a quota is exhausted, which free space does not show
         is_others_turn = (
-            self._compacting_for_space is not None and not self._compacting_for_space.failed
+            self._compacting_for_space is not None
+            and not self._compacting_for_space.health.has_failed
         )
         if slot.free_bytes >= SCARCE_SHARE * slot.capacity_bytes or is_others_turn:
             await compact_one(drive, self._committer, self._offload, room_bytes)
@@ -380,11 +402,11 @@ class DriveSupervisor:
 
     async def _check_identity_files(self, slot: DriveSlot, drive: Drive) -> None:
         now = self._clock.monotonic()
-        if drive.failed or now < slot.identity_check_at:
+        if drive.health.has_failed or now < slot.identity_check_at:
             return
         slot.identity_check_at = now + IDENTITY_CHECK_SECONDS
         try:
-            await drive.apart(
+            await drive.calls(
                 "checking its identity files",
                 lambda: self._repair_identity_files(slot, drive.identity),
             )
@@ -432,20 +454,21 @@ class DriveSupervisor:
             if not slot.reason:
                 log.warning("drive %s cannot be opened: %s", slot.path, error)
             # Index damage may surface only here. The next attempt rebuilds the index.
-            slot.index_damaged |= isinstance(error, IndexDamaged)
+            if isinstance(error, IndexDamaged):
+                slot.index_risk = IndexRisk.DAMAGED
             self._mark_offline(slot, DriveCondition.FAILED, str(error))
             return
-        slot.index_damaged = slot.has_lost = False
+        slot.index_risk = IndexRisk.NONE
         slot.was_opened, slot.reason = True, ""
         slot.opened_at = self._clock.monotonic()
         slot.identity_check_at = slot.opened_at + IDENTITY_CHECK_SECONDS
-        drive.on_failed = self._on_drive_failed
-        await self._measure(slot, drive)
+        drive.health.on_failed = partial(self._on_drive_failed, drive)
+        await self._space.measure(slot, drive)
         if old is not None and old != identity.drive and self._on_adopted is not None:
             try:
                 await self._on_adopted(slot.slot, old, identity.drive)
             except PlacementError as error:
-                drive.fail(f"cannot record its new identity in the cluster map: {error}")
+                drive.health.fail(f"cannot record its new identity in the cluster map: {error}")
                 slot.drive = drive  # the next round closes the drive and retries
                 return
         # Do not await between these lines: the drive must be reported and usable at the same
@@ -468,7 +491,7 @@ class DriveSupervisor:
         """Return the drive's identity and keep its lock, or return None if the drive is missing.
 
         The lock comes first because identifying a drive can rewrite its identity file, which would take the drive
-        away from a process that is using it. Raises DriveRefused and OSError.
+        away from a process that is using it. Raises DriveRejected and OSError.
         """
         config, identity = self._config, None
         directory = DriveDirectory(
@@ -513,11 +536,11 @@ class DriveSupervisor:
         status = files.stat(f"{root}/{IDENTITY_NAME}")
         slot.holds_reserve = has_reserve(files, root, config.reserve_file_size_bytes)
         if is_scarce(files.space(root).free_bytes, config.reserve_file_size_bytes):
-            self._release_reserve(slot)
+            self._space.release_reserve(slot)
         make_directories(files, root)
         empty_tmp(files, root)
         if slot.holds_reserve and not has_room(files, root):
-            self._release_reserve(slot)
+            self._space.release_reserve(slot)
         if config.admission is not None:
             config.admission.record(root)
         if slot.was_opened:  # a drive that is still stalled would delay writes again
@@ -534,13 +557,13 @@ class DriveSupervisor:
         )
         # After lost writes, the page cache may show data that is not on disk, unless the device has
         # changed.
-        is_suspect = slot.has_lost and boot == slot.boot
+        is_suspect = slot.index_risk is IndexRisk.WRITES_LOST and boot == slot.boot
         opened = open_index(
             files,
             root,
             identity.drive,
             boot,
-            trusted=not (slot.index_damaged or is_suspect),
+            trusted=not (slot.index_risk is IndexRisk.DAMAGED or is_suspect),
             # After a drive failure, the page cache may hold data that is not on disk.
             continue_segment=not slot.was_opened,
         )
@@ -553,7 +576,7 @@ class DriveSupervisor:
             f"{root}/{SEGMENTS}",
             identity.drive,
             self._offload,
-            lambda error: drive.fail(f"prewriting failed: {error}"),
+            lambda error: drive.health.fail(f"prewriting failed: {error}"),
             next_segment=opened.next_segment,
             active=opened.active,
             segment_size_bytes=config.segment_size_bytes,
@@ -566,31 +589,28 @@ class DriveSupervisor:
             identity_status=status,
             index=opened.index,
             segment_log=segment_log,
-            facts=opened.facts,
-            recovering=opened.trust is IndexTrust.NONE,
+            index_state=_INDEX_STATES[opened.trust],
+            usage=SegmentUsage(opened.stats, self._log_floor),
             offload=self._offload,
             clock=self._clock,
             run=self._node_run,
             call_seconds=self._call_seconds,
-            log_floor=self._log_floor,
-            file_folders=ShardDirectories(files, root),
         )
-        drive.is_counting = not is_whole
-        if not drive.recovering:
+        if not drive.health.is_rebuilding:
             slot.index_size_bytes = 0
-        drive.catch_up(opened.replay)
+        apply_replay(drive, opened.replay)
         slot.boot = boot
-        return drive, segments, drive.recovering
+        return drive, segments, drive.health.is_rebuilding
 
     async def _count(self, slot: DriveSlot, drive: Drive, count: ShardCounter) -> None:
         try:
             difference = await count.run(self._offload, self._clock)
             if difference is not None:
-                await drive.counted(difference, self._boot_name(drive))
+                await finish_count(drive, difference, self._boot_name(drive))
         except IndexDamaged as error:
-            drive.index_failed(error)
+            drive.health.handle_index_damage(error)
         except OSError as error:
-            drive.fail(f"its index could not be checked: {error}")
+            drive.health.fail(f"its index could not be checked: {error}")
         finally:
             slot.count = slot.counting = None
 
@@ -600,100 +620,21 @@ class DriveSupervisor:
             result = await self._offload(
                 lambda: rebuild_index(drive, segments, lambda: self._stopping)
             )
-            # stopped; the drive is healthy and may still have writes to acknowledge
+            # If the rebuild was stopped, the drive is healthy and may have writes to acknowledge.
             if result is None:
                 log.warning("the index of drive %s will be rebuilt at the next start", drive.root)
                 return
-            drive.recovered(*result, self._boot_name(drive))
+            finish_rebuild(drive, *result, self._boot_name(drive))
             log.warning("rebuilt the index of drive %s: %d shards", drive.root, drive.index.count)
         except IndexDamaged as error:
-            drive.index_failed(error)
+            drive.health.handle_index_damage(error)
         except OSError as error:
-            drive.fail(f"its index could not be rebuilt: {error}")
+            drive.health.fail(f"its index could not be rebuilt: {error}")
         finally:
             slot.rebuild = None
 
     def _boot_name(self, drive: Drive) -> str:
         return make_boot_name(self._boot_id, self._files.stat(drive.root))
-
-    # -- Monitoring --
-
-    async def _measure(self, slot: DriveSlot, drive: Drive) -> None:
-        now, read_seconds = self._clock.monotonic(), drive.counters.get_seconds
-        # Read time per second equals the mean number of reads in progress (Little's law).
-        since, before = slot.measured_at, min(slot.read_seconds, read_seconds)
-        slot.busy = (read_seconds - before) / (now - since) if now > since > 0 else 0.0
-        slot.measured_at, slot.read_seconds = now, read_seconds
-        try:
-            space = await drive.apart("measuring free space", lambda: self._files.space(drive.root))
-        except OSError as error:
-            drive.fail(f"cannot measure its free space: {error}")
-            return
-        slot.capacity_bytes, slot.free_bytes = space.capacity_bytes, space.free_bytes
-        # Keep the space that the discarded index freed for the rebuilt one.
-        index_bytes = slot.index_size_bytes if drive.recovering else 0
-        if space.free_bytes < self._config.reserve_bytes + index_bytes:
-            drive.filled(f"only {space.free_bytes} bytes are free")
-        elif (
-            drive.full
-            and self._has_enough_space(slot)
-            and not drive.holds_too_much
-            and now >= slot.space_probe_at
-        ):
-            await self._probe_for_space(slot, drive)
-        await self._maintain_reserve(slot, drive)
-
-    def _has_enough_space(self, slot: DriveSlot) -> bool:
-        """Return whether a full drive may accept shards again. The margin above the reserve
-        prevents flapping.
-        """
-        return slot.free_bytes >= self._config.reserve_bytes * 5 // 4
-
-    async def _probe_for_space(self, slot: DriveSlot, drive: Drive) -> None:
-        """Make a full drive writable again if a test write succeeds. Free space does not reflect
-        quotas or inodes.
-        """
-        files, size = self._files, self._config.reserve_file_size_bytes
-        try:
-            if await drive.apart("a test write", lambda: has_room(files, drive.root, 2 * size)):
-                drive.full, drive.reason = False, ""
-                return
-            slot.space_probe_at = self._clock.monotonic() + SPACE_PROBE_SECONDS
-            await self._offload(lambda: self._release_reserve(slot))
-        except OSError as error:
-            drive.failed_by(error)
-
-    async def _maintain_reserve(self, slot: DriveSlot, drive: Drive) -> None:
-        """Release the reserve file when the disk is full, and recreate it when there is space
-        again.
-        """
-        size, free_bytes = self._config.reserve_file_size_bytes, slot.free_bytes
-        try:
-            if slot.holds_reserve and is_scarce(free_bytes, size):
-                await self._offload(lambda: self._release_reserve(slot))
-            elif (
-                not (slot.holds_reserve or drive.full)
-                and free_bytes >= self._config.reserve_bytes + 2 * size
-            ):
-                await self._offload(lambda: make_reserve(self._files, drive.root, size))
-                slot.holds_reserve = True
-        except OSError as error:
-            drive.failed_by(error)
-
-    def _release_reserve(self, slot: DriveSlot) -> None:
-        if slot.holds_reserve:
-            log.warning("drive %s is completely full; releasing its reserved space", slot.path)
-        release_reserve(self._files, slot.path)
-        slot.holds_reserve = False
-
-    def _reserve_before_close(self, slot: DriveSlot) -> None:
-        """Create the reserve file before closing, because other programs may fill the disk before
-        the next start.
-        """
-        root, size = slot.path, self._config.reserve_file_size_bytes
-        if not slot.holds_reserve and self._files.space(root).free_bytes >= size + size // 4:
-            make_reserve(self._files, root, size)
-            slot.holds_reserve = True
 
     def _on_drive_failed(self, drive: Drive) -> None:
         if self.drives.get(drive.id) is drive:  # else it was already closed and reopened
@@ -713,17 +654,16 @@ class DriveSupervisor:
         slot.errors += drive.counters.errors
         if self._clock.monotonic() - slot.opened_at > STABLE_SECONDS:
             slot.reopen_delay_seconds = REOPEN_SECONDS_MIN
-        self._mark_offline(slot, DriveCondition.FAILED, drive.reason)
+        self._mark_offline(slot, DriveCondition.FAILED, drive.health.reason)
         try:
             if await drive.close(slot.boot):
                 await self._offload(lambda: mark_clean(self._files, drive.root))
-                await self._offload(lambda: self._reserve_before_close(slot))
+                await self._offload(lambda: self._space.reserve_before_close(slot))
         except OSError as error:
             log.warning("drive %s could not be closed cleanly: %s", drive.root, error)
         finally:
             # Read this last, because a running write-back may have found damage during the close.
-            slot.index_damaged = slot.index_damaged or drive.index_damaged
-            slot.has_lost = slot.has_lost or drive.has_lost
+            slot.index_risk = max(slot.index_risk, drive.health.index_risk)
             await self._offload(slot.lock.release)
 
     def reports(self) -> tuple[DriveReport, ...]:

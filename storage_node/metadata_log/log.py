@@ -29,7 +29,7 @@ from placement.metastore.commit_log import (
 )
 from storage_node.drive.committer import NodeBusy, PendingRecord, WriteTicket
 from storage_node.drive.drive import Drive
-from storage_node.drive.segments import list_segments, segment_name
+from storage_node.drive.segments import list_segments, segment_path
 from storage_node.formats.bad_sectors import pread_skipping_bad_blocks
 from storage_node.formats.layout import SEGMENTS
 from storage_node.formats.log_keys import LogKey, decode_log_key, encode_log_key
@@ -234,7 +234,7 @@ class _LogAppend:
                 # records.
                 shift = turn % len(drives) if drives else 0
                 drives = drives[shift:] + drives[:shift]
-                drives.sort(key=lambda d: (d.full, d not in flushed))
+                drives.sort(key=lambda d: (d.health.is_full, d not in flushed))
                 drives = drives[: self._record.copies]
             segment_records += self._make_log_records(drives)
         self._submit(segment_records)
@@ -415,7 +415,7 @@ def _read_windows_backward(
     """Yield a drive's segments as windows of growing size, starting from the end."""
     size = WINDOW_SIZE_BYTES
     for segment in reversed(list_segments(files, f"{root}/{SEGMENTS}")):
-        fd = files.open(f"{root}/{SEGMENTS}/{segment_name(segment)}", os.O_RDONLY)
+        fd = files.open(segment_path(root, segment), os.O_RDONLY)
         try:
             end = files.fstat(fd).st_size
             while end > SEGMENT_HEADER_SIZE_BYTES:

@@ -20,9 +20,9 @@ import msgspec
 
 from placement.ids import DriveId
 from placement.rpc.client import RpcClient
-from storage_node.drive.segments import segment_name
+from storage_node.drive.segments import segment_path
 from storage_node.formats.identity import DriveRejected, read_identity
-from storage_node.formats.layout import INDEX_NAME, SEGMENTS, TMP, file_path
+from storage_node.formats.layout import INDEX_NAME, TMP, file_path
 from storage_node.formats.segment_record import HEADER_SIZE_BYTES, shard_key
 from storage_node.index.index import (
     CORRUPTION_ERRORS,
@@ -234,7 +234,7 @@ class _LocalDrive:
         if path is None:
             if len(self._paths) >= CACHED_LOCATIONS_MAX:
                 self._paths.clear()
-            path = f"{self.root}/{SEGMENTS}/{segment_name(segment)}"
+            path = segment_path(self.root, segment)
             self._paths[segment] = path
         return path
 

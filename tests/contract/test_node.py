@@ -95,7 +95,7 @@ def test_a_small_shard_reads_back_from_every_drive(tmp_path: Path, kind: type[No
             (part,) = await client.get([GetShard(drives[1], ShardId(BlobId(blob), 1), 8, 10)])
             assert bytes(part) == data[:10]  # type: ignore[arg-type]
             for drive in list(node._drives.values()):
-                await drive.write_back()
+                await drive.index_writer.write_back()
 
     play(tmp_path, kind, scene)
 
@@ -395,7 +395,7 @@ def test_holders_are_the_drives_of_what_is_located(tmp_path: Path, kind: type[No
         for blob in blobs[:-1]:
             await client.put(copies(drives, blob, body, 1), [body])
         for drive in node._supervisor.drives.values():
-            await drive.write_back()
+            await drive.index_writer.write_back()
         await client.delete([(drives[1], ShardId(blobs[3], 1)), (drives[0], ShardId(blobs[4], 0))])
         await client.put(copies(drives, blobs[-1], body, 1), [body])
 

@@ -89,7 +89,7 @@ class DriveFaults:
                 at = self._random.randrange(entry.length + entry.envelope_length + frame)
                 at += entry.offset
                 disk = world.disks[drive.root.strip("/")]
-                disk.decay(drive.path_of(shard, entry), at)
+                disk.decay(drive.reader.path_of(shard, entry), at)
                 self.flipped.append((drive.id, shard))
                 self._nemesis.note("bit flipped", f"{disk.name} {shard.blob.hex()}.{shard.index}")
                 return
@@ -99,7 +99,9 @@ class DriveFaults:
         they hold."""
 
         async def recovering() -> str | None:
-            return next((drive.root for drive in self._drives() if drive.recovering), None)
+            return next(
+                (drive.root for drive in self._drives() if drive.health.is_rebuilding), None
+            )
 
         await self._world.until("the indexes are made anew", recovering, SETTLE_SECONDS)
         for drive_id, shard in self.flipped:

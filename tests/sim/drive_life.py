@@ -238,7 +238,7 @@ class World:
         entry = drive.find(shard_key(shard.blob, shard.index))
         if entry is None or not entry.segment:
             return
-        self.files.flip_stored_bit(drive.path_of(shard, entry), entry.offset + 9)
+        self.files.flip_stored_bit(drive.reader.path_of(shard, entry), entry.offset + 9)
         del self.kept[shard]
         self.tried.pop(shard, None)
 
@@ -269,7 +269,7 @@ class World:
 
     async def write_back(self) -> None:
         for drive in list(self.node._supervisor.drives.values()):
-            await drive.write_back()
+            await drive.index_writer.write_back()
 
     async def tend(self) -> None:
         await self.write_back()

@@ -125,7 +125,7 @@ class LateLife:
     def die(self, *, power: bool) -> None:
         self.process.kill()
         drive = self.drive
-        if drive is None or drive.recovering:
+        if drive is None or drive.health.is_rebuilding:
             self._forget_deleted_files()
         for place in self.node._supervisor._drive_slots:
             if place.drive is not None:
@@ -209,7 +209,7 @@ class LateLife:
     async def put_again(self) -> None:
         """A repair, or a move back to this drive."""
         drive = self.drive
-        if drive is None or drive.recovering:
+        if drive is None or drive.health.is_rebuilding:
             return
         known = self.pick(lambda one: not one.storing and (not one.was_file or not self.has(one)))
         if known is not None:
@@ -280,7 +280,12 @@ class LateLife:
         stores, alone = known.stores, not known.storing
         if known.is_file or known.was_file:  # an index that is made anew believes the files
             drive = self.drive
-            alone = alone and drive is not None and not drive.recovering and not drive._boot
+            alone = (
+                alone
+                and drive is not None
+                and not drive.health.is_rebuilding
+                and not drive.index_writer.boot_to_trust
+            )
         self.note(f"delete {name(known)}")
         (outcome,) = await self.node.delete([(self.expected, known.shard)])
         known.deleting -= 1
@@ -299,7 +304,7 @@ class LateLife:
         drive = self.drive
         if known.changes != changes or got is Outcome.DRIVE_FAILED:
             return
-        if drive is None or drive.recovering:
+        if drive is None or drive.health.is_rebuilding:
             return
         if isinstance(got, Outcome):
             self.wrong(f"a read of {name(known)} said {got}")
@@ -330,7 +335,7 @@ class LateLife:
         known.kept = False
         known.changes += 1
         self.note(f"decay of {name(known)} at {entry.segment} {entry.offset}")
-        self.files.flip_stored_bit(drive.path_of(known.shard, entry), at)
+        self.files.flip_stored_bit(drive.reader.path_of(known.shard, entry), at)
         if self.random.random() < 0.7:
             assert self.expected is not None
             await self.node.report_damage(self.expected, known.shard)
@@ -403,7 +408,7 @@ class LateLife:
         errors = self.node.reports()[0].errors
         if errors and not self.faulty:
             self.wrong(
-                f"the drive failed: {self.node._supervisor._drive_slots[0].reason} {drive.reason}"
+                f"the drive failed: {self.node._supervisor._drive_slots[0].reason} {drive.health.reason}"
             )
         for known in self.known:
             (info,) = await self.node.stat([(self.expected, known.shard)], verify=True)
@@ -425,7 +430,7 @@ class LateLife:
 
     async def _named(self, drive: Drive) -> set[str]:
         """The files of which the index knows."""
-        await drive.write_back()
+        await drive.index_writer.write_back()
         rows = drive.index.list_after(b"", 1 << 20)
         return {
             file_path(ROOT, parse_shard_key(k))

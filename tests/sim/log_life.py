@@ -283,7 +283,10 @@ class World:
 
         self.files.fault = fault
         for drive in self.node._drives.values():
-            drive.full = drive.root in full
+            if drive.root in full:
+                drive.health.mark_full("simulated")
+            else:
+                drive.health.mark_writable()
 
     async def _one(self) -> None:
         known = [n for n, there in self.there.items() if there]

@@ -274,7 +274,7 @@ def test_a_shard_whose_header_had_decayed_when_its_segment_was_compacted_fails_n
         decayed, entry = next(
             (s, e) for s, e in entries.items() if e is not None and e.segment == 1
         )
-        world.files.flip_stored_bit(drive.path_of(decayed, entry), entry.offset)
+        world.files.flip_stored_bit(drive.reader.path_of(decayed, entry), entry.offset)
         for shard, other in entries.items():
             if other is not None and other.segment == 1:
                 del world.kept[shard]
@@ -289,7 +289,7 @@ def test_a_shard_whose_header_had_decayed_when_its_segment_was_compacted_fails_n
             await world.node.report_damage(world.expected, decayed)
         await world.tend()
         assert world.node._supervisor.drives[world.expected] is drive
-        assert not drive.failed
+        assert not drive.health.has_failed
         await world.check(deletes_hold=True)
         await world.node.close()
 
@@ -400,9 +400,9 @@ def test_a_delete_while_a_file_gets_its_name_leaves_no_file(tmp_path: Path) -> N
         await world.store_file(*large)
         submit, deleting = world.node._committer.submit, []
 
-        def with_a_delete(parts: Sequence[PendingRecord]) -> None:
-            submit(parts)
-            if parts[0].kind == RecordKind.FILE:
+        def with_a_delete(records: Sequence[PendingRecord]) -> None:
+            submit(records)
+            if records[0].kind == RecordKind.FILE:
                 deleting.append(asyncio.ensure_future(delete))
                 world.node._committer.submit = submit  # type: ignore[method-assign]
 
@@ -445,11 +445,11 @@ def test_a_shard_that_is_deleted_while_it_is_compacted_does_not_come_back(
         await fill_and_empty(world, 10)
         submit, held = world.node._committer.submit, list[PendingRecord]()
 
-        def after_the_copy(parts: Sequence[PendingRecord]) -> None:
-            if parts[0].kind == RecordKind.TOMBSTONE and parts[0].expected is None:
-                held.extend(parts)
+        def after_the_copy(records: Sequence[PendingRecord]) -> None:
+            if records[0].kind == RecordKind.TOMBSTONE and records[0].expected is None:
+                held.extend(records)
             else:
-                submit([*parts, *held])
+                submit([*records, *held])
                 held.clear()
 
         world.offload.held = "_copy.<locals>"
@@ -548,7 +548,7 @@ def test_a_complaint_follows_a_shard_that_is_moved_by_compaction(tmp_path: Path)
         (shard,) = world.kept
         entry = drive.find(shard_key(shard.blob, shard.index))
         assert entry is not None
-        world.files.flip_stored_bit(drive.path_of(shard, entry), entry.offset + 2000)
+        world.files.flip_stored_bit(drive.reader.path_of(shard, entry), entry.offset + 2000)
         await fill_and_empty(world, 10)
         world.offload.held = "report_damage"
         complaining = asyncio.create_task(world.node.report_damage(world.expected, shard))

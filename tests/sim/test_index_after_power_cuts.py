@@ -53,7 +53,7 @@ async def fill(world: World, segments: int) -> None:
     while len(world.files.listdir("/drive1/segments")) < segments:
         await world.put()
     (drive,) = world.node._supervisor.drives.values()
-    await drive.write_back(durably=True)
+    await drive.index_writer.write_back(durably=True)
 
 
 def index_of(world: World) -> Path:

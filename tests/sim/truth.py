@@ -88,7 +88,7 @@ async def unfinished(world: "World") -> str | None:
             if report.condition.value != "up":
                 return f"{life.host} {report.path} is {report.condition}: {report.reason}"
         for drive in list(life.node._drives.values()):
-            await drive.write_back()
+            await drive.index_writer.write_back()
     if why := await _part_of_nothing(world) or await _narrow_for_good(world):
         return why
     used, held = await used_blobs(world), held_shards(world)

@@ -12,7 +12,8 @@ import storage_node.drive.recovery
 import storage_node.drive.segment_replay
 import storage_node.drive.supervisor
 from storage_node.drive.committer import Committer
-from storage_node.drive.drive import Drive
+from storage_node.drive.health import DriveHealth
+from storage_node.drive.probe import DriveProbe
 from storage_node.formats.segment_record import ALIGNMENT, ScannedRecord
 from tests.sim.broken.registry import DRIVE, rule
 
@@ -20,7 +21,7 @@ from tests.sim.broken.registry import DRIVE, rule
 @rule("a drive proves that it is itself before it answers", DRIVE)
 def drives_are_not_proven(world: object) -> None:
     """What is written into a folder that was removed is acknowledged."""
-    Drive.prove = lambda self: not self.failed
+    DriveProbe.verify = lambda self: not self._health.has_failed
 
 
 @rule("a failed flush is never retried", DRIVE)
@@ -29,14 +30,14 @@ def failed_flushes_are_retried(world: object) -> None:
     flush_all = Committer._flush_all
 
     async def again(self: Committer, drives: Any) -> None:
-        vanished, failed = Drive.vanished, []
-        Drive.vanished = lambda drive, reason: failed.append(drive)
+        handle, failed = DriveHealth.handle_flush_error, []
+        DriveHealth.handle_flush_error = lambda health, error: failed.append(health)
         try:
             await flush_all(self, drives)
         finally:
-            Drive.vanished = vanished
+            DriveHealth.handle_flush_error = handle
         if failed:
-            await flush_all(self, failed)
+            await flush_all(self, [drive for drive in drives if drive.health in failed])
 
     Committer._flush_all = again
 

@@ -19,7 +19,7 @@ import ops.keeper.repair.epoch_closing
 import ops.keeper.repair.width_restoration
 import placement.map_changes
 import storage_node.drive.committer
-import storage_node.drive.drive
+import storage_node.drive.reader
 from gateway.metadata import keys
 from gateway.metadata.objects.commits import Commits
 from gateway.metadata.objects.long_reads import LongReads
@@ -124,7 +124,7 @@ def one_shard_decides(world: World) -> None:
         return BlobEnvelopes(tuple(h for h in found.shards if h.envelope == told.get(blob)), 0)
 
     OrphanSearch._unclear = remembered
-    storage_node.drive.drive.read_envelope = unverified
+    storage_node.drive.reader.read_envelope = unverified
     ops.keeper.gc.orphan_search.envelopes_of = the_one
 
 

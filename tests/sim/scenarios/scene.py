@@ -231,7 +231,7 @@ class Scene:
         for life in self.world.nodes.values():
             if life.node is not None and life.process.alive:
                 for drive in list(life.node._drives.values()):
-                    await drive.write_back()
+                    await drive.index_writer.write_back()
 
     def of_rank(self, rank: int) -> MapDrive:
         """The drive of that rank, where all blobs are of one partition."""
@@ -259,7 +259,7 @@ class Scene:
         assert entry.segment
         disk, path = (
             self.world.disks[drive.root.strip("/")],
-            drive.path_of(_shard(ref, index), entry),
+            drive.reader.path_of(_shard(ref, index), entry),
         )
         at = bytes(disk._find(path).data).index(b"k0", entry.offset)
         self._flip(drive, ref, index, at)
@@ -285,7 +285,9 @@ class Scene:
     def _flip(self, drive: Drive, ref: BlobRef, index: int, at: int) -> None:
         found = drive.find(shard_key(ref.blob, index))
         assert found is not None
-        self.world.disks[drive.root.strip("/")].decay(drive.path_of(_shard(ref, index), found), at)
+        self.world.disks[drive.root.strip("/")].decay(
+            drive.reader.path_of(_shard(ref, index), found), at
+        )
 
     def cut(self, one: str, other: str) -> None:
         """They do not reach each other."""

@@ -38,7 +38,7 @@ def test_a_listing_that_is_given_up_takes_no_shard_from_the_index(
         listing.cancel()
         await asyncio.wait([listing])
         assert drive.find(shard_key(blob, 0)) is not None
-        assert drive.is_writing_back
+        assert drive.index_writer.is_running
         late.set()
         assert [info.shard for info in await node.list(drives[0], None, 9)] == [ShardId(blob, 0)]
         assert report_of(node, 0).condition is DriveCondition.UP

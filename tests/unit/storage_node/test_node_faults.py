@@ -212,14 +212,14 @@ def test_an_index_without_room_is_not_written_back_all_the_time(
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         drive = node._supervisor.drives[drives[0]]
-        monkeypatch.setattr("storage_node.drive.drive.WRITE_BACK_COUNT", 1)
+        monkeypatch.setattr("storage_node.drive.write_back.WRITE_BACK_COUNT", 1)
         monkeypatch.setattr(drive.index, "write_back", without_room)
         await put(node, drives)
-        due = [drive.write_back_due]
-        assert not await drive.write_back()
-        due.append(drive.write_back_due)
+        due = [drive.index_writer.check_due()]
+        assert not await drive.index_writer.write_back()
+        due.append(drive.index_writer.check_due())
         await asyncio.sleep(0.6)
-        due.append(drive.write_back_due)
+        due.append(drive.index_writer.check_due())
         assert due == [True, False, True]
 
     play(tmp_path, scene)
@@ -233,7 +233,7 @@ def test_a_damaged_shard_that_a_full_drive_cannot_store_anew_is_still_to_be_rebu
         shard = ShardId(blob, 0)
         write(file_path(str(tmp_path / "drive1"), shard), b"decayed")
         await node.report_damage(drives[0], shard)
-        await node._supervisor.drives[drives[0]].write_back()
+        await node._supervisor.drives[drives[0]].index_writer.write_back()
         assert await node.damaged(9) == ((drives[0], shard),)
         files.folder(tmp_path / "drive1").errors["rename"] = errno.ENOSPC
         _, outcomes = await commit_files(node, drives[:1], blob=blob)
@@ -259,10 +259,10 @@ def test_a_full_drive_that_was_killed_tells_of_no_large_shard_that_it_refused(
         storing = asyncio.ensure_future(commit_files(node, drives[:1]))
 
         async def is_noted() -> bool:
-            return bool(drive._claimed)
+            return bool(drive.file_changes.claims)
 
         await until(is_noted)
-        assert await drive.write_back()
+        assert await drive.index_writer.write_back()
         written.set()
         blob, outcomes = await storing
         assert outcomes == (FULL,)
@@ -271,7 +271,7 @@ def test_a_full_drive_that_was_killed_tells_of_no_large_shard_that_it_refused(
             raise IndexFull(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
         monkeypatch.setattr(drive.index, "write_back", without_room)
-        assert not await drive.write_back()
+        assert not await drive.index_writer.write_back()
         shutil.copytree(tmp_path, tmp_path / "killed")
         node = await Node.open(
             node_config(tmp_path / "killed"), RealFiles(), SystemClock(), SystemRandomness()
@@ -490,11 +490,11 @@ def test_a_shard_written_again_counts_once(tmp_path: Path) -> None:
             for _ in range(2):
                 await put_shards(node, copies(drives[:1], blob, body, 1), [body])
             await put(node, drives[:1])
-            await drive.write_back()
+            await drive.index_writer.write_back()
         assert report_of(node, 0).shards == 3
         await put_shards(node, copies(drives[:1], blob, body, 1), [body])
         assert await node.delete([(drives[0], ShardId(BlobId(blob), 0))]) == (Outcome.DONE,)
-        await drive.write_back()
+        await drive.index_writer.write_back()
         assert report_of(node, 0).shards == 2
 
     play(tmp_path, scene)
@@ -521,8 +521,8 @@ def test_an_index_that_cannot_be_written_for_want_of_space_is_not_damaged(
         for _ in range(400):
             blob, _ = await put(node, drives[:1])
             kept.append(blob)
-        await drive.write_back()
-        assert not drive.failed
+        await drive.index_writer.write_back()
+        assert not drive.health.has_failed
         assert report_of(node, 0).condition is DriveCondition.FULL
         assert report_of(node, 0).shards == 401
         for blob in (kept[0], kept[-1]):
@@ -531,7 +531,7 @@ def test_an_index_that_cannot_be_written_for_want_of_space_is_not_damaged(
         drive.index._writer.execute("PRAGMA max_page_count = 1000000")
         await node.run_maintenance()
         assert report_of(node, 0).condition is DriveCondition.UP
-        await drive.write_back()
+        await drive.index_writer.write_back()
         assert drive.index.find_stored(kept[-1] + b"\0") is not None
         assert report_of(node, 0).shards == 401
 

@@ -82,7 +82,7 @@ def test_a_page_of_blobs_is_looked_up_without_the_loops_connection(tmp_path: Pat
         drives = [report.drive for report in node.reports()]
         known = [(await put(node, drives))[0] for _ in range(5)]
         for drive in node._supervisor.drives.values():
-            await drive.write_back()
+            await drive.index_writer.write_back()
         known.append((await put(node, drives))[0])  # not written back yet
         statements: list[str] = []
         for drive in node._supervisor.drives.values():

@@ -59,7 +59,7 @@ def test_a_segment_that_tells_alone_of_a_large_shard_takes_nothing_with_it(tmp_p
         drive = node._supervisor.drives[drives[0]]
         change = drive.index._writer.execute
         await commit_files(node, drives[:1])
-        await drive.write_back()
+        await drive.index_writer.write_back()
         (pages,) = change("PRAGMA page_count").fetchone()
         change(f"PRAGMA max_page_count = {pages}")
         blob, _ = await commit_files(node, drives[:1])
@@ -90,7 +90,7 @@ def test_a_large_shard_that_was_stored_again_outlives_the_note_of_its_deletion(
         drive = node._supervisor.drives[drives[0]]
         change = drive.index._writer.execute
         blob, _ = await commit_files(node, drives[:1])
-        await drive.write_back()
+        await drive.index_writer.write_back()
         (pages,) = change("PRAGMA page_count").fetchone()
         change(f"PRAGMA max_page_count = {pages}")
         await node.delete([(drives[0], ShardId(blob, 0))])
@@ -142,7 +142,7 @@ def test_a_drive_without_any_room_removes_segments_that_hold_nothing(
         files.folder(tmp_path / "drive1").full = True
         if is_quota:
             monkeypatch.setattr(files, "space", RealFiles().space)
-            drive.filled("as told")
+            drive.health.mark_full("as told")
         for _ in range(2):
             await node.run_maintenance()
         left = sorted(os.listdir(tmp_path / "drive1/segments"))

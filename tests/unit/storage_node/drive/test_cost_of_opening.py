@@ -201,7 +201,7 @@ def test_after_a_power_cut_a_drive_serves_soon_whatever_it_holds(tmp_path: Path)
         drive.index.write_back(dict.fromkeys(keys, bytes(28)), {}, {})
         while len(os.listdir(f"{drive.root}/segments")) < segments:
             await put(node, [drive.id], os.urandom(100_000))
-        await drive.write_back(durably=True)
+        await drive.index_writer.write_back(durably=True)
         # SQLite reads its log, of 32 MB at most, in one go: no call is a seek.
         drive.index._run("PRAGMA wal_checkpoint(TRUNCATE)")
         await put(node, [drive.id])

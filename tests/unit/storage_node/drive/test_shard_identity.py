@@ -120,7 +120,7 @@ def test_an_envelope_with_one_wrong_bit_is_told_to_nobody(tmp_path: Path, in_fil
         shard, used = ShardId(blob, 0), node._drives[drives[0]]
         entry = used.find(shard_key(blob, 0))
         assert entry is not None
-        flip(used.path_of(shard, entry), b"o/key", entry.length if in_file else entry.offset)
+        flip(used.reader.path_of(shard, entry), b"o/key", entry.length if in_file else entry.offset)
         assert await node.stat([(drives[0], shard)]) == (Outcome.DAMAGED,)
         assert [info.envelope for info in await node.list(drives[0], None, 9)] == [b""]
         (whole,) = await node.stat([(drives[1], ShardId(blob, 1))])

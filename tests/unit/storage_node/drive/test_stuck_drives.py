@@ -269,7 +269,7 @@ def test_a_stuck_drive_keeps_no_other_from_getting_scarce_space_back(
             node._supervisor._compact(node._supervisor._drive_slots[0], first)
         )
         await asyncio.sleep(0)
-        first.fail("as told")
+        first.health.fail("as told")
         await node._supervisor._compact(node._supervisor._drive_slots[1], second)
         assert shares == {first: SCARCE_DEAD_SHARE, second: SCARCE_DEAD_SHARE}
         stuck.cancel()

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from placement.ids import BlobId, DriveId
+from storage_node.drive.health import IndexRisk
 from storage_node.drive.segments import segment_name
 from storage_node.formats.layout import FILES, SEGMENTS, file_path
 from storage_node.formats.segment_record import shard_key
@@ -24,12 +25,12 @@ def spoil(node: Node, files: FaultyFiles, drive_id: DriveId, shard: ShardId) -> 
     entry = drive.find(shard_key(shard.blob, shard.index))
     assert entry is not None
     block = entry.offset // 4096 * 4096
-    files.unreadable[drive.path_of(shard, entry)] = range(block, block + 4096)
+    files.unreadable[drive.reader.path_of(shard, entry)] = range(block, block + 4096)
 
 
 async def rebuilt(node: Node, drive_id: DriveId) -> None:
     """The drive went and came back: its index is made anew."""
-    node._supervisor.drives[drive_id].vanished("as told")
+    node._supervisor.drives[drive_id].health.fail("as told", IndexRisk.WRITES_LOST)
 
     async def is_back() -> bool:
         await node.run_maintenance()
@@ -93,7 +94,7 @@ def test_a_file_that_cannot_be_read_at_a_start_is_to_be_rebuilt(tmp_path: Path) 
         shard = ShardId(blob, 0)
         path = file_path(str(tmp_path / "drive1"), shard)
         files.unreadable[path] = range(200_008, 1 << 20)
-        node._supervisor.drives[drives[0]].fail("as told")
+        node._supervisor.drives[drives[0]].health.fail("as told")
 
         async def is_back() -> bool:
             await node.run_maintenance()
@@ -101,7 +102,7 @@ def test_a_file_that_cannot_be_read_at_a_start_is_to_be_rebuilt(tmp_path: Path) 
 
         await until(is_back)
         assert await node.damaged(9) == ((drives[0], shard),)
-        await node._supervisor.drives[drives[0]].write_back()
+        await node._supervisor.drives[drives[0]].index_writer.write_back()
         assert not any((tmp_path / "drive1" / FILES).rglob("*.0"))
 
     play(tmp_path, scene)
@@ -118,12 +119,12 @@ def test_compaction_goes_around_what_cannot_be_read(tmp_path: Path) -> None:
         entry = drive.find(shard_key(blob, 0))
         assert entry is not None
         block = (entry.offset + 30_000) // 4096 * 4096
-        path = drive.path_of(ShardId(blob, 0), entry)
+        path = drive.reader.path_of(ShardId(blob, 0), entry)
         files.unreadable[path] = range(block, block + 4096)
         await node.delete([(drives[0], ShardId(one, 0)) for one in gone])
         await node.run_maintenance()
         assert report_of(node, 0).condition is DriveCondition.UP
-        assert entry.segment not in drive.facts
+        assert entry.segment not in drive.usage.stats
         wanted = [(drives[0], ShardId(one, 0)) for one in (blob, whole)]
         damaged, info = await node.stat(wanted, verify=True)
         assert damaged is DAMAGED

@@ -167,7 +167,7 @@ def test_a_drive_whose_quota_is_used_up_is_full_and_gives_its_reserve_to_deletes
         await node.run_maintenance()
         assert reserve.exists()
         files.used_up = True
-        node._supervisor.drives[drive].filled("as a write would")
+        node._supervisor.drives[drive].health.mark_full("as a write would")
         for _ in range(3):
             await node.run_maintenance()
             assert node.reports()[0].condition is DriveCondition.FULL
@@ -196,7 +196,7 @@ def test_a_drive_that_had_failed_is_read_again_though_its_quota_is_used_up(tmp_p
         (drive,) = [report.drive for report in node.reports()]
         blob, _ = await put(node, [drive])
         files.used_up = True
-        node._supervisor.drives[drive].fail("as told")
+        node._supervisor.drives[drive].health.fail("as told")
         await node.run_maintenance()
         node._supervisor._drive_slots[0].reopen_at = 0.0
         await node.run_maintenance()

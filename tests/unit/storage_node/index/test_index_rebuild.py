@@ -15,6 +15,7 @@ from placement.ids import DriveId
 from placement.runtime.clock import SystemClock, SystemRandomness
 from storage_node.drive import supervisor as drive_supervisor
 from storage_node.drive.drive import Drive
+from storage_node.drive.health import IndexRisk
 from storage_node.drive.recovery import rebuild_index
 from storage_node.formats.layout import INDEX_NAME
 from storage_node.index.trust import _is_same_boot
@@ -118,8 +119,8 @@ def test_new_shards_leave_the_room_that_an_index_needs_to_be_made_anew(
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         await put(node, drives)
-        await node._supervisor.drives[drives[0]].write_back()
-        node._supervisor.drives[drives[0]].vanished("as told")
+        await node._supervisor.drives[drives[0]].index_writer.write_back()
+        node._supervisor.drives[drives[0]].health.fail("as told", IndexRisk.WRITES_LOST)
         await node._supervisor._close_slot(node._supervisor._drive_slots[0])
         with (tmp_path / "drive1" / INDEX_NAME).open("ab") as index:
             index.truncate(4 << 20)

@@ -86,7 +86,7 @@ def test_an_index_that_cannot_be_brought_up_to_date_for_lack_of_space_is_kept(
             config, RealFiles(), SystemClock(), SystemRandomness(), runs_maintenance=False
         )
         (drive,) = node._supervisor.drives.values()
-        await drive.write_back()
+        await drive.index_writer.write_back()
         (report,) = node.reports()
         assert (report.condition, report.shards) == (expected, SHARDS)
         await node.close()

@@ -13,6 +13,7 @@ import pytest
 from placement.ids import BlobId, DriveId
 from placement.runtime.clock import SystemClock, SystemRandomness
 from storage_node.drive import supervisor as drive_supervisor
+from storage_node.drive.health import IndexRisk
 from storage_node.formats.layout import FILES, file_path
 from storage_node.index.index import IndexDamaged, ShardIndex
 from storage_node.index.shard_count import ShardCounter
@@ -84,10 +85,10 @@ def test_a_late_drive_tells_of_no_large_shard_whose_file_got_no_name(
         storing = asyncio.gather(*[commit_files(node, drives[:1]) for _ in range(5)])
 
         async def all_are_noted() -> bool:
-            return len(drive._claimed) == 5
+            return len(drive.file_changes.claims) == 5
 
         await until(all_are_noted)
-        await drive.write_back()
+        await drive.index_writer.write_back()
         stored = await storing
         assert {outcomes for _, outcomes in stored} == {(FAILED,)}
         late.set()
@@ -118,16 +119,16 @@ def test_a_late_drive_keeps_no_file_of_a_large_shard_that_was_deleted_before_it_
         storing = asyncio.ensure_future(commit_files(node, drives[:1], blob=blob))
 
         async def is_noted() -> bool:
-            return bool(drive._claimed)
+            return bool(drive.file_changes.claims)
 
         await until(is_noted)
         assert await node.delete([(drives[0], ShardId(blob, 0))]) == (Outcome.DONE,)
-        await drive.write_back()
+        await drive.index_writer.write_back()
         _, outcomes = await storing
         assert outcomes == (FAILED,)
         late.set()
         await until(lambda: is_back(node))
-        await node._supervisor.drives[drives[0]].write_back()
+        await node._supervisor.drives[drives[0]].index_writer.write_back()
         assert await node.locate([blob]) == ((),)
         assert not any((tmp_path / "drive1" / FILES).rglob("*.0"))
 
@@ -148,7 +149,7 @@ def test_a_power_cut_that_takes_the_name_of_a_new_file_leaves_no_shard_in_the_in
         )
         path = file_path(drive.root, ShardId(blob, 0))
         files.folder(Path(path).parent).stalled = late
-        drive.file_folders._durable.add(os.path.dirname(path))
+        drive.directories._durable.add(os.path.dirname(path))
         Path(path).parent.mkdir(exist_ok=True)
         files.calls.clear()  # the first file may lie in the same folder
         storing = asyncio.ensure_future(commit_files(node, drives[:1], blob=blob))
@@ -157,7 +158,7 @@ def test_a_power_cut_that_takes_the_name_of_a_new_file_leaves_no_shard_in_the_in
             return ("fsync", os.path.dirname(path)) in files.calls
 
         await until(has_its_name)
-        await drive.write_back(durably=True)
+        await drive.index_writer.write_back(durably=True)
         shutil.copytree(tmp_path, tmp_path / "cut")
         (tmp_path / "cut" / Path(path).relative_to(tmp_path)).unlink()
         late.set()
@@ -175,7 +176,7 @@ def test_a_power_cut_that_takes_the_name_of_a_new_file_leaves_no_shard_in_the_in
 def test_a_late_drive_that_has_not_stored_its_index_has_it_made_anew(tmp_path: Path) -> None:
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         await put(node, drives)
-        await node._supervisor.drives[drives[0]].write_back()
+        await node._supervisor.drives[drives[0]].index_writer.write_back()
         late, faults = threading.Event(), files.folder(tmp_path / "drive1")
         faults.stalled = late
         await put(node, drives)
@@ -199,9 +200,9 @@ def test_a_drive_that_dropped_out_keeps_its_index_if_it_is_another_device_since(
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         drive = node._supervisor.drives[drives[0]]
         first, _ = await put(node, drives)
-        await drive.write_back()
+        await drive.index_writer.write_back()
         second, _ = await put(node, drives)
-        drive.vanished("as told")
+        drive.health.fail("as told", IndexRisk.WRITES_LOST)
         if is_another:
             monkeypatch.setattr(drive_supervisor, "make_boot_name", lambda *_: "boot 7")
         await until(lambda: is_back(node))
@@ -221,8 +222,8 @@ def test_the_next_process_knows_that_a_disk_may_not_have_taken_its_index(
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         await put(node, drives)
-        await node._supervisor.drives[drives[0]].write_back()
-        node._supervisor.drives[drives[0]].vanished("as told")
+        await node._supervisor.drives[drives[0]].index_writer.write_back()
+        node._supervisor.drives[drives[0]].health.fail("as told", IndexRisk.WRITES_LOST)
         await node._supervisor._close_slot(node._supervisor._drive_slots[0])
         shutil.copytree(tmp_path, tmp_path / "next")
         if is_another:
@@ -243,9 +244,9 @@ def test_a_disk_that_fails_soon_after_a_power_cut_has_its_index_made_anew(tmp_pa
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         drive = node._supervisor.drives[drives[0]]
         await put(node, drives)
-        await drive.write_back()
+        await drive.index_writer.write_back()
         drive.index.set_meta("boot", f"boot 7/{drives[0].hex()}".encode())
-        drive.vanished("as told")
+        drive.health.fail("as told", IndexRisk.WRITES_LOST)
         await until(lambda: is_back(node))
         assert "index" in report_of(node, 0).repairs
 
@@ -266,9 +267,9 @@ def test_an_index_that_is_found_damaged_while_its_drive_is_closed_is_made_anew(
 
         monkeypatch.setattr(drive.index, "write_back", fail_late)
         await put(node, drives)
-        writing = asyncio.ensure_future(drive.write_back())
+        writing = asyncio.ensure_future(drive.index_writer.write_back())
         await asyncio.sleep(0.05)
-        drive.fail("as told")
+        drive.health.fail("as told")
         closing = asyncio.ensure_future(node.run_maintenance())
         await asyncio.sleep(0.05)
         answered.set()
@@ -294,10 +295,10 @@ def test_an_index_whose_damage_shows_when_it_is_counted_is_made_anew(
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         drive = node._supervisor.drives[drives[0]]
         await put(node, drives)
-        await drive.write_back()
+        await drive.index_writer.write_back()
         drive.index.set_meta("boot", f"boot 7/{drives[0].hex()}".encode())
         monkeypatch.setattr("storage_node.drive.supervisor.ShardCounter", read)
-        drive.fail("as told")
+        drive.health.fail("as told")
         await until(lambda: is_back(node))
         assert not damaged
         assert "index" in report_of(node, 0).repairs

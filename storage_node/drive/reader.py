@@ -1,0 +1,116 @@
+"""Reads shards from a drive: inline if they are in the page cache, otherwise in a thread."""
+
+import os
+from collections.abc import Callable
+from typing import TypeVar
+
+from storage_node.drive.counters import DriveCounters
+from storage_node.drive.health import DriveHealth
+from storage_node.drive.segments import segment_path
+from storage_node.formats.layout import file_path
+from storage_node.index.index import IndexEntry
+from storage_node.index.shard_location import Pread, locate_span, read_envelope
+from storage_node.interface import Buffer, ShardId
+from storage_node.io.blocking_calls import BlockingCalls
+from storage_node.io.fd_cache import FdCache
+from storage_node.io.files import FileLayer
+
+T = TypeVar("T")
+
+OPEN_FILES_MAX = 64
+INLINE_READ_SIZE_BYTES_MAX = 256 << 10
+"""The largest cached read that runs on the event loop, which is faster than using a thread."""
+
+
+class ShardReader:
+    """Reads the shards of one drive. Reads raise OSError and ShardMismatch."""
+
+    def __init__(
+        self,
+        files: FileLayer,
+        root: str,
+        health: DriveHealth,
+        counters: DriveCounters,
+        calls: BlockingCalls,
+        close_fd: Callable[[int], None],
+    ) -> None:
+        """Give `calls` its own threads, so that writes do not wait behind queued reads."""
+        self._files = files
+        self._root = root
+        self._health = health
+        self._counters = counters
+        self._calls = calls
+        self._close_fd = close_fd
+        self._is_closed = False
+        self.fds = FdCache(files, OPEN_FILES_MAX, close=close_fd)
+        """The cached descriptors. Code that replaces or removes a file must drop its path."""
+
+    def path_of(self, shard: ShardId, entry: IndexEntry) -> str:
+        """Return the path of the segment or file that holds a shard."""
+        if entry.segment:
+            return segment_path(self._root, entry.segment)
+        return file_path(self._root, shard)
+
+    async def read(self, shard: ShardId, entry: IndexEntry, offset: int, length: int) -> Buffer:
+        """Read a byte range of a shard. Raises FileNotFoundError if its file was removed."""
+        span = locate_span(self.path_of(shard, entry), shard, entry, offset, length)
+        self._counters.gets += 1
+        self._counters.read_bytes += span.length
+        return await self._read_file(span.path, span.read)
+
+    def try_read(
+        self, shard: ShardId, entry: IndexEntry, offset: int, length: int
+    ) -> Buffer | None:
+        """Read a byte range of a shard from the page cache, or return None if that would block."""
+        span = locate_span(self.path_of(shard, entry), shard, entry, offset, length)
+        data = self._read_cached(span.path, span.read)
+        if data is not None:
+            self._counters.gets += 1
+            self._counters.read_bytes += span.length
+        return data
+
+    async def read_envelope(self, shard: ShardId, entry: IndexEntry) -> bytes:
+        """Read a shard's envelope and verify its checksum."""
+        return await self._read_file(
+            self.path_of(shard, entry), lambda pread: read_envelope(shard, entry, pread)
+        )
+
+    def close(self) -> None:
+        self._is_closed = True
+        self.fds.close()
+
+    async def _read_file(self, path: str, read: Callable[[Pread], T | None]) -> T:
+        cached = self._read_cached(path, read)
+        if cached is not None:
+            return cached
+        files, drop_count = self._files, self.fds.drop_count
+
+        def work() -> tuple[int, T]:
+            fd = files.open(path, os.O_RDONLY)
+            try:
+                result = read(lambda length, at: files.pread(fd, length, at))
+                assert result is not None, "a blocking read always returns data"
+                return fd, result
+            except BaseException:
+                files.close(fd)
+                raise
+
+        fd, data = await self._calls("a read", work, lambda late: self._close_fd(late[0]))
+        # Do not cache a descriptor of a replaced file, or of a disk that may be unmounted.
+        if self._health.has_failed or self._is_closed or self.fds.drop_count != drop_count:
+            self._close_fd(fd)
+        else:
+            self.fds.add(path, fd)
+        return data
+
+    def _read_cached(self, path: str, read: Callable[[Pread], T]) -> T | None:
+        fd = self.fds.get(path)
+        if fd < 0:
+            return None
+
+        def pread(length: int, at: int) -> Buffer | None:
+            if length > INLINE_READ_SIZE_BYTES_MAX:
+                return None
+            return self._files.pread_cached(fd, length, at)
+
+        return read(pread)

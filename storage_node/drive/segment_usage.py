@@ -1,0 +1,90 @@
+"""Accounts for the live and dead bytes in a drive's segments, for compaction and the index."""
+
+from dataclasses import dataclass
+
+from storage_node.formats.segment_record import SEGMENT_HEADER_SIZE_BYTES
+from storage_node.index.index import CONDEMNED, SegmentStats
+
+_EMPTY = SegmentStats(0, 0)
+
+
+@dataclass(slots=True)
+class LogFloor:
+    """The revision up to which a snapshot covers the metadata log on the drives.
+
+    Older log records are dead. `covered` is None if there is no log, as on a cluster's node.
+    """
+
+    covered: int | None = None
+
+
+class SegmentUsage:
+    """The statistics of one drive's segments, and which of them the index has yet to store."""
+
+    def __init__(self, stats: dict[int, SegmentStats], log_floor: LogFloor) -> None:
+        self.stats = stats
+        self.log_floor = log_floor
+        self.changed: set[int] = set()
+        self._dropped: list[int] = []
+        self._log_records: dict[int, tuple[int, int]] = {}
+        """The size and last revision of the log records that this process appended, by segment."""
+        self._copied_tombstones: dict[int, tuple[int, int]] = {}
+        """The size and newest target segment of the tombstones that compaction copied."""
+
+    def update(self, segment: int, scanned: int = 0, dead: int = 0) -> None:
+        """Advance a segment's indexed offset to `scanned`, and add `dead` to its dead bytes."""
+        old_scanned, old_dead = self.stats.get(segment, _EMPTY)
+        self.stats[segment] = SegmentStats(max(old_scanned, scanned), old_dead + dead)
+        self.changed.add(segment)
+
+    def add_log_record(self, segment: int, size_bytes: int, revision: int) -> None:
+        """Count a metadata log record as live until a snapshot covers `revision`."""
+        size, last_revision = self._log_records.get(segment, (0, 0))
+        self._log_records[segment] = size + size_bytes, max(last_revision, revision)
+
+    def add_copied_tombstone(self, segment: int, size_bytes: int, target_segment: int) -> None:
+        """Count a copied tombstone as live while segments up to `target_segment` exist."""
+        size, newest = self._copied_tombstones.get(segment, (0, 0))
+        self._copied_tombstones[segment] = size + size_bytes, max(newest, target_segment)
+
+    def reclaimable_bytes(self, segment: int) -> int:
+        """Return the number of bytes that compacting a segment would free.
+
+        Log records and copied tombstones count only once they are obsolete. Otherwise compaction
+        would copy them over and over.
+        """
+        dead = self.stats[segment].dead_bytes
+        tombstone_bytes, newest_target = self._copied_tombstones.get(segment, (0, 0))
+        if tombstone_bytes and min(self.stats) <= newest_target:
+            dead -= tombstone_bytes
+        log_bytes, revision = self._log_records.get(segment, (0, 0))
+        covered = self.log_floor.covered
+        return dead if covered is None or revision < covered else dead - log_bytes
+
+    def acknowledged_end(self, segment: int) -> int:
+        """Return the offset at which a segment's acknowledged records end."""
+        return max(self.stats.get(segment, _EMPTY).scanned, SEGMENT_HEADER_SIZE_BYTES)
+
+    def condemn(self, segment: int) -> None:
+        """Mark a segment as fully copied, so that the next start removes it after a crash."""
+        self.stats[segment] = SegmentStats(self.stats[segment].scanned, CONDEMNED)
+        self.changed.add(segment)
+
+    def drop(self, segment: int) -> None:
+        """Forget a segment whose file was removed."""
+        self._log_records.pop(segment, None)
+        self._copied_tombstones.pop(segment, None)
+        self.stats.pop(segment, None)
+        self.changed.discard(segment)
+        self._dropped.append(segment)
+
+    def take_changes(self) -> tuple[dict[int, SegmentStats], list[int]]:
+        """Return and clear the changed statistics and dropped segments, for a write-back."""
+        changes = {s: self.stats[s] for s in self.changed if s in self.stats}, self._dropped
+        self.changed, self._dropped = set(), []
+        return changes
+
+    def restore_changes(self, stats: dict[int, SegmentStats], dropped: list[int]) -> None:
+        """Undo `take_changes` after a failed write-back."""
+        self.changed.update(stats)
+        self._dropped = dropped + self._dropped
