@@ -36,7 +36,7 @@ except ImportError:  # an earlier tree
 import storage_node.io.flush as flush, storage_node.node as node
 
 SECONDS = {seconds}
-commit, flush_one = metastore._commit, flush._flush_one
+commit, flush_one = metastore.commit, flush._flush_one
 
 def slow_commit(connection):
     if connection.execute("PRAGMA synchronous").fetchone()[0] == 2:  # FULL: SQLite flushes
@@ -47,7 +47,7 @@ def slow_flush(files, fd, whole):
     time.sleep(SECONDS)
     return flush_one(files, fd, whole)
 
-metastore._commit, flush._flush_one = slow_commit, slow_flush
+metastore.commit, flush._flush_one = slow_commit, slow_flush
 node.open_flusher = flush.ThreadFlusher
 """
 """Loaded by every process of the store: what a flush takes is not left to the disk."""

@@ -24,6 +24,7 @@ from placement.metastore.commit_log import AttachedShardsLost, TermId
 from placement.metastore.interface import DeleteRange, Operation, Put, Txn, TxnResult
 from placement.metastore.sqlite.draft import MetadataDraft
 from placement.metastore.sqlite.log_state import LogPosition
+from placement.metastore.sqlite.log_writer import LogMode
 from placement.metastore.sqlite.store import SqliteOwner
 from placement.runtime.clock import SystemClock
 from placement.runtime.cpu_pressure import no_cpu_pressure
@@ -226,14 +227,14 @@ class World:
         left = self.left or self.saved()
         self.left = None
         await self.owner._leases.close()
-        self.owner._break("dead")
-        self.owner._checkpoints.close()
-        self.owner._disk.close()
-        self.owner._reads.close()
-        self.owner._connection.close()
+        self.owner._stop("dead")
+        self.owner._checkpointer.close()
+        self.owner._database.disk_thread.close()
+        self.owner._database.reader.close()
+        self.owner._database.connection.close()
         import os
 
-        os.close(self.owner._lock)
+        os.close(self.owner._database.lock)
         self.node._committer._task.cancel()
         await asyncio.sleep(0)
         for place in self.node._supervisor._drive_slots:
@@ -251,7 +252,7 @@ class World:
         self.boot = 1
         await self.open(operations)
         await self.work()
-        was_flushed = self.owner._is_behind
+        was_flushed = self.owner._log_writer.mode is LogMode.BEHIND
         await self.die()
         self.files.crash()
         if not was_flushed:
@@ -270,7 +271,7 @@ class World:
 
     def _fill(self) -> None:
         """Of four drives two may be away, full, or lack something."""
-        log = self.owner._log
+        log = self.owner._log_writer.log
         assert isinstance(log, MetadataLog)
         log.copies = self.random.choice((COPIES, DRIVES))
         others = sorted(set(ROOTS) - self.lacking - self.files.away)
@@ -376,7 +377,7 @@ class World:
         else:
             if kind == "power" and not self.files.is_dark:
                 self._darken()
-            is_behind = self.owner._is_behind
+            is_behind = self.owner._log_writer.mode is LogMode.BEHIND
             await self.die()
             if kind == "power" or self.files.is_dark:
                 self.files.crash()
@@ -416,7 +417,7 @@ class World:
                 for _ in range(3):
                     await self.node.run_maintenance()
                 await self.work()
-                if not self.owner._is_behind:
+                if self.owner._log_writer.mode is not LogMode.BEHIND:
                     self.lacking = set()
         self.files.operations_left = None
         await self.end_and_start()

@@ -11,8 +11,8 @@ import pytest
 from placement.errors import MetastoreUnavailable
 from placement.metastore.commit_log import LogRecord
 from placement.metastore.interface import KeyValue, Put, Txn
-from placement.metastore.sqlite import store as sqlite
 from placement.metastore.sqlite.log_state import LogState
+from placement.metastore.sqlite.log_writer import DriveLogWriter
 from storage_node.drive.committer import Committer
 from storage_node.metadata_log import log as metadata_log
 from storage_node.metadata_log import recovery as log_recovery
@@ -92,7 +92,7 @@ def test_what_the_drives_have_and_sqlite_refuses_never_happened(tmp_path: Path) 
         world = World(tmp_path, 1)
         await world.open()
         owner = world.owner
-        owner._connection = FailingConnection(owner._connection, "UPDATE meta")  # type: ignore[assignment]
+        owner._database.connection = FailingConnection(owner._database.connection, "UPDATE meta")  # type: ignore[assignment]
         with pytest.raises(MetastoreUnavailable):
             await owner.txn(Txn((), (Put(b"refused", b""),)))
         await owner.txn(Txn((), (Put(b"taken", b""),)))
@@ -115,7 +115,7 @@ def test_what_a_start_changes_outlives_the_torn_batch_before_it(tmp_path: Path) 
         world = World(tmp_path, 1)
         await world.open()
         await world.owner.txn(Txn((), (Put(b"before", b""),)))
-        revision, place = world.owner.revision, world.owner._use.place
+        revision, place = world.owner.revision, world.owner._database.log_state.place
         torn = KeyValue(b"torn", b"", revision + 1, revision + 1, 1)
         world.node.leaving = frozenset(world.ids[number] for number in range(3))
         told: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
@@ -169,7 +169,7 @@ def blobs_are_not_looked_for(patch: Patch) -> None:
 
 def nothing_is_taken_back(patch: Patch) -> None:
     """A batch one of whose shards failed stays in the log."""
-    patch.setattr(sqlite.SqliteOwner, "_take_back", lambda self, then: then())
+    patch.setattr(DriveLogWriter, "void_last_record", lambda self, revision, then: then())
 
 
 def one_copy(patch: Patch) -> None:

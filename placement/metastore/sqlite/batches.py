@@ -1,6 +1,7 @@
-"""Selects the queued transactions that go into the next batch of the embedded metastore."""
+"""The transaction queue of the embedded metastore, and the batches that are taken from it."""
 
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from placement.metastore.commit_log import AttachedShards
@@ -32,9 +33,26 @@ class QueuedTxn(NamedTuple):
 class AppliedTxn(NamedTuple):
     """A transaction that was applied in the current batch but is not committed yet."""
 
-    member: QueuedTxn
+    txn: QueuedTxn
     result: object
     has_changed: bool
+
+
+@dataclass(slots=True)
+class Batch:
+    """The transactions that are committed together, and the progress of their commit."""
+
+    txns: list[QueuedTxn]
+    applied: list[AppliedTxn] = field(default_factory=list)
+    has_record: bool = False
+    """Whether the batch has a log record. It has one if it changes keys and the store has a log."""
+    needs_write: bool = True
+    write_error: BaseException | None = None
+    started_at: float = 0.0
+
+    def required_shards(self) -> list[AttachedShards]:
+        """Return the attached shards that the batch's changes refer to."""
+        return [txn.cargo for txn, _, changed in self.applied if changed and txn.cargo is not None]
 
 
 def count_client_txns(waiting: list[QueuedTxn]) -> int:
@@ -42,12 +60,42 @@ def count_client_txns(waiting: list[QueuedTxn]) -> int:
     return len(waiting) - sum([txn.is_background for txn in waiting])
 
 
-def split_next_batch(waiting: list[QueuedTxn]) -> tuple[list[QueuedTxn], list[QueuedTxn]]:
-    """Split the queue into the next batch and the transactions that keep waiting."""
-    duties = [txn for txn in waiting if txn.is_background]
-    allowed = max(BACKGROUND_TXNS_MIN, 2 * (len(waiting) - len(duties)))
-    if len(duties) <= allowed:
-        return waiting[:BATCH_MAX], waiting[BATCH_MAX:]
-    clients = [txn for txn in waiting if not txn.is_background]
-    batch = clients[:BATCH_MAX] + duties[:allowed]
-    return batch, clients[BATCH_MAX:] + duties[allowed:]
+class TxnQueue:
+    """The transactions that are waiting for a batch."""
+
+    def __init__(self) -> None:
+        self.waiting: list[QueuedTxn] = []
+        self.cargo_bytes = 0
+        """The size of the shards attached to waiting transactions and to the open batch."""
+
+    def add(self, txn: QueuedTxn) -> None:
+        self.waiting.append(txn)
+        if txn.cargo is not None:
+            self.cargo_bytes += txn.cargo.size_bytes
+
+    def take_batch(self) -> list[QueuedTxn]:
+        """Remove and return the next batch, limiting its share of background transactions."""
+        waiting = self.waiting
+        background = [txn for txn in waiting if txn.is_background]
+        allowed = max(BACKGROUND_TXNS_MIN, 2 * (len(waiting) - len(background)))
+        if len(background) <= allowed:
+            self.waiting = waiting[BATCH_MAX:]
+            return waiting[:BATCH_MAX]
+        clients = [txn for txn in waiting if not txn.is_background]
+        self.waiting = clients[BATCH_MAX:] + background[allowed:]
+        return clients[:BATCH_MAX] + background[:allowed]
+
+    def put_back(self, txns: list[QueuedTxn]) -> None:
+        """Return transactions to the front of the queue."""
+        self.waiting[:0] = txns
+
+    def drop_abandoned(self, txns: list[QueuedTxn]) -> list[QueuedTxn]:
+        """Return the transactions whose callers are still waiting, and release the others."""
+        active = [txn for txn in txns if not txn.promise.done()]
+        if len(active) < len(txns):
+            self.release_cargo([txn for txn in txns if txn.promise.done()])
+        return active
+
+    def release_cargo(self, txns: list[QueuedTxn]) -> None:
+        """Stop counting the attached shards of finished transactions."""
+        self.cargo_bytes -= sum([txn.cargo.size_bytes for txn in txns if txn.cargo is not None])

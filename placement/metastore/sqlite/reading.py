@@ -1,7 +1,7 @@
 """Reads committed metadata from the SQLite file, in any process.
 
-Every read ends its transaction before it returns, so no snapshot outlives a call. The owner commits
-a transaction only when it is durable, so readers never see data that could be lost.
+Every read ends its transaction before it returns, so no snapshot outlives a call. A transaction
+becomes visible only once it is durable, so readers never see data that could be lost.
 """
 
 import contextlib

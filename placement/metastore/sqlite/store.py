@@ -6,7 +6,6 @@ As in etcd, lease timers restart when the store is opened. Revisions from before
 
 import asyncio
 import logging
-import os
 import sqlite3
 from collections.abc import AsyncIterator, Callable, Sequence
 
@@ -23,17 +22,20 @@ from placement.metastore.interface import (
     TxnResult,
     WatchBatch,
 )
-from placement.metastore.leases import LEASES_MAX, clamp_ttl
+from placement.metastore.leases import LEASES_MAX, Leases, clamp_ttl
 from placement.metastore.sqlite.check import CHECK_TIME_SHARE
-from placement.metastore.sqlite.commits import CARGO_SIZE_BYTES_MAX, GroupCommit
+from placement.metastore.sqlite.commits import GroupCommit, poll_while
 from placement.metastore.sqlite.damage import has_damage_marker, note_damage
+from placement.metastore.sqlite.database import OwnedDatabase
 from placement.metastore.sqlite.file import SpaceUsage, TxnPromise, measure_space
-from placement.metastore.sqlite.reserve import RESERVE_SIZE_BYTES, SCARCE_SIZE_BYTES
 from placement.metastore.sqlite.tables import delete_lease, put_lease
 from placement.metastore.transactions import check_revision, check_txn, end_lease
-from placement.runtime.clock import Clock, Randomness
+from placement.runtime.clock import Clock, Randomness, SystemRandomness
 
 _logger = logging.getLogger("ostraka.metadata")
+
+CARGO_SIZE_BYTES_MAX = 128 << 20
+"""The most shard bytes that may wait in memory for their transactions."""
 
 
 class SqliteOwner(GroupCommit):
@@ -50,31 +52,34 @@ class SqliteOwner(GroupCommit):
         randomness: Randomness | None = None,
         report_progress: Callable[[str], None] = _logger.info,
     ) -> None:
-        super().__init__(
-            path,
-            clock,
-            cluster_id=cluster_id,
-            randomness=randomness,
-            report_progress=report_progress,
-        )
+        """Open or create the file. See `OwnedDatabase` for the arguments and errors."""
+        database = OwnedDatabase(path, cluster_id, clock, report_progress)
+        self._leases = Leases(clock, randomness or SystemRandomness())
+        super().__init__(database, self._leases)
+        self._reader = database.reader
+        self.cluster_id = database.initial_header.cluster_id
+        self.has_lost_commits = database.has_lost_commits
+        """Whether durable commits were lost, because SQLite's WAL was damaged beyond repair."""
+        self.is_starting = False
+        """If set, writes are accepted even on a full disk until `use_log` is called."""
         self._leases.watch(self._expire)
 
     async def get_many(self, keys: Sequence[bytes]) -> tuple[KeyValue | None, ...]:
-        return self._reads.get_many(keys)
+        return self._reader.get_many(keys)
 
     def get_guarded_now(self, key: bytes, guard: bytes) -> GuardedValue:
         """Read a key together with the revision of the key `guard`, synchronously."""
-        return self._reads.get_guarded(key, guard)
+        return self._reader.get_guarded(key, guard)
 
     def scan_guarded_now(self, key: bytes, end: bytes, limit: int, guard: bytes) -> GuardedScan:
         """Read a key range together with the revision of the key `guard`, synchronously."""
-        return self._reads.scan_guarded(key, end, limit, guard)
+        return self._reader.scan_guarded(key, end, limit, guard)
 
     async def range(self, request: Range) -> RangeResult:
-        return self._reads.read((request,), self._history)[0]
+        return self._reader.read((request,), self._state.history)[0]
 
     async def read(self, requests: Sequence[Range]) -> tuple[RangeResult, ...]:
-        return self._reads.read(requests, self._history)
+        return self._reader.read(requests, self._state.history)
 
     async def txn(self, txn: Txn) -> TxnResult:
         return await self.submit(txn)
@@ -98,7 +103,7 @@ class SqliteOwner(GroupCommit):
         """Queue a transaction and deliver its result or rejection to `promise`.
 
         `cargo` is allowed if `takes_cargo` is true, and is flushed with the transaction. If it is
-        not stored, the promise gets CargoLost. `is_background` means that no client waits for the
+        not stored, the promise gets AttachedShardsLost. `is_background` means that no client waits for the
         result, so batches do not wait for a follow-up.
         """
         try:
@@ -106,28 +111,29 @@ class SqliteOwner(GroupCommit):
         except (PlacementError, ValueError) as error:
             promise.set_exception(error)
             return
-        if not (self.is_starting or self._room.accepts(txn)):
+        is_exempt = self.is_starting and self._log_writer.log is None
+        if not (is_exempt or self._database.disk_space.accepts(txn)):
             promise.set_exception(
                 MetastoreFull("the metadata disk is full: only deletes are accepted")
             )
             return
-        self._enqueue(txn, promise, cargo, is_duty=is_background)
+        self._enqueue(txn, promise, cargo, is_background=is_background)
 
     @property
     def keeps_log(self) -> bool:
         """Return whether the store has a log on its drives."""
-        return self._use.has_log
+        return self._database.log_state.has_log
 
     def unconfirmed_blobs(self) -> set[bytes]:
         """Return the blobs of the last batches before a crash, whose shards may be incomplete. Call
         this before `use_log`.
         """
-        return {blob for record in self._use.read_backlog() for blob in record.needs}
+        return {blob for record in self._database.log_state.read_backlog() for blob in record.needs}
 
     @property
     def takes_cargo(self) -> bool:
         """Return whether shards can currently be flushed together with transactions."""
-        return self._log is not None and self._cargo_bytes < CARGO_SIZE_BYTES_MAX
+        return self._log_writer.log is not None and self._queue.cargo_bytes < CARGO_SIZE_BYTES_MAX
 
     def watch(
         self,
@@ -137,7 +143,7 @@ class SqliteOwner(GroupCommit):
         start_revision: int = 0,
         previous: bool = False,
     ) -> AsyncIterator[WatchBatch]:
-        return self._watches.watch(key, range_end, start_revision, previous=previous)
+        return self._state.watches.watch(key, range_end, start_revision, previous=previous)
 
     async def lease_grant(self, ttl_seconds: int) -> int:
         if len(self._leases) >= LEASES_MAX:
@@ -145,8 +151,8 @@ class SqliteOwner(GroupCommit):
         lease, ttl_seconds = self._leases.new_id(), clamp_ttl(ttl_seconds)
 
         def grant(revision: int) -> tuple[None, list[Change]]:
-            put_lease(self._connection, lease, ttl_seconds)
-            self._use.leases.append((lease, ttl_seconds))
+            put_lease(self._database.connection, lease, ttl_seconds)
+            self._database.log_state.leases.append((lease, ttl_seconds))
             return None, []
 
         await self._run(grant)
@@ -161,55 +167,50 @@ class SqliteOwner(GroupCommit):
         def revoke(revision: int) -> tuple[None, list[Change]]:
             if not self._leases.remove(lease):
                 raise LeaseNotFound(f"lease {lease} has expired or does not exist")
-            delete_lease(self._connection, lease)
-            self._use.leases.append((lease, 0))
-            return None, end_lease(self._space, lease, revision)
+            delete_lease(self._database.connection, lease)
+            self._database.log_state.leases.append((lease, 0))
+            return None, end_lease(self._state.keys, lease, revision)
 
         await self._run(revoke)
 
     async def compact(self, revision: int) -> None:
-        check_revision(self._history, revision, self._watches.revision)
-        self._history.compact(revision)
+        check_revision(self._state.history, revision, self.revision)
+        self._state.history.compact(revision)
 
     async def verify(self, *, afresh: bool = False, share: float = CHECK_TIME_SHARE) -> None:
         """Verify the checksums of all keys, using at most `share` of the event loop's time."""
         try:
-            await self._rows.verify(share, afresh=afresh)
+            await self._state.rows.verify(share, afresh=afresh)
         except sqlite3.Error as error:
-            note_damage(self._path, error)
+            note_damage(self._database.path, error)
             self.stop_if_damaged()
             raise MetastoreUnavailable(f"cannot read metadata: {error}") from error
 
     async def close(self) -> None:
         """Commit the queued transactions, then close the file."""
-        if self._disk.closed:
+        if self._database.disk_thread.closed:
             return
         await self._leases.close()
-        while (self._waiting or self._committing) and self._broken is None:  # noqa: ASYNC110
-            await asyncio.sleep(0.001)
-        self._break("closed")
+        await poll_while(lambda: self._has_work and self._stop_reason is None)
+        self._stop("closed")
         _logger.info("%d transactions in %d commits", self.transactions, self.batches)
-        self._checkpoints.close()
-        self._disk.close()
-        self._reads.close()
-        self._connection.close()
-        # Reserve even when space is low, because other programs may fill the disk before the next
-        # start.
-        self._room.reserve.make(room_bytes=RESERVE_SIZE_BYTES + SCARCE_SIZE_BYTES)
-        os.close(self._lock)
+        self._checkpointer.close()
+        self._database.close()
 
     def stop_if_damaged(self) -> None:
         """Stop the store if a reader marked its file as damaged or the file is missing. The next
         start rebuilds the file.
         """
-        if self._broken is None and (
-            has_damage_marker(self._path) or not self._reads.is_current_file
+        if self._stop_reason is None and (
+            has_damage_marker(self._database.path) or not self._reader.is_current_file
         ):
-            self._break("the metadata file is damaged")
+            self._stop("the metadata file is damaged")
 
     def space_usage(self) -> SpaceUsage:
         """Return the disk usage of the metadata file. Raises MetastoreUnavailable."""
-        return measure_space(self._path, self._reads.used_bytes(), full=self._room.is_scarce)
+        return measure_space(
+            self._database.path, self._reader.used_bytes(), full=self._database.disk_space.is_scarce
+        )
 
     async def _expire(self, lease: int) -> None:
         try:

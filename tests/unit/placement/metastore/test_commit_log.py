@@ -187,11 +187,11 @@ def test_drives_that_refuse_the_log_are_not_sent_all_of_it_again_and_again(tmp_p
         log.drives = 0
         for number in range(20):
             await owner.txn(Txn((), (Put(b"%d" % number, b""),)))
-        owner._log = full = Refusing()
+        owner._log_writer.log = full = Refusing()
         await owner.txn(Txn((), (Put(b"more", b""),)))
         again, new = full.records
         assert again.after < new.before
-        owner._log, owner._log_rests_until = log, 0.0
+        owner._log_writer.log, owner._log_writer._retry_at = log, 0.0
         log.drives, log.records = 1, []
         await owner.txn(Txn((), (Put(b"last", b""),)))
         assert revisions(log.records, again.before) == list(range(again.after, owner.revision + 1))
@@ -207,7 +207,7 @@ def test_a_file_that_cannot_tell_what_the_drives_lack_is_given_up(tmp_path: Path
         await owner.use_log(log, TermId(1, 5))
         log.drives = 0
         await owner.txn(Txn((), (Put(b"k", b""),)))
-        owner._connection.execute("UPDATE unlogged SET record = x'00'")
+        owner._database.connection.execute("UPDATE unlogged SET record = x'00'")
         log.drives = 1
         with pytest.raises(MetastoreUnavailable):
             await asyncio.wait_for(owner.txn(Txn((), (Put(b"l", b""),))), 5)
@@ -243,13 +243,13 @@ def test_a_full_disk_when_drives_come_back_stops_nothing(tmp_path: Path) -> None
         log.drives = 0
         await owner.txn(Txn((), (Put(b"k", b""),)))
         log.drives = 1
-        real = owner._use._connection
-        owner._use._connection = Full(real)  # type: ignore[assignment]
+        real = owner._database.log_state._connection
+        owner._database.log_state._connection = Full(real)  # type: ignore[assignment]
         await owner.txn(Txn((), (DeleteRange(b"k"),)))
-        assert list(owner._use.read_backlog())
-        owner._use._connection, owner._log_rests_until = real, 0.0
+        assert list(owner._database.log_state.read_backlog())
+        owner._database.log_state._connection, owner._log_writer._retry_at = real, 0.0
         await owner.txn(Txn((), (DeleteRange(b"l"), Put(b"m", b""))))
-        assert not list(owner._use.read_backlog())
+        assert not list(owner._database.log_state.read_backlog())
         await owner.close()
 
     asyncio.run(scene())

@@ -74,7 +74,7 @@ def test_a_watcher_that_leaves_is_forgotten_and_nonsense_is_refused() -> None:
         client = await RpcClient.connect(socket, name="gateway")
         store = EmbeddedMetastore(path, client)
         await anext(store.watch(b"k"))
-        assert len(owner._watches._watches) == 1
+        assert len(owner._state.watches._watches) == 1
         for verb in Verb:
             if verb is not Verb.WATCH:
                 with pytest.raises(RemoteError):
@@ -83,7 +83,7 @@ def test_a_watcher_that_leaves_is_forgotten_and_nonsense_is_refused() -> None:
             await store.txn(Txn(success=(Put(b"k", bytes(20 << 20)),)))
         await client.close()
         async with asyncio.timeout(5):
-            while owner._watches._watches:  # noqa: ASYNC110 — a test may poll
+            while owner._state.watches._watches:  # noqa: ASYNC110 — a test may poll
                 await asyncio.sleep(0.01)
         await store.close()
         await server.close(drain_seconds=0)

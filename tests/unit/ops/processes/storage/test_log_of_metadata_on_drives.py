@@ -245,7 +245,7 @@ def test_a_file_whose_checkpoint_was_interrupted_is_whole(store: Store) -> None:
             before = len(store.saved()[0])
             for number in range(20):
                 await owner.txn(Txn((), (Put(b"k%d" % number, bytes(4000)),)))
-            checkpoint(owner._connection)
+            checkpoint(owner._database.connection)
             main, own_log = store.saved()
             revision = owner.revision
             await owner.close()
@@ -331,14 +331,14 @@ def test_what_a_copy_has_is_not_kept_for_drives_that_are_away(tmp_path: Path) ->
             for number in range(300):
                 await owner.txn(Txn((), (Put(b"k%d" % number, b""),)))
             await owner.trim_backlog(250)
-            kept = list(owner._use.read_backlog())
+            kept = list(owner._database.log_state.read_backlog())
             assert (kept[0].before, kept[-1].after) == (250, 301)
             await owner.close()
         os.rename(store.roots[1] + ".away", store.roots[1])
         async with store.served() as log:
             owner = SqliteOwner(store.path, SystemClock(), cluster_id=CLUSTER)
             await owner.use_log(log, TermId(1, 5))
-            assert not list(owner._use.read_backlog())
+            assert not list(owner._database.log_state.read_backlog())
             await owner.close()
         os.rename(store.roots[0], store.roots[0] + ".away")
         place = TermId(1, 0)
@@ -368,7 +368,7 @@ def test_nobody_waits_for_a_commit_while_it_is_looked_what_a_copy_has(
             owner = SqliteOwner(store.path, SystemClock(), cluster_id=CLUSTER)
             await owner.use_log(log, TermId(1, 5))
             with monkeypatch.context() as patch:
-                patch.setattr(sqlite_commits, "_commit", slowly)
+                patch.setattr(sqlite_commits, "commit", slowly)
                 written = owner.submit(Txn((), (Put(b"k", b""),)))
                 await asyncio.sleep(0.1)
                 began = time.monotonic()

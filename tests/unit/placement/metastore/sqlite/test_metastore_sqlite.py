@@ -184,7 +184,7 @@ def test_a_failed_commit_fails_its_whole_group_and_all_that_follow(path: str) ->
         await store.txn(Txn(success=(Put(b"k", b"1"),)))
         watch = store.watch(b"k")
         await anext(watch)
-        store._connection = FailingConnection(store._connection, "COMMIT")  # type: ignore[assignment]
+        store._database.connection = FailingConnection(store._database.connection, "COMMIT")  # type: ignore[assignment]
         group = [store.submit(Txn(success=(Put(b"k%d" % i, b""),))) for i in range(3)]
         for failed in await asyncio.gather(*group, return_exceptions=True):
             assert isinstance(failed, OutcomeUnknown)
@@ -204,7 +204,7 @@ def test_a_batch_that_cannot_be_applied_is_taken_back_and_the_store_goes_on(path
     async def scene() -> None:
         store = SqliteOwner(path, SystemClock())
         first = await store.txn(Txn(success=(Put(b"k", b"1"),)))
-        store._connection = FailingConnection(store._connection, "UPDATE meta")  # type: ignore[assignment]
+        store._database.connection = FailingConnection(store._database.connection, "UPDATE meta")  # type: ignore[assignment]
         with pytest.raises(MetastoreUnavailable) as caught:
             await store.txn(Txn(success=(Put(b"k", b"2"),)))
         assert not isinstance(caught.value, OutcomeUnknown)
@@ -351,7 +351,7 @@ def test_a_full_disk_refuses_writes_and_they_succeed_again_with_space(path: str)
         owner = SqliteOwner(path, SystemClock(), cluster_id=bytes(16))
         try:
             kept = await owner.txn(Txn((), (Put(b"kept", b"1"),)))
-            real = owner._disk.run
+            real = owner._database.disk_thread.run
             full: list[str] = ["COMMIT"]
 
             def run(
@@ -364,7 +364,7 @@ def test_a_full_disk_refuses_writes_and_they_succeed_again_with_space(path: str)
                 else:
                     real(job, done)
 
-            owner._disk.run = run  # type: ignore[method-assign]
+            owner._database.disk_thread.run = run  # type: ignore[method-assign]
             for _ in range(3):
                 with pytest.raises(MetastoreFull):
                     await owner.txn(Txn((), (Put(b"lost", b"1"),)))

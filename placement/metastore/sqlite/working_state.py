@@ -1,0 +1,101 @@
+"""The owner's in-memory view of the metadata, which runs ahead of the file during a batch."""
+
+from placement.errors import PlacementError
+from placement.metastore.history import History, Watches
+from placement.metastore.interface import Txn
+from placement.metastore.leases import Leases
+from placement.metastore.sqlite.batches import AppliedTxn, Batch, QueuedTxn
+from placement.metastore.sqlite.check import RowVerifier
+from placement.metastore.sqlite.database import OwnedDatabase
+from placement.metastore.sqlite.tables import SqliteSpace, read_leases
+from placement.metastore.transactions import execute, point_keys
+
+RECORD_SIZE_BYTES_MAX = 4 << 20
+"""The limit on the values in one batch and its log record. The last transaction may exceed it."""
+
+
+class WorkingState:
+    """Applies a batch of transactions tentatively, and then publishes or discards its changes.
+
+    `revision` includes the open batch, and `watches.revision` is the last durable revision. They
+    are equal between batches.
+    """
+
+    def __init__(self, database: OwnedDatabase, leases: Leases) -> None:
+        header = database.initial_header
+        leases.replace(database.initial_leases)
+        self._database = database
+        self.leases = leases
+        self.keys = SqliteSpace(database.connection, leases)
+        self.revision = header.revision
+        self.history = History(header.revision)
+        self.watches = Watches(self.history, header.revision)
+        self.rows = RowVerifier(database.path, header, lambda: self.watches.revision)
+
+    @property
+    def has_changes(self) -> bool:
+        """Return whether the open batch has changed any key."""
+        return self.revision != self.watches.revision
+
+    def apply(self, batch: Batch) -> list[QueuedTxn]:
+        """Begin an SQLite transaction and evaluate a batch's transactions in order.
+
+        Transactions beyond the size limit are removed from the batch and returned.
+        """
+        self._database.connection.execute("BEGIN IMMEDIATE")
+        txns, prefetched = batch.txns, []
+        for txn in txns:
+            if isinstance(txn.work, Txn):
+                prefetched += point_keys(txn.work)
+        self.keys.begin_journal()
+        self.keys.prefetch(prefetched)
+        for number, txn in enumerate(txns):
+            if self.keys.journal_size_bytes > RECORD_SIZE_BYTES_MAX:
+                batch.txns = txns[:number]
+                return txns[number:]
+            batch.applied.append(self._apply_one(txn))
+        return []
+
+    def _apply_one(self, txn: QueuedTxn) -> AppliedTxn:
+        result: object
+        try:
+            if isinstance(txn.work, Txn):
+                result, changes = execute(self.keys, self.history, txn.work, self.revision)
+            else:
+                result, changes = txn.work(self.revision)
+        except PlacementError as error:
+            return AppliedTxn(txn, error, has_changed=False)
+        if changes:
+            self.revision += 1
+            self.history.append(self.revision, changes)
+            self.rows.apply(changes)
+        return AppliedTxn(txn, result, bool(changes))
+
+    def write(self, batch: Batch) -> None:
+        """Write a batch's rows within the SQLite transaction, at most once. Raises sqlite3.Error."""
+        if not batch.needs_write:
+            return
+        batch.needs_write = False
+        self.keys.flush()
+        if self.has_changes:
+            self.rows.write(self._database.connection, self.revision)
+            self._database.log_state.write_term()
+
+    def publish(self, batch: Batch) -> None:
+        """Make a committed batch's revision the durable one, and notify watchers."""
+        self._database.log_state.on_commit(has_record=batch.has_record)
+        self.rows.commit()
+        self.watches.advance(self.revision)
+
+    def discard(self, batch: Batch) -> None:
+        """Undo a batch in memory and in SQLite. Raises sqlite3.Error."""
+        batch.needs_write = False
+        self.keys.forget()
+        self.rows.undo()
+        self.history.drop_after(self.watches.revision)
+        self.revision = self.watches.revision
+        self._database.log_state.leases = []
+        connection = self._database.connection
+        if connection.in_transaction:
+            connection.execute("ROLLBACK")
+        self.leases.replace(read_leases(connection))
