@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import AsyncExitStack
 from functools import cache
 from importlib.metadata import version
@@ -36,7 +36,12 @@ from storage_node.formats.segment_record import (
     shard_key,
 )
 from storage_node.formats.shard import ENVELOPE_SIZE_BYTES_MAX
-from storage_node.index.blob_lookup import LOOKUP_BLOBS_MAX, IndexRows, encode_key_ranges
+from storage_node.index.blob_lookup import (
+    LOOKUP_BLOBS_MAX,
+    BlobLookup,
+    IndexRows,
+    encode_key_ranges,
+)
 from storage_node.index.index import IndexDamaged, IndexEntry, decode_entry
 from storage_node.index.shard_location import ShardMismatch
 from storage_node.interface import (
@@ -557,30 +562,24 @@ class Node:
         self, drive_id: DriveId, after: ShardId | None, limit: int
     ) -> tuple[ShardInfo, ...]:
         """List a drive's shards in key order. Raises KeyError if the drive is offline."""
-        drive = self._drives[drive_id]
-        await drive.index_writer.write_back()
         key = b"" if after is None else shard_key(after.blob, after.index)
-        try:
-            rows = await drive.lookup.list_after(key, min(limit, LIST_LIMIT_MAX))
-        except IndexDamaged as error:
-            drive.health.handle_index_damage(error)
-            raise KeyError(drive_id) from error
-        return await self._describe_rows(drive, rows)
+        limit = min(limit, LIST_LIMIT_MAX)
+        return await self._list(drive_id, lambda lookup: lookup.list_after(key, limit))
 
     async def list_by_suffix(self, drive_id: DriveId, suffix: bytes) -> tuple[ShardInfo, ...]:
-        """List all shards on a drive whose blob id ends with `suffix`. Raises KeyError if the drive
-        is offline.
-        """
+        """List a drive's shards whose blob id ends with `suffix`. Raises KeyError if it is offline."""
+        return await self._list(drive_id, lambda lookup: lookup.find_by_suffix(suffix))
+
+    async def _list(
+        self, drive_id: DriveId, query: Callable[[BlobLookup], Awaitable[IndexRows]]
+    ) -> tuple[ShardInfo, ...]:
         drive = self._drives[drive_id]
         await drive.index_writer.write_back()
         try:
-            rows = await drive.lookup.find_by_suffix(suffix)
+            rows = await query(drive.lookup)
         except IndexDamaged as error:
             drive.health.handle_index_damage(error)
             raise KeyError(drive_id) from error
-        return await self._describe_rows(drive, rows)
-
-    async def _describe_rows(self, drive: Drive, rows: IndexRows) -> tuple[ShardInfo, ...]:
         results: list[ShardInfo] = []
         began = self._clock.monotonic()
         for number, (row_key, data) in enumerate(rows):
