@@ -12,7 +12,7 @@ shard without the metadata store: group, owner key, geometry and the original ob
 
 from collections.abc import Sequence
 from enum import Enum
-from typing import Final, Protocol
+from typing import Final, NotRequired, Protocol, TypedDict
 
 import msgspec
 
@@ -170,6 +170,20 @@ class DriveReport(msgspec.Struct, frozen=True, gc=False):
     """The number of the device that holds the drive, or 0 if unknown. Drives on one device fail
     together.
     """
+
+
+class NodeStats(TypedDict):
+    """A node's counters since it started. A cluster's node adds further keys for health checks."""
+
+    groups: int
+    group_parts: int
+    """The number of records in all commit groups."""
+    flush_seconds: float
+    staged: int
+    drives: dict[str, dict[str, float]]
+    """The fields of each drive's `DriveCounters`, by hexadecimal drive id."""
+    now_ms: NotRequired[int]
+    version: NotRequired[str]
 
 
 class NodeInterface(Protocol):

@@ -4,8 +4,6 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import AsyncExitStack
-from functools import cache
-from importlib.metadata import version
 from typing import Any, TypeVar
 
 import xxhash
@@ -50,6 +48,7 @@ from storage_node.interface import (
     CommitShard,
     DriveReport,
     GetShard,
+    NodeStats,
     Outcome,
     PutShard,
     ShardId,
@@ -60,6 +59,7 @@ from storage_node.io.files import FileLayer
 from storage_node.io.flush import Flusher, open_flusher
 from storage_node.io.flush_deadlines import DiskTimeouts, FlushWatchdog
 from storage_node.io.offload import Offload, ThreadOffload
+from storage_node.stats import collect_stats
 
 log = logging.getLogger("ostraka.node")
 
@@ -656,30 +656,9 @@ class Node:
     def reports(self) -> tuple[DriveReport, ...]:
         return self._supervisor.reports()
 
-    def stats(self) -> dict[str, Any]:
-        """Return the counters of the committer and of each drive. Drives are keyed by hexadecimal
-        id.
-        """
-        committer = self._committer
-        return {
-            "groups": committer.groups,
-            "group_parts": committer.records,
-            "flush_seconds": committer.flush_seconds,
-            "staged": self._stager.count,
-            "now_ms": self._clock.now_ms(),
-            "version": _version(),
-            "drives": {
-                drive.id.hex(): {
-                    name: getattr(drive.counters, name) for name in drive.counters.__slots__
-                }
-                for drive in self._drives.values()
-            },
-        }
-
-
-@cache
-def _version() -> str:
-    return version("ostraka")
+    def stats(self) -> NodeStats:
+        drives, now_ms = self._drives.values(), self._clock.now_ms()
+        return collect_stats(self._committer, drives, self._stager.count, now_ms)
 
 
 async def _classify_missing_shard(

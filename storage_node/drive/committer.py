@@ -266,7 +266,7 @@ class Committer:
             # Do not cancel the task on timeout: its thread cannot be interrupted.
             done, _ = await asyncio.wait((room,), timeout=self._room_seconds)
             if not done:
-                drive.health.fail("preparing a segment timed out")
+                drive.health.fail("preparing a segment stalled")
                 room.add_done_callback(_forget_result)
             else:
                 room.result()

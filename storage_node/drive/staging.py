@@ -314,7 +314,7 @@ class ShardStager:
             async with asyncio.timeout(REMOVAL_TIMEOUT_SECONDS):
                 await drive.index_writer.wait_for_removal(path)
         except TimeoutError:
-            drive.health.fail("removing an older file timed out")
+            drive.health.fail("removing an older file stalled")
             return Outcome.DRIVE_FAILED
         drive.reader.fds.drop(path)
         try:

@@ -59,7 +59,7 @@ class FlushGroup:
     def expire(self) -> None:
         """Fail all unfinished flushes, so that a stalled drive does not block the others."""
         for position in list(self._pending):
-            self.end(position, FlushTimeout(errno.ETIMEDOUT, "the flush timed out"))
+            self.end(position, FlushTimeout(errno.ETIMEDOUT, "the flush stalled"))
 
 
 class Flusher(Protocol):

@@ -1,7 +1,6 @@
 """The RPC client for a storage node."""
 
 from collections.abc import Sequence
-from typing import Any
 
 from placement.errors import CodedError, PeerUnavailable, ProtocolError
 from placement.ids import BlobId, DriveId
@@ -12,6 +11,7 @@ from storage_node.interface import (
     CommitShard,
     DriveReport,
     GetShard,
+    NodeStats,
     Outcome,
     PutShard,
     ShardHolder,
@@ -38,7 +38,7 @@ _read_reason: MessageDecoder[str] = MessageDecoder(str)
 _read_error_code = MessageDecoder[tuple[str, dict[str, int | str]]](
     tuple[str, dict[str, int | str]]
 )
-_read_counters: MessageDecoder[dict[str, Any]] = MessageDecoder(dict[str, Any])
+_read_counters: MessageDecoder[NodeStats] = MessageDecoder(dict)  # keeps unknown keys
 
 TIMEOUT_SECONDS = 30.0
 SLOW_TIMEOUT_SECONDS = 120.0
@@ -297,7 +297,7 @@ class NodeClient:
         reply = await self._call(NodeVerb.REPORTS, wire.encode(wire.REPORT_FIELDS_ADDED))
         return tuple([wire.report_from_wire(report) for report in _read_reports(reply.header)])
 
-    async def stats(self) -> dict[str, Any]:
+    async def stats(self) -> NodeStats:
         """Return the node's counters, for metrics."""
         return _read_counters((await self._call(NodeVerb.STATS, wire.encode(None))).header)
 

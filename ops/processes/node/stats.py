@@ -36,6 +36,6 @@ def stats_handler(node: Node) -> Callable[[Request], Awaitable[None]]:
             "clients": sorted(clients),
             "empty_directories": msgspec.to_builtins(empty),
         }
-        request.reply(wire.encode(node.stats() | details))
+        request.reply(wire.encode({**node.stats(), **details}))
 
     return handle
