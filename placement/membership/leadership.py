@@ -104,7 +104,7 @@ class Leadership:
         if stored is None or stored.lease != lease:
             return False
         if lease != self._lease:
-            return False  # The lease expired meanwhile, and the key expires with it.
+            return False  # The lease has just expired, and the key expires with it.
         self._held[job] = stored.mod_revision
         _log.info("%s leads %s", self._name, job)
         return True

@@ -411,7 +411,7 @@ class _Execution:
 
 
 def check_revision(history: History, requested: int, present: int) -> None:
-    """Raise Compacted if a revision is too old or lies in the future.
+    """Raise Compacted if a revision is too old or in the future.
 
     A future revision comes from another incarnation of the store. In both cases the caller must
     read the current state.

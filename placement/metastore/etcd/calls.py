@@ -1,12 +1,12 @@
-"""Unary gRPC calls over one HTTP/2 connection, at a fifth of grpcio's CPU cost.
+"""A minimal client for unary gRPC calls over one HTTP/2 connection.
 
-Only what is called all the time goes this way; streams, leases and passwords go by grpcio. A call is
-one joined write; the answer is put together from its frames. What HTTP/2 asks of a client is here:
-both windows of flow control, settings, pings, GOAWAY, resets.
+It exists because it uses less CPU than grpcio; decision 0015 has the measurements. Streams still
+use grpcio. A small request takes one write. The client implements flow control, settings, pings,
+GOAWAY and stream resets.
 
-Nobody cancels what etcd has begun, neither by a reset, nor by a deadline that etcd knows of, nor by
-hanging up: before its version 3.5.5 a member ends in a panic when a transaction that only reads is
-cancelled (etcd's issue 14110). Who gives up leaves; the answer comes, and is let fall.
+A request that has reached etcd is never cancelled, whether by a reset, a gRPC deadline or a
+disconnect. Before version 3.5.5, etcd panics when a read-only transaction is cancelled (etcd issue
+14110). A caller that times out just stops waiting, and its response is discarded on arrival.
 """
 
 import asyncio
@@ -29,15 +29,15 @@ _BLOCKS_MAX = 64
 _STREAM_MAX = (1 << 31) - 1
 _CONNECT_SECONDS = 2.0
 _LINGER_SECONDS = 30.0
-"""How long a connection on which nothing came is kept for a member that stands still."""
+"""How long a silent connection stays open, so that a stalled member can finish its requests."""
 _CLOSE_SECONDS = 1.0
-"""What closing waits for answers that nobody wants any more."""
+"""How long closing waits for the responses to abandoned requests."""
 _PONG_SECONDS = 0.1
-"""After which pings are answered."""
+"""Delay before a ping is acknowledged. See `_on_ping`."""
 
 
 class Http2Calls:
-    """The calls to one member; connects when there is something to ask."""
+    """Sends unary gRPC calls to one etcd member, connecting on demand."""
 
     def __init__(self, address: str, tls: ssl.SSLContext | None) -> None:
         self.address = address
@@ -49,7 +49,9 @@ class Http2Calls:
     async def call(
         self, path: str, message: bytes, *, timeout_seconds: float, metadata: Metadata
     ) -> bytes:
-        """The answer's message. Raises CallFailed."""
+        """Send an encoded request and return the encoded response. Raise CallFailed on error or
+        timeout.
+        """
         connection = self._connection
         if connection is None or not connection.usable:
             connection = await self._connect(timeout_seconds)
@@ -65,12 +67,14 @@ class Http2Calls:
         return await connection.call(block, message, timeout_seconds)
 
     async def close(self) -> None:
-        """End the connection; calls under way fail."""
+        """Close the connection. Pending calls fail."""
         if self._connection is not None:
             await self._connection.close()
 
     async def _connect(self, timeout_seconds: float) -> "_Connection":
-        """The connection, which one caller opens for all. Waiting for it counts, too."""
+        """Return a usable connection. Concurrent callers share one attempt, each within its own
+        timeout.
+        """
         try:
             async with asyncio.timeout(min(timeout_seconds, _CONNECT_SECONDS)), self._connecting:
                 if self._connection is None or not self._connection.usable:
@@ -98,7 +102,7 @@ class Http2Calls:
 
 
 class _Call:
-    """One stream."""
+    """The state of one call's HTTP/2 stream."""
 
     __slots__ = ("body", "future", "headers", "heard", "number", "unsent", "window")
 
@@ -113,7 +117,7 @@ class _Call:
 
 
 class _Connection(asyncio.Protocol):
-    """One connection and the calls under way on it."""
+    """An HTTP/2 connection and its pending calls."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -145,10 +149,12 @@ class _Connection(asyncio.Protocol):
             frames.WINDOW_UPDATE: self._on_window,
         }
 
-    # --- asking ---
+    # --- sending ---
 
     async def call(self, block: bytes, message: bytes, timeout_seconds: float) -> bytes:
-        """One call. Raises CallFailed."""
+        """Send a request on a new stream and return the response message. Raise CallFailed on error
+        or timeout.
+        """
         call = _Call(self._next_stream, self._loop.create_future(), self._stream_window)
         call.heard = self._heard
         self._next_stream += 2
@@ -177,18 +183,22 @@ class _Connection(asyncio.Protocol):
             timer.cancel()
 
     def abort(self, why: str) -> None:
-        """Close at once."""
+        """Close the connection immediately, failing all pending calls with the given reason."""
         self._fail_all(CallFailed(grpc.StatusCode.UNAVAILABLE, why))
         if self._transport is not None:
             self._transport.abort()
 
     async def close(self) -> None:
-        """Fail what is under way, and hang up once etcd is done with it, or has taken too long."""
+        """Fail all pending calls, then close once etcd has responded to them or a timeout
+        expires.
+        """
         self._retire("closed", _CLOSE_SECONDS)
         await asyncio.shield(self._closed)
 
     def _retire(self, why: str, seconds: float) -> None:
-        """Nobody asks or waits here any more; it is closed with the last answer, or so much later."""
+        """Fail all pending calls and accept no more. The connection closes after the last response,
+        or after `seconds`.
+        """
         self.usable = False
         self._retired = True
         for call in self._calls.values():
@@ -207,21 +217,24 @@ class _Connection(asyncio.Protocol):
         if call.future.done():
             return
         call.future.set_exception(
-            CallFailed(grpc.StatusCode.DEADLINE_EXCEEDED, "no answer in time")
+            CallFailed(grpc.StatusCode.DEADLINE_EXCEEDED, "the request timed out")
         )
         self._abandon(call)
-        if self._heard == call.heard:  # nothing at all came: is anybody there?
+        # Nothing has arrived since the call started, so the peer may be dead.
+        if self._heard == call.heard:
             self._retire("the connection is silent", _LINGER_SECONDS)
 
     def _abandon(self, call: _Call) -> None:
-        """Take back what is not wholly sent; what is sent will be answered."""
+        """Reset a call's stream if its request is still incomplete. A complete request is left to
+        finish.
+        """
         if call in self._unsent:
             self._unsent.remove(call)
             self._calls.pop(call.number, None)
             self._write(frames.frame(frames.RST_STREAM, 0, call.number, frames.CANCEL.to_bytes(4)))
 
     def _send_more(self) -> None:
-        """What the windows allow of what waits, in order."""
+        """Send as much queued request data as the flow control windows allow."""
         while self._unsent and self._window > 0:
             call = self._unsent[0]
             rest = call.unsent
@@ -230,7 +243,7 @@ class _Connection(asyncio.Protocol):
             if size <= 0:
                 if len(self._unsent) == 1 or all(one.window <= 0 for one in self._unsent):
                     return
-                self._unsent.rotate(-1)  # its own window is shut, another's is open
+                self._unsent.rotate(-1)  # This stream's window is closed, but another one is open.
                 continue
             last = size == len(rest)
             self._window -= size
@@ -245,10 +258,10 @@ class _Connection(asyncio.Protocol):
         if self._transport is not None and not self._transport.is_closing():
             self._transport.write(data)
 
-    # --- hearing ---
+    # --- receiving ---
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Greet."""
+        """Send the HTTP/2 preface and settings."""
         self._transport = cast("asyncio.Transport", transport)
         self._write(
             frames.PREFACE
@@ -257,26 +270,26 @@ class _Connection(asyncio.Protocol):
         )
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Whoever waits is told."""
+        """Fail all pending calls."""
         self._fail_all(CallFailed(grpc.StatusCode.UNAVAILABLE, f"the connection was lost: {exc}"))
         if not self._closed.done():
             self._closed.set_result(None)
 
     def data_received(self, data: bytes) -> None:
-        """Frames, whole or in pieces."""
+        """Buffer received bytes and handle every complete frame."""
         self._heard += 1
         self._buffer += data
         try:
             for got in frames.take_frames(self._buffer):
                 handle = self._kinds.get(got.kind)
                 if self._block is not None and got.kind != frames.CONTINUATION:
-                    raise FrameError("headers that another frame interrupts")
+                    raise FrameError("a header block was interrupted by another frame")
                 if handle is not None:
                     handle(got)
                 elif got.kind == frames.PUSH_PROMISE:
-                    raise FrameError("a push that nobody asked for")
+                    raise FrameError("unexpected PUSH_PROMISE frame")
         except FrameError as error:
-            self.abort(f"the peer broke the protocol: {error}")
+            self.abort(f"the peer violated the protocol: {error}")
 
     def _on_data(self, got: Frame) -> None:
         self._consumed += len(got.payload)
@@ -286,24 +299,24 @@ class _Connection(asyncio.Protocol):
         call = self._calls.get(got.stream)
         if call is None:
             return
-        if not call.future.done():  # else nobody waits for it
+        if not call.future.done():  # Otherwise the caller has stopped waiting.
             call.body.append(frames.content(got))
         if got.flags & frames.END_STREAM:
-            raise FrameError("an answer without trailers")
+            raise FrameError("a response has no trailers")
 
     def _on_headers(self, got: Frame) -> None:
         if got.kind == frames.HEADERS:
             if self._block is not None:
-                raise FrameError("headers within headers")
+                raise FrameError("a header block started inside another header block")
             number, flags, block = got.stream, got.flags, frames.content(got)
         elif self._block is None or self._block[0] != got.stream:
-            raise FrameError("a continuation of nothing")
+            raise FrameError("unexpected CONTINUATION frame")
         else:
             number, flags = self._block[0], self._block[1]
             block = self._block[2] + got.payload
         if not got.flags & frames.END_HEADERS:
             if len(block) > frames.FRAME_SIZE_BYTES_DEFAULT * 4:
-                raise FrameError("headers without end")
+                raise FrameError("a header block is too large")
             self._block = (number, flags, block)
             return
         self._block = None
@@ -316,7 +329,8 @@ class _Connection(asyncio.Protocol):
             return
         del self._calls[number]
         if call.unsent is not None:
-            with contextlib.suppress(ValueError):  # it may be answered before it is wholly sent
+            # The response can arrive before the request is fully sent.
+            with contextlib.suppress(ValueError):
                 self._unsent.remove(call)
         if not call.future.done():
             self._answer(call, headers)
@@ -353,7 +367,7 @@ class _Connection(asyncio.Protocol):
         if window > frames.WINDOW_MAX or not (
             frames.FRAME_SIZE_BYTES_DEFAULT <= size <= frames.FRAME_SIZE_BYTES_MAX
         ):
-            raise FrameError("settings out of bounds")
+            raise FrameError("a setting is out of range")
         for call in self._calls.values():
             call.window += window - self._stream_window
         self._stream_window, self._frame_size = window, size
@@ -364,8 +378,12 @@ class _Connection(asyncio.Protocol):
         self._send_more()
 
     def _on_ping(self, got: Frame) -> None:
-        """Go's gRPC guesses the bandwidth with a ping in each answer, but has one on its way at most. Every one
-        comes in a packet of its own and wakes this process: so the next is kept waiting."""
+        """Acknowledge a ping after a delay.
+
+        Go's gRPC estimates bandwidth by sending a ping with each response, and every ping is a
+        separate packet that wakes this process. It has at most one ping outstanding, so the delay
+        limits their rate.
+        """
         if got.flags & frames.ACK:
             return
         if not self._pongs:
@@ -377,14 +395,17 @@ class _Connection(asyncio.Protocol):
         self._write(pongs)
 
     def _on_goaway(self, got: Frame) -> None:
-        """No new calls; those that the peer has not begun surely had no effect."""
+        """Accept no new calls, and fail those that the peer has not started as safe to retry."""
         self.usable = False
         last = frames.read_number(got.payload)
         for number in [number for number in self._calls if number > last]:
             call = self._calls.pop(number)
             if not call.future.done():
                 call.future.set_exception(
-                    CallFailed(grpc.StatusCode.UNAVAILABLE, f"{NOT_SENT}; the member goes away")
+                    CallFailed(
+                        grpc.StatusCode.UNAVAILABLE,
+                        f"{NOT_SENT}; the member is closing the connection",
+                    )
                 )
         self._unsent = deque(call for call in self._unsent if call.number <= last)
         if not self._calls and self._transport is not None:
@@ -395,7 +416,7 @@ class _Connection(asyncio.Protocol):
         if not got.stream:
             self._window += increment
             if self._window > frames.WINDOW_MAX:
-                raise FrameError("a window beyond all bounds")
+                raise FrameError("the flow control window exceeds the maximum")
         elif (call := self._calls.get(got.stream)) is not None:
             call.window += increment
         self._send_more()
@@ -404,7 +425,7 @@ class _Connection(asyncio.Protocol):
         self.usable = False
         if not self.ready.done():
             self.ready.set_exception(error)
-            self.ready.exception()  # whoever connects may have given up already
+            self.ready.exception()  # Mark it as retrieved, because the caller may have timed out.
         calls, self._calls = self._calls, {}
         self._unsent.clear()
         for call in calls.values():

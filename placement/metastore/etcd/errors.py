@@ -30,7 +30,7 @@ class FailureKind(Enum):
     COMPACTED = 3
     """The request was rejected because its revision has been compacted."""
     FUTURE = 4
-    """The request was rejected because its revision lies in the future."""
+    """The request was rejected because its revision is in the future."""
     FULL = 5
     """etcd is out of space. The write that crosses the quota is applied despite this error."""
     REJECTED = 6

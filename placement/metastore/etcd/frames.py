@@ -36,11 +36,11 @@ _CACHED_BLOCKS_MAX = 64
 
 
 class FrameError(Exception):
-    """The peer broke HTTP/2 or gRPC: the connection cannot be used any more."""
+    """The peer violated the HTTP/2 or gRPC protocol, so the connection is unusable."""
 
 
 class Frame(NamedTuple):
-    """One frame as received."""
+    """A received HTTP/2 frame."""
 
     kind: int
     flags: int
@@ -49,7 +49,7 @@ class Frame(NamedTuple):
 
 
 def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
-    """A frame as sent."""
+    """Encode an HTTP/2 frame."""
     return b"%b%c%c%b%b" % (
         len(payload).to_bytes(3),
         kind,
@@ -60,13 +60,15 @@ def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
 
 
 def take_frames(buffer: bytearray) -> list[Frame]:
-    """Take the whole frames off the front. Raises FrameError for one that is too long."""
+    """Remove and return all complete frames from the start of the buffer. Raise FrameError if one
+    is too large.
+    """
     found = []
     position, end = 0, len(buffer)
     while end - position >= HEAD_SIZE_BYTES:
         size = int.from_bytes(buffer[position : position + 3])
-        if size > FRAME_SIZE_BYTES_DEFAULT:  # we never allowed more
-            raise FrameError(f"a frame of {size} bytes")
+        if size > FRAME_SIZE_BYTES_DEFAULT:  # This client never raises SETTINGS_MAX_FRAME_SIZE.
+            raise FrameError(f"a frame of {size} bytes is too large")
         begin = position + HEAD_SIZE_BYTES
         if begin + size > end:
             break
@@ -79,14 +81,14 @@ def take_frames(buffer: bytearray) -> list[Frame]:
 
 
 def settings(values: dict[int, int]) -> bytes:
-    """A SETTINGS frame."""
+    """Encode a SETTINGS frame."""
     return frame(SETTINGS, 0, 0, b"".join(k.to_bytes(2) + v.to_bytes(4) for k, v in values.items()))
 
 
 def read_settings(payload: bytes) -> dict[int, int]:
-    """What a SETTINGS frame says. Raises FrameError."""
+    """Parse the payload of a SETTINGS frame. Raise FrameError if its length is invalid."""
     if len(payload) % 6:
-        raise FrameError("settings of a wrong size")
+        raise FrameError("a SETTINGS frame has an invalid length")
     return {
         int.from_bytes(payload[at : at + 2]): int.from_bytes(payload[at + 2 : at + 6])
         for at in range(0, len(payload), 6)
@@ -94,29 +96,33 @@ def read_settings(payload: bytes) -> dict[int, int]:
 
 
 def window_update(stream: int, increment: int) -> bytes:
-    """A WINDOW_UPDATE frame."""
+    """Encode a WINDOW_UPDATE frame."""
     return frame(WINDOW_UPDATE, 0, stream, increment.to_bytes(4))
 
 
 def read_number(payload: bytes) -> int:
-    """The 31 bits of a WINDOW_UPDATE, or the first of a GOAWAY. Raises FrameError."""
+    """Return the 31-bit integer at the start of a frame's payload. Raise FrameError if it is too
+    short.
+    """
     if len(payload) < 4:
-        raise FrameError("a frame that is cut short")
+        raise FrameError("a frame is truncated")
     return int.from_bytes(payload[:4]) & 0x7FFF_FFFF
 
 
 def content(got: Frame) -> bytes:
-    """A payload without padding and priority. Raises FrameError."""
+    """Return a frame's payload without its padding and priority fields. Raise FrameError if the
+    padding is invalid.
+    """
     payload = got.payload
     begin, end = 0, len(payload)
     if got.flags & PADDED:
         if not payload:
-            raise FrameError("padding without its length")
+            raise FrameError("a padded frame has no padding length")
         begin, end = 1, end - payload[0]
     if got.kind == HEADERS and got.flags & PRIORITY:
         begin += 5
     if begin > end:
-        raise FrameError("more padding than payload")
+        raise FrameError("a frame's padding is longer than its payload")
     return payload[begin:end] if begin or end != len(payload) else payload
 
 
@@ -126,12 +132,12 @@ def content(got: Frame) -> bytes:
 def request_block(
     path: str, authority: str, *, tls: bool, more: tuple[tuple[str, str], ...]
 ) -> bytes:
-    """The headers of a gRPC call, all literal: the peer need not remember any."""
-    block = b"\x83" + (b"\x87" if tls else b"\x86")  # POST, the scheme
+    """Encode the headers of a gRPC call, without using HPACK's dynamic table."""
+    block = b"\x83" + (b"\x87" if tls else b"\x86")  # :method POST and :scheme
     block += b"\x04" + _text(path) + b"\x01" + _text(authority)
     block += b"\x0f\x10" + _text("application/grpc")  # content-type
     for name, value in (("te", "trailers"), *more):
-        block += b"\x10" + _text(name) + _text(value)  # never indexed: a token is secret
+        block += b"\x10" + _text(name) + _text(value)  # Never indexed, because the token is secret.
     return block
 
 
@@ -150,23 +156,23 @@ def _text(value: str) -> bytes:
 
 
 class HeaderReader:
-    """Decodes the header blocks of one connection in the order in which they come."""
+    """Decodes the header blocks of one connection, which must be passed in the order received."""
 
     def __init__(self) -> None:
         self._decoder = hpack.Decoder(max_header_list_size=_HEADER_BLOCK_SIZE_MAX)
         self._cached: dict[bytes, dict[str, str]] = {}
 
     def read(self, block: bytes) -> dict[str, str]:
-        """Name → value. Raises FrameError."""
+        """Decode a header block into a dictionary. Raise FrameError if it is malformed."""
         known = self._cached.get(block)
         if known is not None:
             return known
         try:
             headers = {str(name): str(value) for name, value in self._decoder.decode(block)}
         except (hpack.HPACKError, UnicodeDecodeError) as error:
-            raise FrameError(f"headers that cannot be read: {error}") from error
+            raise FrameError(f"a header block cannot be decoded: {error}") from error
         if min(block, default=0) >= 0x80:
-            # Every field is of the table, which such a block does not change.
+            # A block of only indexed fields leaves the table unchanged, so it can be cached.
             if len(self._cached) < _CACHED_BLOCKS_MAX:
                 self._cached[block] = headers
         else:
@@ -178,19 +184,23 @@ class HeaderReader:
 
 
 def message_frame(message: bytes) -> bytes:
-    """A message as gRPC sends it: not compressed, its length before it."""
+    """Add gRPC's prefix to a message: the "uncompressed" flag and the length."""
     return b"\x00" + len(message).to_bytes(4) + message
 
 
 def the_message(body: bytes) -> bytes:
-    """The one message of an answer. Raises FrameError."""
+    """Return the message in a gRPC response body. Raise FrameError unless it has exactly one,
+    uncompressed.
+    """
     if len(body) < 5 or body[0] or int.from_bytes(body[1:5]) != len(body) - 5:
-        raise FrameError("an answer that is not one message")
+        raise FrameError("the response does not contain exactly one message")
     return body[5:]
 
 
 def status_of(headers: dict[str, str]) -> tuple[int, str]:
-    """(gRPC's status, its message) of an answer's last headers; 2 (unknown) when there is none."""
+    """Return the gRPC status code and message from a response's headers. A missing status is 2
+    (UNKNOWN).
+    """
     status = headers.get("grpc-status")
     if status is None or not status.isdigit():
         return 2, f"no status; HTTP {headers.get(':status', 'without status')}"

@@ -384,7 +384,7 @@ class EtcdConnections:
         self, attempt: Attempt, member: Member, metadata: Metadata, deadline: float
     ) -> Any:
         """Make one attempt within the deadline, converting gRPC errors to CallFailed. Raise
-        OutcomeUnknown if this client closes meanwhile.
+        OutcomeUnknown if this client closes during it.
         """
         left = deadline - self._clock.monotonic()
         if len(self._members) > 1:
