@@ -101,7 +101,7 @@ class MapDrive:
     state: DriveState = DriveState.UP
     tuned_weight: float | None = None
     """The effective weight, if it differs from `weight`. Only balanced maps set it."""
-    awaited: bool = False
+    is_auto_out: bool = False
     """Whether the drive was marked out automatically after a long absence. Such a drive is put back
     into service when it returns.
     """
@@ -178,7 +178,7 @@ class ClusterMap:
             (self.scheme.k, self.scheme.m, self.scheme.stripe_size_bytes),
             [
                 (d.slot, d.drive_id, d.node, d.host, d.zone, d.weight, d.state.value)
-                + ((True,) if d.awaited else ())
+                + ((True,) if d.is_auto_out else ())
                 for d in self.drives
             ],
             list(self.open_epochs),

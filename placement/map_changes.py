@@ -121,16 +121,16 @@ def drain(current: ClusterMap, drive_ids: Collection[DriveId]) -> ClusterMap:
 
 
 def mark_out(
-    current: ClusterMap, lost: Collection[DriveId], *, awaited: Collection[DriveId] = ()
+    current: ClusterMap, lost: Collection[DriveId], *, auto_out: Collection[DriveId] = ()
 ) -> ClusterMap:
     """Return a map that marks lost drives out, so that their shards are rebuilt elsewhere.
 
-    This change does not wait for earlier moves. The drives in `awaited` are put back into service
+    This change does not wait for earlier moves. The drives in `auto_out` are put back into service
     automatically if they return.
     """
     _require_in_map(current, lost)
     return _with_drives(
-        current, _with_state(current, lost, DriveState.OUT, awaited=awaited), waits=False
+        current, _with_state(current, lost, DriveState.OUT, auto_out=auto_out), waits=False
     )
 
 
@@ -194,7 +194,7 @@ def replace_in_slot(current: ClusterMap, slot: Slot, new: DriveId) -> ClusterMap
     before = next((drive for drive in current.drives if drive.slot == slot), None)
     if before is None:
         return current
-    replacement = dataclasses.replace(before, drive_id=new, state=DriveState.UP, awaited=False)
+    replacement = dataclasses.replace(before, drive_id=new, state=DriveState.UP, is_auto_out=False)
     drives = tuple(replacement if drive.slot == slot else drive for drive in current.drives)
     after = dataclasses.replace(current, drives=drives)
     if before.state is DriveState.UP:
@@ -356,10 +356,10 @@ def _with_state(
     drive_ids: Collection[DriveId],
     state: DriveState,
     *,
-    awaited: Collection[DriveId] = (),
+    auto_out: Collection[DriveId] = (),
 ) -> tuple[MapDrive, ...]:
     return tuple(
-        dataclasses.replace(drive, state=state, awaited=drive.drive_id in awaited)
+        dataclasses.replace(drive, state=state, is_auto_out=drive.drive_id in auto_out)
         if drive.drive_id in drive_ids
         else drive
         for drive in current.drives

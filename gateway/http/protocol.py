@@ -55,6 +55,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
     """Serves one HTTP/1.1 connection. The constructor accepts uvicorn's protocol arguments."""
 
     __slots__ = (
+        "_accepts_chunked",
         "_body",
         "_client",
         "_close_after",
@@ -76,7 +77,6 @@ class HttpProtocol(asyncio.BufferedProtocol):
         "_secure",
         "_serial",
         "_server_state",
-        "_takes_chunks",
         "_task",
         "_transport",
         "_worker",
@@ -118,7 +118,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
         self._endless = False
         self._responding = False
         self._reading_paused = False
-        self._takes_chunks = False
+        self._accepts_chunked = False
         self._serial = 0
         self._received_bytes = 0
         self._deadline = Deadline(worker.settings.progress_bytes_min)
@@ -345,7 +345,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
         self._serial += 1
         self._responding = False
         self._continue_due = False
-        self._takes_chunks = head.takes_chunks
+        self._accepts_chunked = head.accepts_chunked
         self._close_after = self._close_after or worker.draining or not head.keep_alive
         body = None
         if head.chunked or head.content_length:
@@ -513,7 +513,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
         """Write a response and wait until it has been sent. Return whether it was complete."""
         body = response.body
         if not isinstance(body, bytes) and has_body(request.method, response.status):
-            chunked = body.size_bytes == UNSIZED and self._takes_chunks
+            chunked = body.size_bytes == UNSIZED and self._accepts_chunked
             if chunked:
                 response.headers = [*response.headers, ("Transfer-Encoding", "chunked")]
             head = self._prepare_head(request, response)
@@ -550,7 +550,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
             elif body.size_bytes == ENDLESS:
                 self._close_after = self._endless = True
             elif body.size_bytes == UNSIZED:
-                self._close_after = self._close_after or not self._takes_chunks
+                self._close_after = self._close_after or not self._accepts_chunked
             else:
                 length = body.size_bytes
         if self._body is not None and not self._close_after and not self._can_drain_body():

@@ -47,7 +47,7 @@ class RequestHead(msgspec.Struct, eq=False, gc=False):
     chunked: bool
     keep_alive: bool
     expects_continue: bool
-    takes_chunks: bool
+    accepts_chunked: bool
     """Whether the client supports chunked responses."""
 
 
@@ -101,7 +101,7 @@ class HeadParser:
             expects_continue=is_http11
             and (chunked or content_length is not None)
             and headers.get("expect", "").lower() == "100-continue",
-            takes_chunks=is_http11,
+            accepts_chunked=is_http11,
         )
 
     def _headers(self, data: bytes) -> dict[str, str]:

@@ -80,16 +80,16 @@ class TracePoll(msgspec.Struct, frozen=True, array_like=True):
 
     watcher: str
     counts: bool = False
-    wanted: TraceFilter = TraceFilter()
+    filter: TraceFilter = TraceFilter()
 
 
 class TraceSample(msgspec.Struct, array_like=True):
-    """The requests or statistics collected since a watcher's previous poll. `places` holds
+    """The requests or statistics collected since a watcher's previous poll. `stats` holds
     (operation, bucket, statistics).
     """
 
     requests: list[TracedRequest] = []
-    places: list[tuple[str, str, OperationStats]] = []
+    stats: list[tuple[str, str, OperationStats]] = []
     lost: int = 0
 
 
@@ -102,7 +102,7 @@ class _Watcher:
         self.lost = 0
 
     def note(self, request: HttpRequest, at_ms: int) -> None:
-        if not self.poll.wanted.matches(request):
+        if not self.poll.filter.matches(request):
             return
         if self.poll.counts:
             self._count(request)

@@ -30,7 +30,7 @@ class RequestSights:
 
     async def requests(self, watcher: str, wanted: TraceFilter) -> dict[str, Any]:
         """Those that finished since this watcher's last question, in their order."""
-        sights = await self._sights(TracePoll(watcher, wanted=wanted))
+        sights = await self._sights(TracePoll(watcher, filter=wanted))
         seen = sorted(
             (one for sight in sights for one in sight.requests), key=lambda one: one.at_ms
         )
@@ -43,7 +43,7 @@ class RequestSights:
         """How many, how much and how long since the last question, by operation and bucket."""
         total: dict[tuple[str, str], OperationStats] = {}
         for sight in await self._sights(TracePoll(watcher, counts=True)):
-            for operation, bucket, place in sight.places:
+            for operation, bucket, place in sight.stats:
                 known = total.setdefault((operation, bucket), OperationStats())
                 known.requests += place.requests
                 known.errors += place.errors

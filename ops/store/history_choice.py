@@ -13,7 +13,7 @@ from pathlib import Path
 from ops.errors import Refused
 from ops.store.directory import StoreDirectoryError, flush_directory, lock_directory, write_durably
 from ops.store.file_owner import act_as_owner
-from placement.metastore.lineage import Dispute, DisputeReason, MetadataCopy, RecoveryOption
+from placement.metastore.lineage import DisputeReason, HistoryDispute, MetadataCopy, RecoveryOption
 from storage_node.formats.checked_fields import is_intact, with_checksum
 from storage_node.formats.layout import SEGMENTS
 
@@ -79,7 +79,9 @@ def rejection_reason(directory: Path) -> str:
     )
 
 
-def describe_dispute(dispute: Dispute, paths: Mapping[MetadataCopy, str], directory: Path) -> str:
+def describe_dispute(
+    dispute: HistoryDispute, paths: Mapping[MetadataCopy, str], directory: Path
+) -> str:
     """Return a message that says which copies disagree and gives the command for each option."""
 
     def names(copies: Iterable[MetadataCopy]) -> str:
@@ -87,7 +89,7 @@ def describe_dispute(dispute: Dispute, paths: Mapping[MetadataCopy, str], direct
 
     def offer(option: RecoveryOption) -> str:
         command = keep_command(directory, paths[option.keep] if option.keep.is_drive else None)
-        if dispute.trouble is DisputeReason.FORKED:
+        if dispute.reason is DisputeReason.FORKED:
             goal = (
                 f"To continue from the state of {names(option.holders)} and discard the other "
                 "changes"
@@ -101,7 +103,7 @@ def describe_dispute(dispute: Dispute, paths: Mapping[MetadataCopy, str], direct
             )
         return f"{goal}, run `{command}`."
 
-    if dispute.trouble is DisputeReason.FORKED:
+    if dispute.reason is DisputeReason.FORKED:
         cause = (
             "DIR and the drives come from different copies of this store that were each started, and no copy"
             " has a clear majority"

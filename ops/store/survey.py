@@ -26,8 +26,8 @@ from ops.store.history_choice import describe_dispute, read_choice
 from placement.errors import MetastoreUnavailable
 from placement.metastore.commit_log import LogRecord
 from placement.metastore.lineage import (
-    Agreement,
-    Dispute,
+    HistoryAgreement,
+    HistoryDispute,
     HistoryPosition,
     LogRedundancy,
     MetadataCopy,
@@ -57,7 +57,7 @@ class StoreSurvey:
 
     files: PrelockedFiles
     drives: list[DriveEntry]
-    agreement: Agreement
+    agreement: HistoryAgreement
     is_chosen: bool
     incarnation: int
     log: LogTail
@@ -100,7 +100,7 @@ def survey_store(
     redundancy = _redundancy([record for one in found.values() for record in one.records], drives)
     # A file with pages of different ages can look like another history. It is rebuilt from the drives as usual.
     if own is not None and (
-        isinstance(reconcile_copies([*paths, own], redundancy), Agreement)
+        isinstance(reconcile_copies([*paths, own], redundancy), HistoryAgreement)
         or _read_metadata(directory, cluster_id, verifies=True) is not None
     ):
         paths[own] = str(directory)
@@ -151,12 +151,12 @@ def survey_directory(directory: StoreDirectory) -> StoreSurvey:
 
 def _resolve_history(
     directory: Path, paths: Mapping[MetadataCopy, str], redundancy: LogRedundancy
-) -> tuple[Agreement, bool]:
+) -> tuple[HistoryAgreement, bool]:
     """Return the copies to continue from, and whether an operator chose them. Raises Refused."""
     decision = reconcile_copies(list(paths), redundancy)
     wanted = read_choice(directory)
     chosen = next((copy for copy, path in paths.items() if os.path.realpath(path) == wanted), None)
-    if not isinstance(decision, Dispute):
+    if not isinstance(decision, HistoryDispute):
         return decision, bool(decision.rejected) and chosen in decision.accepted
     if chosen is not None and (option := decision.option_of(chosen)) is not None:
         return option.agreement, True

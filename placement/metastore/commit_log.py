@@ -188,14 +188,14 @@ def append_all(log: CommitLog, records: Iterator[LogRecord], done: Callable[[boo
 class LogEnd(NamedTuple):
     """The result of following the log from a revision.
 
-    `records` must be applied in order. `is_begun` says whether the log reaches back to that
-    revision. `is_broken` means that there are later records after a gap of lost ones. `newest` is
+    `records` must be applied in order. `covers_start` says whether the log reaches back to that
+    revision. `has_gap` means that there are later records after a gap of lost ones. `newest` is
     the latest term found.
     """
 
     records: Sequence[LogRecord]
-    is_begun: bool
-    is_broken: bool
+    covers_start: bool
+    has_gap: bool
     newest: TermId
 
 
@@ -222,11 +222,11 @@ def follow_log(
         key=lambda r: (r.before, r.after),
     )
     newest = max([place, *(term_id for term_id, _, _ in records)])
-    is_begun = bool(left) and left[0].before <= revision
+    covers_start = bool(left) and left[0].before <= revision
     chain: list[LogRecord] = []
     begun: defaultdict[TermId, deque[LogRecord]] = defaultdict(deque)
     count = 0
-    while is_begun:
+    while covers_start:
         while count < len(left) and left[count].before <= revision:
             begun[left[count].place].append(left[count])
             count += 1
@@ -240,12 +240,12 @@ def follow_log(
             break
         chain.append(following[0])
         revision = following[0].after
-    is_broken = any(r.before > revision for r in left)
+    has_gap = any(r.before > revision for r in left)
     # A record that has a successor, even just the start of the next term, is already committed.
     is_open = bool(chain) and not any(r.before >= chain[-1].after for r in left)
     if is_open and not is_whole(chain[-1]):
         chain.pop()
-    return LogEnd(chain, is_begun, is_broken, newest)
+    return LogEnd(chain, covers_start, has_gap, newest)
 
 
 def _void_terms(records: Collection[LogRecord]) -> set[int]:

@@ -20,7 +20,7 @@ class Leases:
         self._clock = clock
         self._randomness = randomness
         self._deadlines: dict[int, tuple[int, float]] = {}
-        self._watcher: asyncio.Task[None] | None = None
+        self._expiry_task: asyncio.Task[None] | None = None
 
     def __contains__(self, lease: int) -> bool:
         return lease in self._deadlines
@@ -68,13 +68,13 @@ class Leases:
         """Start the task that calls `expire` for each expired lease, unless it is running or not
         needed.
         """
-        if self._deadlines and (self._watcher is None or self._watcher.done()):
-            self._watcher = asyncio.get_running_loop().create_task(self._run(expire))
+        if self._deadlines and (self._expiry_task is None or self._expiry_task.done()):
+            self._expiry_task = asyncio.get_running_loop().create_task(self._run(expire))
 
     async def close(self) -> None:
         """Stop the expiry task."""
-        if self._watcher is not None:
-            await cancel_and_wait(self._watcher)
+        if self._expiry_task is not None:
+            await cancel_and_wait(self._expiry_task)
 
     async def _run(self, expire: Callable[[int], Awaitable[None]]) -> None:
         while self._deadlines:

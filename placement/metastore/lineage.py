@@ -110,7 +110,7 @@ class LogRedundancy(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Agreement:
+class HistoryAgreement:
     """The store continues from the `accepted` copies. The `rejected` copies must not be read."""
 
     accepted: tuple[MetadataCopy, ...]
@@ -141,16 +141,16 @@ class RecoveryOption(NamedTuple):
 
     keep: MetadataCopy
     holders: tuple[MetadataCopy, ...]
-    agreement: Agreement
+    agreement: HistoryAgreement
 
 
 @dataclass(frozen=True, slots=True)
-class Dispute:
+class HistoryDispute:
     """A disagreement between metadata copies that an operator must resolve by choosing an option.
     `rolled_back` lists the drives that have lost data.
     """
 
-    trouble: DisputeReason
+    reason: DisputeReason
     options: tuple[RecoveryOption, ...]
     rolled_back: tuple[MetadataCopy, ...] = ()
 
@@ -194,7 +194,7 @@ def _term_contradicts(later: MetadataCopy, earlier: MetadataCopy) -> bool:
 
 def reconcile_copies(
     copies: Sequence[MetadataCopy], redundancy: LogRedundancy
-) -> Agreement | Dispute:
+) -> HistoryAgreement | HistoryDispute:
     """Decide which copies the store continues from, or which choices an operator has.
 
     A history wins if it has more copies than any other, DIR does not contradict it, and no more drives are missing,
@@ -202,7 +202,7 @@ def reconcile_copies(
     """
     histories = _group_by_history(copies)
     if not histories:
-        return Agreement(())
+        return HistoryAgreement(())
     best, *others = histories
     if others:
         has_directory = all(copy.is_drive or copy in best for copy in copies)
@@ -213,7 +213,7 @@ def reconcile_copies(
                 )
                 for history in histories
             ]
-            return Dispute(DisputeReason.FORKED, tuple(options))
+            return HistoryDispute(DisputeReason.FORKED, tuple(options))
     rolled_back = _rolled_back_drives(best, redundancy)
     current = tuple(copy for copy in best if copy not in rolled_back)
     if not rolled_back or _has_quorum(current, redundancy):
@@ -236,11 +236,13 @@ def reconcile_copies(
             break
     if len(best) / 2 <= len(older) < len(best):
         options.insert(0, RecoveryOption(restored, older, _agreement(copies, older)))
-    return Dispute(DisputeReason.ROLLED_BACK, tuple(options), rolled_back)
+    return HistoryDispute(DisputeReason.ROLLED_BACK, tuple(options), rolled_back)
 
 
-def _agreement(copies: Sequence[MetadataCopy], accepted: tuple[MetadataCopy, ...]) -> Agreement:
-    return Agreement(accepted, tuple(copy for copy in copies if copy not in accepted))
+def _agreement(
+    copies: Sequence[MetadataCopy], accepted: tuple[MetadataCopy, ...]
+) -> HistoryAgreement:
+    return HistoryAgreement(accepted, tuple(copy for copy in copies if copy not in accepted))
 
 
 def _group_by_history(copies: Sequence[MetadataCopy]) -> list[tuple[MetadataCopy, ...]]:

@@ -70,7 +70,7 @@ class LogTail:
         the log.
         """
         place = self.since.place or _NO_TERM
-        return follow_log(self.records, self.since.revision, place, lambda _: True).is_broken
+        return follow_log(self.records, self.since.revision, place, lambda _: True).has_gap
 
     def follow(self, revision: int, place: TermId) -> LogEnd:
         """Return the records to apply to metadata that is at the given revision and term."""
@@ -162,7 +162,7 @@ def bring_up_to_date(
     if has_voided_changes(log_tail.records, since.revision, since.place):
         return LogPosition(0, since.place)
     end = log_tail.follow(since.revision, since.place)
-    if end.is_broken:
+    if end.has_gap:
         return since
     if end.records:
         log.warning("recovering %d metadata batches from the drives", len(end.records))
@@ -180,7 +180,7 @@ def is_log_ahead(path: str, read: Callable[[LogPosition], LogTail]) -> bool:
     log_tail = read(since)
     end = log_tail.follow(since.revision, since.place)
     is_void = has_voided_changes(log_tail.records, since.revision, since.place)
-    return bool(end.records) or end.is_broken or is_void
+    return bool(end.records) or end.has_gap or is_void
 
 
 def fill_from_log(
@@ -196,7 +196,7 @@ def fill_from_log(
     """
     assert since.place is not None
     end = log_tail.follow(since.revision, since.place)
-    if not end.is_begun or end.is_broken:
+    if not end.covers_start or end.has_gap:
         return None
     if end.records:
         revision = end.records[-1].after

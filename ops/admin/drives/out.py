@@ -35,7 +35,7 @@ def declare_out(current: ClusterMap, lost: Collection[DriveId]) -> ClusterMap:
 
     The map is unchanged if they are all out already. Raises MapRefused.
     """
-    out = {d.drive_id for d in current.drives if d.state is DriveState.OUT and not d.awaited}
+    out = {d.drive_id for d in current.drives if d.state is DriveState.OUT and not d.is_auto_out}
     new = [drive for drive in lost if drive not in out]
     return mark_out(current, new) if new else current
 

@@ -144,7 +144,7 @@ class AbsentDrives:
         if self._clock.monotonic() - self._held_back_at < self._settled_seconds:
             return
         used = {drive.drive_id for drive in now.drives if drive.state is DriveState.UP}
-        new = await self._change(now, lambda: mark_out(now, lost, awaited=lost & used))
+        new = await self._change(now, lambda: mark_out(now, lost, auto_out=lost & used))
         if new is not None:
             self.put_out += len(lost)
             log.warning(
@@ -174,7 +174,7 @@ def _away(now: ClusterMap, there: Collection[DriveId]) -> list[DriveId]:
 
 
 def _back(now: ClusterMap, there: Collection[DriveId]) -> list[DriveId]:
-    return [drive.drive_id for drive in now.drives if drive.awaited and drive.drive_id in there]
+    return [drive.drive_id for drive in now.drives if drive.is_auto_out and drive.drive_id in there]
 
 
 def _names(drives: Iterable[DriveId]) -> str:

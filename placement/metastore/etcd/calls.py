@@ -36,7 +36,7 @@ _PONG_SECONDS = 0.1
 """Delay before a ping is acknowledged. See `_on_ping`."""
 
 
-class Http2Calls:
+class UnaryGrpcClient:
     """Sends unary gRPC calls to one etcd member, connecting on demand."""
 
     def __init__(self, address: str, tls: ssl.SSLContext | None) -> None:
@@ -58,8 +58,8 @@ class Http2Calls:
         key = (path, metadata)
         block = self._blocks.get(key)
         if block is None:
-            block = frames.request_block(
-                path, self.address, tls=self._tls is not None, more=metadata
+            block = frames.encode_request_headers(
+                path, self.address, tls=self._tls is not None, metadata=metadata
             )
             if len(self._blocks) >= _BLOCKS_MAX:
                 self._blocks.clear()
@@ -104,16 +104,16 @@ class Http2Calls:
 class _Call:
     """The state of one call's HTTP/2 stream."""
 
-    __slots__ = ("body", "future", "headers", "heard", "number", "unsent", "window")
+    __slots__ = ("body", "future", "headers", "reads_at_start", "stream_id", "unsent", "window")
 
-    def __init__(self, number: int, future: asyncio.Future[bytes], window: int) -> None:
-        self.number = number
+    def __init__(self, stream_id: int, future: asyncio.Future[bytes], window: int) -> None:
+        self.stream_id = stream_id
         self.future = future
         self.window = window
         self.unsent: memoryview | None = None
         self.body: list[bytes] = []
         self.headers: dict[str, str] = {}
-        self.heard = 0
+        self.reads_at_start = 0
 
 
 class _Connection(asyncio.Protocol):
@@ -137,8 +137,8 @@ class _Connection(asyncio.Protocol):
         self._retired = False
         self._reader = frames.HeaderReader()
         self._block: tuple[int, int, bytes] | None = None
-        self._heard = 0
-        self._kinds: dict[int, Callable[[Frame], None]] = {
+        self._read_count = 0
+        self._frame_handlers: dict[int, Callable[[Frame], None]] = {
             frames.DATA: self._on_data,
             frames.HEADERS: self._on_headers,
             frames.CONTINUATION: self._on_headers,
@@ -156,18 +156,20 @@ class _Connection(asyncio.Protocol):
         or timeout.
         """
         call = _Call(self._next_stream, self._loop.create_future(), self._stream_window)
-        call.heard = self._heard
+        call.reads_at_start = self._read_count
         self._next_stream += 2
         if self._next_stream >= _STREAM_MAX:
             self.usable = False
-        self._calls[call.number] = call
-        body = frames.message_frame(message)
-        head = frames.frame(frames.HEADERS, frames.END_HEADERS, call.number, block)
+        self._calls[call.stream_id] = call
+        body = frames.encode_message(message)
+        head = frames.encode_frame(frames.HEADERS, frames.END_HEADERS, call.stream_id, block)
         size = len(body)
         if size <= self._frame_size and size <= min(call.window, self._window) and not self._unsent:
             self._window -= size
             call.window -= size
-            self._write(head + frames.frame(frames.DATA, frames.END_STREAM, call.number, body))
+            self._write(
+                head + frames.encode_frame(frames.DATA, frames.END_STREAM, call.stream_id, body)
+            )
         else:
             call.unsent = memoryview(body)
             self._unsent.append(call)
@@ -182,9 +184,9 @@ class _Connection(asyncio.Protocol):
         finally:
             timer.cancel()
 
-    def abort(self, why: str) -> None:
+    def abort(self, reason: str) -> None:
         """Close the connection immediately, failing all pending calls with the given reason."""
-        self._fail_all(CallFailed(grpc.StatusCode.UNAVAILABLE, why))
+        self._fail_all(CallFailed(grpc.StatusCode.UNAVAILABLE, reason))
         if self._transport is not None:
             self._transport.abort()
 
@@ -195,7 +197,7 @@ class _Connection(asyncio.Protocol):
         self._retire("closed", _CLOSE_SECONDS)
         await asyncio.shield(self._closed)
 
-    def _retire(self, why: str, seconds: float) -> None:
+    def _retire(self, reason: str, seconds: float) -> None:
         """Fail all pending calls and accept no more. The connection closes after the last response,
         or after `seconds`.
         """
@@ -203,10 +205,10 @@ class _Connection(asyncio.Protocol):
         self._retired = True
         for call in self._calls.values():
             if not call.future.done():
-                call.future.set_exception(CallFailed(grpc.StatusCode.UNAVAILABLE, why))
+                call.future.set_exception(CallFailed(grpc.StatusCode.UNAVAILABLE, reason))
         for call in tuple(self._unsent):
             self._abandon(call)
-        self._loop.call_later(seconds, self.abort, why)
+        self._loop.call_later(seconds, self.abort, reason)
         self._close_if_done()
 
     def _close_if_done(self) -> None:
@@ -221,7 +223,7 @@ class _Connection(asyncio.Protocol):
         )
         self._abandon(call)
         # Nothing has arrived since the call started, so the peer may be dead.
-        if self._heard == call.heard:
+        if self._read_count == call.reads_at_start:
             self._retire("the connection is silent", _LINGER_SECONDS)
 
     def _abandon(self, call: _Call) -> None:
@@ -230,27 +232,31 @@ class _Connection(asyncio.Protocol):
         """
         if call in self._unsent:
             self._unsent.remove(call)
-            self._calls.pop(call.number, None)
-            self._write(frames.frame(frames.RST_STREAM, 0, call.number, frames.CANCEL.to_bytes(4)))
+            self._calls.pop(call.stream_id, None)
+            self._write(
+                frames.encode_frame(frames.RST_STREAM, 0, call.stream_id, frames.CANCEL.to_bytes(4))
+            )
 
     def _send_more(self) -> None:
         """Send as much queued request data as the flow control windows allow."""
         while self._unsent and self._window > 0:
             call = self._unsent[0]
-            rest = call.unsent
-            assert rest is not None
-            size = min(len(rest), self._frame_size, self._window, call.window)
+            remaining = call.unsent
+            assert remaining is not None
+            size = min(len(remaining), self._frame_size, self._window, call.window)
             if size <= 0:
                 if len(self._unsent) == 1 or all(one.window <= 0 for one in self._unsent):
                     return
                 self._unsent.rotate(-1)  # This stream's window is closed, but another one is open.
                 continue
-            last = size == len(rest)
+            last = size == len(remaining)
             self._window -= size
             call.window -= size
             flags = frames.END_STREAM if last else 0
-            self._write(frames.frame(frames.DATA, flags, call.number, bytes(rest[:size])))
-            call.unsent = rest[size:]
+            self._write(
+                frames.encode_frame(frames.DATA, flags, call.stream_id, bytes(remaining[:size]))
+            )
+            call.unsent = remaining[size:]
             if last:
                 self._unsent.popleft()
 
@@ -265,8 +271,8 @@ class _Connection(asyncio.Protocol):
         self._transport = cast("asyncio.Transport", transport)
         self._write(
             frames.PREFACE
-            + frames.settings({frames.ENABLE_PUSH: 0, frames.INITIAL_WINDOW_SIZE: _WINDOW})
-            + frames.window_update(0, _WINDOW)
+            + frames.encode_settings({frames.ENABLE_PUSH: 0, frames.INITIAL_WINDOW_SIZE: _WINDOW})
+            + frames.encode_window_update(0, _WINDOW)
         )
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -277,91 +283,91 @@ class _Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Buffer received bytes and handle every complete frame."""
-        self._heard += 1
+        self._read_count += 1
         self._buffer += data
         try:
-            for got in frames.take_frames(self._buffer):
-                handle = self._kinds.get(got.kind)
-                if self._block is not None and got.kind != frames.CONTINUATION:
+            for frame in frames.take_frames(self._buffer):
+                handle = self._frame_handlers.get(frame.kind)
+                if self._block is not None and frame.kind != frames.CONTINUATION:
                     raise FrameError("a header block was interrupted by another frame")
                 if handle is not None:
-                    handle(got)
-                elif got.kind == frames.PUSH_PROMISE:
+                    handle(frame)
+                elif frame.kind == frames.PUSH_PROMISE:
                     raise FrameError("unexpected PUSH_PROMISE frame")
         except FrameError as error:
             self.abort(f"the peer violated the protocol: {error}")
 
-    def _on_data(self, got: Frame) -> None:
-        self._consumed += len(got.payload)
+    def _on_data(self, frame: Frame) -> None:
+        self._consumed += len(frame.payload)
         if self._consumed >= _WINDOW // 2:
-            self._write(frames.window_update(0, self._consumed))
+            self._write(frames.encode_window_update(0, self._consumed))
             self._consumed = 0
-        call = self._calls.get(got.stream)
+        call = self._calls.get(frame.stream)
         if call is None:
             return
         if not call.future.done():  # Otherwise the caller has stopped waiting.
-            call.body.append(frames.content(got))
-        if got.flags & frames.END_STREAM:
+            call.body.append(frames.unpadded_payload(frame))
+        if frame.flags & frames.END_STREAM:
             raise FrameError("a response has no trailers")
 
-    def _on_headers(self, got: Frame) -> None:
-        if got.kind == frames.HEADERS:
+    def _on_headers(self, frame: Frame) -> None:
+        if frame.kind == frames.HEADERS:
             if self._block is not None:
                 raise FrameError("a header block started inside another header block")
-            number, flags, block = got.stream, got.flags, frames.content(got)
-        elif self._block is None or self._block[0] != got.stream:
+            stream_id, flags, block = frame.stream, frame.flags, frames.unpadded_payload(frame)
+        elif self._block is None or self._block[0] != frame.stream:
             raise FrameError("unexpected CONTINUATION frame")
         else:
-            number, flags = self._block[0], self._block[1]
-            block = self._block[2] + got.payload
-        if not got.flags & frames.END_HEADERS:
+            stream_id, flags = self._block[0], self._block[1]
+            block = self._block[2] + frame.payload
+        if not frame.flags & frames.END_HEADERS:
             if len(block) > frames.FRAME_SIZE_BYTES_DEFAULT * 4:
                 raise FrameError("a header block is too large")
-            self._block = (number, flags, block)
+            self._block = (stream_id, flags, block)
             return
         self._block = None
         headers = self._reader.read(block)
-        call = self._calls.get(number)
+        call = self._calls.get(stream_id)
         if call is None:
             return
         if not flags & frames.END_STREAM:
             call.headers = headers
             return
-        del self._calls[number]
+        del self._calls[stream_id]
         if call.unsent is not None:
             # The response can arrive before the request is fully sent.
             with contextlib.suppress(ValueError):
                 self._unsent.remove(call)
         if not call.future.done():
-            self._answer(call, headers)
+            self._complete(call, headers)
         self._close_if_done()
 
-    def _answer(self, call: _Call, trailers: dict[str, str]) -> None:
-        code, said = frames.status_of({**call.headers, **trailers} if call.headers else trailers)
+    def _complete(self, call: _Call, trailers: dict[str, str]) -> None:
+        code, details = frames.status_of({**call.headers, **trailers} if call.headers else trailers)
         if code:
-            call.future.set_exception(CallFailed(status_code(code), said))
+            call.future.set_exception(CallFailed(status_code(code), details))
             return
         try:
             body = call.body[0] if len(call.body) == 1 else b"".join(call.body)
-            call.future.set_result(frames.the_message(body))
+            call.future.set_result(frames.decode_message(body))
         except FrameError as error:
             call.future.set_exception(CallFailed(grpc.StatusCode.INTERNAL, str(error)))
 
-    def _on_reset(self, got: Frame) -> None:
-        call = self._calls.pop(got.stream, None)
+    def _on_reset(self, frame: Frame) -> None:
+        call = self._calls.pop(frame.stream, None)
         if call is None:
             return
         with contextlib.suppress(ValueError):
             self._unsent.remove(call)
-        reason = frames.read_number(got.payload)
-        said = f"{NOT_SENT}; refused" if reason == frames.REFUSED_STREAM else f"reset, {reason}"
+        reason = frames.read_number(frame.payload)
+        details = f"{NOT_SENT}; refused" if reason == frames.REFUSED_STREAM else f"reset, {reason}"
         if not call.future.done():
-            call.future.set_exception(CallFailed(grpc.StatusCode.UNAVAILABLE, said))
+            call.future.set_exception(CallFailed(grpc.StatusCode.UNAVAILABLE, details))
 
-    def _on_settings(self, got: Frame) -> None:
-        if got.flags & frames.ACK:
+    def _on_settings(self, frame: Frame) -> None:
+        if frame.flags & frames.ACK:
             return
-        values = frames.read_settings(got.payload)
+        values = frames.read_settings(frame.payload)
         window = values.get(frames.INITIAL_WINDOW_SIZE, self._stream_window)
         size = values.get(frames.MAX_FRAME_SIZE, self._frame_size)
         if window > frames.WINDOW_MAX or not (
@@ -371,35 +377,35 @@ class _Connection(asyncio.Protocol):
         for call in self._calls.values():
             call.window += window - self._stream_window
         self._stream_window, self._frame_size = window, size
-        self._write(frames.frame(frames.SETTINGS, frames.ACK, 0))
+        self._write(frames.encode_frame(frames.SETTINGS, frames.ACK, 0))
         if not self.ready.done():
             self.usable = True
             self.ready.set_result(None)
         self._send_more()
 
-    def _on_ping(self, got: Frame) -> None:
+    def _on_ping(self, frame: Frame) -> None:
         """Acknowledge a ping after a delay.
 
         Go's gRPC estimates bandwidth by sending a ping with each response, and every ping is a
         separate packet that wakes this process. It has at most one ping outstanding, so the delay
         limits their rate.
         """
-        if got.flags & frames.ACK:
+        if frame.flags & frames.ACK:
             return
         if not self._pongs:
-            self._loop.call_later(_PONG_SECONDS, self._answer_pings)
-        self._pongs += frames.frame(frames.PING, frames.ACK, 0, got.payload)
+            self._loop.call_later(_PONG_SECONDS, self._send_pongs)
+        self._pongs += frames.encode_frame(frames.PING, frames.ACK, 0, frame.payload)
 
-    def _answer_pings(self) -> None:
+    def _send_pongs(self) -> None:
         pongs, self._pongs = self._pongs, b""
         self._write(pongs)
 
-    def _on_goaway(self, got: Frame) -> None:
+    def _on_goaway(self, frame: Frame) -> None:
         """Accept no new calls, and fail those that the peer has not started as safe to retry."""
         self.usable = False
-        last = frames.read_number(got.payload)
-        for number in [number for number in self._calls if number > last]:
-            call = self._calls.pop(number)
+        last = frames.read_number(frame.payload)
+        for stream_id in [stream_id for stream_id in self._calls if stream_id > last]:
+            call = self._calls.pop(stream_id)
             if not call.future.done():
                 call.future.set_exception(
                     CallFailed(
@@ -407,17 +413,17 @@ class _Connection(asyncio.Protocol):
                         f"{NOT_SENT}; the member is closing the connection",
                     )
                 )
-        self._unsent = deque(call for call in self._unsent if call.number <= last)
+        self._unsent = deque(call for call in self._unsent if call.stream_id <= last)
         if not self._calls and self._transport is not None:
             self._transport.close()
 
-    def _on_window(self, got: Frame) -> None:
-        increment = frames.read_number(got.payload)
-        if not got.stream:
+    def _on_window(self, frame: Frame) -> None:
+        increment = frames.read_number(frame.payload)
+        if not frame.stream:
             self._window += increment
             if self._window > frames.WINDOW_MAX:
                 raise FrameError("the flow control window exceeds the maximum")
-        elif (call := self._calls.get(got.stream)) is not None:
+        elif (call := self._calls.get(frame.stream)) is not None:
             call.window += increment
         self._send_more()
 

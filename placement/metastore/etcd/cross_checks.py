@@ -8,7 +8,7 @@ from typing import Any
 
 from placement.errors import MetastoreUnavailable
 from placement.metastore.etcd.checksums import ChecksumMismatch
-from placement.metastore.etcd.members import EtcdConnections, Unary
+from placement.metastore.etcd.members import EtcdConnections, UnaryMethod
 from placement.metastore.etcd.messages import decode_range, encode_range, encode_reads
 from placement.metastore.interface import Range, RangeResult
 
@@ -24,7 +24,9 @@ async def read_intact(
     """
     log.error("%s on etcd member %s; trying the other members", mismatch, members.preferred.address)
     damaged = None
-    async with contextlib.aclosing(members.read_each(Unary.TXN, _encode(requests))) as responses:
+    async with contextlib.aclosing(
+        members.read_each(UnaryMethod.TXN, _encode(requests))
+    ) as responses:
         async for member, response in responses:
             try:
                 results = _decode(response, strict=True)
@@ -47,7 +49,7 @@ async def read_by_majority(
     """
     votes: Counter[tuple[bytes | None, ...]] = Counter()
     request = _encode([Range(key) for key in keys])
-    async with contextlib.aclosing(members.read_each(Unary.TXN, request)) as responses:
+    async with contextlib.aclosing(members.read_each(UnaryMethod.TXN, request)) as responses:
         async for _, response in responses:
             results = _decode(response, strict=False)
             values = tuple(result.kvs[0].value if result.kvs else None for result in results)

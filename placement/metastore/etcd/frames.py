@@ -48,7 +48,7 @@ class Frame(NamedTuple):
     payload: bytes
 
 
-def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
+def encode_frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
     """Encode an HTTP/2 frame."""
     return b"%b%c%c%b%b" % (
         len(payload).to_bytes(3),
@@ -63,7 +63,7 @@ def take_frames(buffer: bytearray) -> list[Frame]:
     """Remove and return all complete frames from the start of the buffer. Raise FrameError if one
     is too large.
     """
-    found = []
+    frames = []
     position, end = 0, len(buffer)
     while end - position >= HEAD_SIZE_BYTES:
         size = int.from_bytes(buffer[position : position + 3])
@@ -74,15 +74,17 @@ def take_frames(buffer: bytearray) -> list[Frame]:
             break
         stream = int.from_bytes(buffer[position + 5 : begin]) & 0x7FFF_FFFF
         payload = bytes(buffer[begin : begin + size])
-        found.append(Frame(buffer[position + 3], buffer[position + 4], stream, payload))
+        frames.append(Frame(buffer[position + 3], buffer[position + 4], stream, payload))
         position = begin + size
     del buffer[:position]
-    return found
+    return frames
 
 
-def settings(values: dict[int, int]) -> bytes:
+def encode_settings(values: dict[int, int]) -> bytes:
     """Encode a SETTINGS frame."""
-    return frame(SETTINGS, 0, 0, b"".join(k.to_bytes(2) + v.to_bytes(4) for k, v in values.items()))
+    return encode_frame(
+        SETTINGS, 0, 0, b"".join(k.to_bytes(2) + v.to_bytes(4) for k, v in values.items())
+    )
 
 
 def read_settings(payload: bytes) -> dict[int, int]:
@@ -95,9 +97,9 @@ def read_settings(payload: bytes) -> dict[int, int]:
     }
 
 
-def window_update(stream: int, increment: int) -> bytes:
+def encode_window_update(stream: int, increment: int) -> bytes:
     """Encode a WINDOW_UPDATE frame."""
-    return frame(WINDOW_UPDATE, 0, stream, increment.to_bytes(4))
+    return encode_frame(WINDOW_UPDATE, 0, stream, increment.to_bytes(4))
 
 
 def read_number(payload: bytes) -> int:
@@ -109,7 +111,7 @@ def read_number(payload: bytes) -> int:
     return int.from_bytes(payload[:4]) & 0x7FFF_FFFF
 
 
-def content(got: Frame) -> bytes:
+def unpadded_payload(got: Frame) -> bytes:
     """Return a frame's payload without its padding and priority fields. Raise FrameError if the
     padding is invalid.
     """
@@ -129,19 +131,21 @@ def content(got: Frame) -> bytes:
 # --- headers ---
 
 
-def request_block(
-    path: str, authority: str, *, tls: bool, more: tuple[tuple[str, str], ...]
+def encode_request_headers(
+    path: str, authority: str, *, tls: bool, metadata: tuple[tuple[str, str], ...]
 ) -> bytes:
     """Encode the headers of a gRPC call, without using HPACK's dynamic table."""
     block = b"\x83" + (b"\x87" if tls else b"\x86")  # :method POST and :scheme
-    block += b"\x04" + _text(path) + b"\x01" + _text(authority)
-    block += b"\x0f\x10" + _text("application/grpc")  # content-type
-    for name, value in (("te", "trailers"), *more):
-        block += b"\x10" + _text(name) + _text(value)  # Never indexed, because the token is secret.
+    block += b"\x04" + _encode_string(path) + b"\x01" + _encode_string(authority)
+    block += b"\x0f\x10" + _encode_string("application/grpc")  # content-type
+    for name, value in (("te", "trailers"), *metadata):
+        block += (
+            b"\x10" + _encode_string(name) + _encode_string(value)
+        )  # Never indexed, because the token is secret.
     return block
 
 
-def _text(value: str) -> bytes:
+def _encode_string(value: str) -> bytes:
     raw = value.encode("ascii")
     size = len(raw)
     if size < 127:
@@ -183,12 +187,12 @@ class HeaderReader:
 # --- gRPC ---
 
 
-def message_frame(message: bytes) -> bytes:
+def encode_message(message: bytes) -> bytes:
     """Add gRPC's prefix to a message: the "uncompressed" flag and the length."""
     return b"\x00" + len(message).to_bytes(4) + message
 
 
-def the_message(body: bytes) -> bytes:
+def decode_message(body: bytes) -> bytes:
     """Return the message in a gRPC response body. Raise FrameError unless it has exactly one,
     uncompressed.
     """

@@ -15,9 +15,9 @@ from typing import Any, Final, NamedTuple
 from urllib.parse import urlsplit
 
 from placement.errors import MetastoreUnavailable
-from placement.metastore.etcd.calls import Http2Calls, Metadata
+from placement.metastore.etcd.calls import Metadata, UnaryGrpcClient
 from placement.metastore.etcd.errors import CallFailed, FailureKind, classify_failure
-from placement.metastore.etcd.members import EtcdConnections, Unary
+from placement.metastore.etcd.members import EtcdConnections, UnaryMethod
 from placement.metastore.etcd.options import EtcdOptions
 from placement.metastore.etcd.stubs import rpc_pb2 as pb
 from placement.runtime.clock import Clock
@@ -109,7 +109,7 @@ class Maintenance:
         self._options = options
         self._clock = clock
         self._grpc_tls = self._tls_context("h2")
-        self._connections: dict[str, Http2Calls] = {}
+        self._connections: dict[str, UnaryGrpcClient] = {}
         self._quotas: dict[str, tuple[float, int]] = {}
         """By address: when the quota was read from the member's metrics, and its value."""
 
@@ -154,7 +154,7 @@ class Maintenance:
     async def alarms(self) -> list[Alarm]:
         """Return the active alarms, as a quorum sees them. Raises MetastoreUnavailable."""
         request = pb.AlarmRequest(action=pb.AlarmRequest.GET)
-        response = await self._members.read(Unary.ALARM, request.SerializeToString())
+        response = await self._members.read(UnaryMethod.ALARM, request.SerializeToString())
         return [
             Alarm(AlarmKind(pb.AlarmType.Name(alarm.alarm)), alarm.memberID)
             for alarm in response.alarms
@@ -166,7 +166,7 @@ class Maintenance:
         request = pb.AlarmRequest(
             action=pb.AlarmRequest.DEACTIVATE, memberID=alarm.member_id, alarm=alarm.kind.value
         )
-        await self._members.read(Unary.ALARM, request.SerializeToString())
+        await self._members.read(UnaryMethod.ALARM, request.SerializeToString())
 
     async def hash_kv(
         self, address: str, revision: int, timeout_seconds: float = SCAN_TIMEOUT_SECONDS
@@ -205,7 +205,7 @@ class Maintenance:
         return self._options.addresses
 
     async def _probe(self, address: str, timeout_seconds: float) -> MemberStatus:
-        path, parser = Unary.STATUS.value
+        path, parser = UnaryMethod.STATUS.value
         try:
             response = parser.FromString(await self._call(address, path, b"", timeout_seconds))
         except MemberCallFailed as error:
@@ -232,7 +232,7 @@ class Maintenance:
         self, probes: Iterable[MemberStatus], timeout_seconds: float
     ) -> list[Any]:
         """Return the member list of the best-informed member that provides one."""
-        path, parser = Unary.MEMBER_LIST.value
+        path, parser = UnaryMethod.MEMBER_LIST.value
         for probe in sorted(probes, key=lambda one: (not one.leader, not one.has_leader)):
             if probe.reachable and not probe.learner:
                 with contextlib.suppress(MemberCallFailed):  # try the next member
@@ -270,12 +270,12 @@ class Maintenance:
 
     async def _call(self, address: str, path: str, request: bytes, timeout_seconds: float) -> bytes:
         if address not in self._connections:
-            self._connections[address] = Http2Calls(address, self._grpc_tls)
+            self._connections[address] = UnaryGrpcClient(address, self._grpc_tls)
         return await self._send(self._connections[address], path, request, timeout_seconds)
 
     async def _scan(self, address: str, path: str, request: bytes, timeout_seconds: float) -> bytes:
         """Send a slow request on its own connection: a status request that times out closes the shared one."""
-        connection = Http2Calls(address, self._grpc_tls)
+        connection = UnaryGrpcClient(address, self._grpc_tls)
         try:
             for _ in range(_CONNECT_RETRIES):  # a busy member may be slow to accept a connection
                 try:
@@ -288,7 +288,7 @@ class Maintenance:
             await connection.close()
 
     async def _send(
-        self, connection: Http2Calls, path: str, request: bytes, timeout_seconds: float
+        self, connection: UnaryGrpcClient, path: str, request: bytes, timeout_seconds: float
     ) -> bytes:
         address, metadata = connection.address, await self._token()
         try:

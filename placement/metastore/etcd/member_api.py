@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 
-from placement.metastore.etcd.members import EtcdConnections, Unary
+from placement.metastore.etcd.members import EtcdConnections, UnaryMethod
 from placement.metastore.etcd.stubs import rpc_pb2 as pb
 
 
@@ -31,31 +31,31 @@ class MemberApi:
     async def all(self) -> list[EtcdMember]:
         """Return the member list, read linearizably."""
         request = pb.MemberListRequest(linearizable=True)
-        response = await self._members.read(Unary.MEMBER_LIST, request.SerializeToString())
+        response = await self._members.read(UnaryMethod.MEMBER_LIST, request.SerializeToString())
         return _convert_members(response.members)
 
     async def add_learner(self, peer_url: str) -> list[EtcdMember]:
         """Add a non-voting member and return the new member list."""
         request = pb.MemberAddRequest(peerURLs=[peer_url], isLearner=True)
-        response = await self._members.write(Unary.MEMBER_ADD, request.SerializeToString())
+        response = await self._members.write(UnaryMethod.MEMBER_ADD, request.SerializeToString())
         return _convert_members(response.members)
 
     async def set_peer_url(self, member_id: int, peer_url: str) -> None:
         """Change the URL at which the other members reach a member."""
         request = pb.MemberUpdateRequest(ID=member_id, peerURLs=[peer_url])
-        await self._members.write(Unary.MEMBER_UPDATE, request.SerializeToString())
+        await self._members.write(UnaryMethod.MEMBER_UPDATE, request.SerializeToString())
 
     async def promote(self, member_id: int) -> None:
         """Promote a learner to a voting member. etcd rejects this until the learner has caught
         up.
         """
         request = pb.MemberPromoteRequest(ID=member_id)
-        await self._members.write(Unary.MEMBER_PROMOTE, request.SerializeToString())
+        await self._members.write(UnaryMethod.MEMBER_PROMOTE, request.SerializeToString())
 
     async def remove(self, member_id: int) -> None:
         """Remove a member from the cluster permanently."""
         request = pb.MemberRemoveRequest(ID=member_id)
-        await self._members.write(Unary.MEMBER_REMOVE, request.SerializeToString())
+        await self._members.write(UnaryMethod.MEMBER_REMOVE, request.SerializeToString())
 
 
 def _convert_members(members: Iterable[Any]) -> list[EtcdMember]:

@@ -15,7 +15,7 @@ import grpc
 import grpc.aio
 
 from placement.errors import MetastoreDenied, MetastoreFull, MetastoreUnavailable, OutcomeUnknown
-from placement.metastore.etcd.calls import Http2Calls, Metadata
+from placement.metastore.etcd.calls import Metadata, UnaryGrpcClient
 from placement.metastore.etcd.errors import (
     CallFailed,
     FailureKind,
@@ -35,7 +35,7 @@ from placement.runtime.tls import (
     watched_paths,
 )
 
-Attempt = Callable[["Member", Metadata, float], Awaitable[Any]]
+Attempt = Callable[["MemberConnection", Metadata, float], Awaitable[Any]]
 """A function that sends a request to one member, given the call metadata and a timeout in
 seconds.
 """
@@ -76,7 +76,7 @@ class NoSpace(Exception):
     """etcd reported that it is out of space. The write may have been applied anyway."""
 
 
-class Unary(Enum):
+class UnaryMethod(Enum):
     """etcd's unary gRPC methods, as pairs of path and response class. Requests are passed as
     bytes.
     """
@@ -96,14 +96,14 @@ class Unary(Enum):
     MEMBER_REMOVE = ("/etcdserverpb.Cluster/MemberRemove", pb.MemberRemoveResponse)
 
 
-class Stream(Enum):
+class StreamMethod(Enum):
     """etcd's bidirectional streaming methods, as pairs of path and response class."""
 
     WATCH = ("/etcdserverpb.Watch/Watch", pb.WatchResponse)
     KEEP_ALIVE = ("/etcdserverpb.Lease/LeaseKeepAlive", pb.LeaseKeepAliveResponse)
 
 
-class Channel:
+class StreamChannel:
     """The gRPC channel for streams to one etcd member. After certificates are renewed, new streams
     use a new channel.
     """
@@ -117,7 +117,7 @@ class Channel:
         self._channel = self._open()
         self._former: Any = None
 
-    def stream(self, call: Stream) -> Callable[..., Any]:
+    def stream(self, call: StreamMethod) -> Callable[..., Any]:
         """Return a callable that opens a stream for this method."""
         if self._credentials is not None:
             newest = self._credentials.get()
@@ -150,12 +150,12 @@ class Channel:
         return grpc.aio.secure_channel(self._address, self._used, options=_CHANNEL_OPTIONS)
 
 
-class Member(NamedTuple):
+class MemberConnection(NamedTuple):
     """The connections to one etcd member."""
 
     address: str
-    channel: Channel
-    calls: Http2Calls
+    channel: StreamChannel
+    calls: UnaryGrpcClient
 
 
 class EtcdConnections:
@@ -186,7 +186,7 @@ class EtcdConnections:
         return self._closed
 
     @property
-    def preferred(self) -> Member:
+    def preferred(self) -> MemberConnection:
         """The member that requests are sent to first."""
         return self._members[self._preferred]
 
@@ -195,12 +195,12 @@ class EtcdConnections:
         """The number of configured members."""
         return len(self._members)
 
-    def prefer(self, member: Member) -> None:
+    def prefer(self, member: MemberConnection) -> None:
         """Send requests to this member from now on, if it is still configured."""
         if member in self._members:
             self._preferred = self._members.index(member)
 
-    def avoid(self, member: Member) -> None:
+    def avoid(self, member: MemberConnection) -> None:
         """Stop preferring a member that has failed, and reload the endpoints file if there is
         one.
         """
@@ -209,7 +209,7 @@ class EtcdConnections:
         if self._endpoints_file is not None and not self._closed:
             self._replace(self._endpoints_file.get())
 
-    async def read(self, call: Unary, request: bytes) -> Any:
+    async def read(self, call: UnaryMethod, request: bytes) -> Any:
         """Send a request that is safe to retry, and return the response.
 
         Raise MetastoreUnavailable, NotKept, or the error with which etcd rejects the request.
@@ -217,8 +217,8 @@ class EtcdConnections:
         return await self._call(call, request, repeatable=True)
 
     async def read_each(
-        self, call: Unary, request: bytes
-    ) -> AsyncGenerator[tuple[Member, Any], None]:
+        self, call: UnaryMethod, request: bytes
+    ) -> AsyncGenerator[tuple[MemberConnection, Any], None]:
         """Send a read to every member at once and yield the responses as they arrive.
 
         Members that fail or time out are skipped.
@@ -228,7 +228,7 @@ class EtcdConnections:
         metadata = await self.metadata()
         deadline = self._clock.monotonic() + self._options.timeout_seconds
 
-        async def read_from(member: Member) -> tuple[Member, Any] | None:
+        async def read_from(member: MemberConnection) -> tuple[MemberConnection, Any] | None:
             try:
                 return member, await self._attempt_once(
                     _unary(call, request), member, metadata, deadline
@@ -248,7 +248,7 @@ class EtcdConnections:
                 read.cancel()
             await asyncio.gather(*reads, return_exceptions=True)
 
-    async def write(self, call: Unary, request: bytes) -> Any:
+    async def write(self, call: UnaryMethod, request: bytes) -> Any:
         """Send a request that must be applied at most once, and return the response.
 
         Raise the same errors as `read`, and also OutcomeUnknown and NoSpace.
@@ -274,9 +274,9 @@ class EtcdConnections:
         """Return the addresses of the members that do not respond in time. An error from etcd
         counts as a response.
         """
-        path, _ = Unary.STATUS.value
+        path, _ = UnaryMethod.STATUS.value
 
-        async def is_silent(member: Member) -> bool:
+        async def is_silent(member: MemberConnection) -> bool:
             try:
                 await member.calls.call(path, b"", timeout_seconds=timeout_seconds, metadata=())
             except CallFailed as error:
@@ -297,8 +297,10 @@ class EtcdConnections:
             await _close(member)
         await asyncio.gather(*self._leaving)
 
-    def _member(self, address: str) -> Member:
-        return Member(address, Channel(address, self._credentials), Http2Calls(address, self._tls))
+    def _member(self, address: str) -> MemberConnection:
+        return MemberConnection(
+            address, StreamChannel(address, self._credentials), UnaryGrpcClient(address, self._tls)
+        )
 
     def _replace(self, addresses: Sequence[str]) -> None:
         """Replace the member list, keeping the connections to members that remain."""
@@ -316,12 +318,14 @@ class EtcdConnections:
             self._leaving.add(closing)
             closing.add_done_callback(self._leaving.discard)
 
-    async def stream_once(self, call: Stream, request: bytes) -> Any:
+    async def stream_once(self, call: StreamMethod, request: bytes) -> Any:
         """Send one request on a new stream and return the first response. The request may be
         retried.
         """
 
-        async def attempt(member: Member, metadata: Metadata, timeout_seconds: float) -> Any:
+        async def attempt(
+            member: MemberConnection, metadata: Metadata, timeout_seconds: float
+        ) -> Any:
             stream = member.channel.stream(call)(timeout=timeout_seconds, metadata=metadata)
             try:
                 await stream.write(request)
@@ -335,7 +339,7 @@ class EtcdConnections:
         return await self._call_with_failover(attempt, repeatable=True)
 
     async def _call(
-        self, call: Unary, request: bytes, *, repeatable: bool, anonymous: bool = False
+        self, call: UnaryMethod, request: bytes, *, repeatable: bool, anonymous: bool = False
     ) -> Any:
         return await self._call_with_failover(
             _unary(call, request), repeatable=repeatable, anonymous=anonymous
@@ -381,7 +385,7 @@ class EtcdConnections:
         return longest * (0.5 + self._randomness.uniform() / 2)
 
     async def _attempt_once(
-        self, attempt: Attempt, member: Member, metadata: Metadata, deadline: float
+        self, attempt: Attempt, member: MemberConnection, metadata: Metadata, deadline: float
     ) -> Any:
         """Make one attempt within the deadline, converting gRPC errors to CallFailed. Raise
         OutcomeUnknown if this client closes during it.
@@ -408,7 +412,7 @@ class EtcdConnections:
             raise MetastoreUnavailable("closed")
 
     def _raise_unless_retryable(
-        self, kind: FailureKind, error: CallFailed, member: Member, *, repeatable: bool
+        self, kind: FailureKind, error: CallFailed, member: MemberConnection, *, repeatable: bool
     ) -> None:
         """Raise the appropriate error for a failed call, unless it can be retried on another
         member.
@@ -438,15 +442,15 @@ class EtcdConnections:
             ).SerializeToString()
 
             response = await self._call(
-                Unary.AUTHENTICATE, request, repeatable=True, anonymous=True
+                UnaryMethod.AUTHENTICATE, request, repeatable=True, anonymous=True
             )
             self._token = str(response.token)
 
 
-def _unary(call: Unary, request: bytes) -> Attempt:
+def _unary(call: UnaryMethod, request: bytes) -> Attempt:
     path, parser = call.value
 
-    async def attempt(member: Member, metadata: Metadata, timeout_seconds: float) -> Any:
+    async def attempt(member: MemberConnection, metadata: Metadata, timeout_seconds: float) -> Any:
         response = await member.calls.call(
             path, request, timeout_seconds=timeout_seconds, metadata=metadata
         )
@@ -455,7 +459,7 @@ def _unary(call: Unary, request: bytes) -> Attempt:
     return attempt
 
 
-async def _close(member: Member) -> None:
+async def _close(member: MemberConnection) -> None:
     await member.calls.close()
     await member.channel.close()
 
@@ -469,15 +473,15 @@ def _credentials(files: TlsFiles) -> FileReloader[grpc.ChannelCredentials]:
         # Unlike grpcio, this rejects a key that does not match the certificate.
         client_context(files)
         return grpc.ssl_channel_credentials(
-            _content(files.ca_file) or system_ca_bundle(),
-            _content(files.key),
-            _content(files.certificate),
+            _read_optional(files.ca_file) or system_ca_bundle(),
+            _read_optional(files.key),
+            _read_optional(files.certificate),
         )
 
     return FileReloader(watched_paths(files), read)
 
 
-def _content(path: str) -> bytes | None:
+def _read_optional(path: str) -> bytes | None:
     return Path(path).read_bytes() if path else None
 
 

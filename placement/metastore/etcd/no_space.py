@@ -9,7 +9,7 @@ nothing was applied.
 import logging
 
 from placement.errors import MetastoreDenied, MetastoreFull, MetastoreUnavailable
-from placement.metastore.etcd.members import EtcdConnections, NoSpace, Unary
+from placement.metastore.etcd.members import EtcdConnections, NoSpace, UnaryMethod
 from placement.metastore.etcd.stubs import rpc_pb2 as pb
 from placement.metastore.interface import Put, Txn
 from placement.runtime.clock import Clock
@@ -55,7 +55,7 @@ class SpaceAlarm:
     async def _is_on(self) -> bool:
         request = pb.AlarmRequest(action=pb.AlarmRequest.GET, alarm=pb.NOSPACE)
         try:
-            response = await self._members.read(Unary.ALARM, request.SerializeToString())
+            response = await self._members.read(UnaryMethod.ALARM, request.SerializeToString())
         except (MetastoreDenied, NoSpace):
             return False  # The alarm cannot be queried, so let the next write find out.
         except MetastoreUnavailable:

@@ -31,8 +31,8 @@ from placement.metastore.etcd.members import (
     EtcdConnections,
     NoSpace,
     RevisionUnavailable,
-    Stream,
-    Unary,
+    StreamMethod,
+    UnaryMethod,
 )
 from placement.metastore.etcd.messages import (
     at_revision,
@@ -166,7 +166,7 @@ class EtcdMetastore:
 
     async def list_without_checksum(self, request: Range) -> tuple[list[KeyValue], bytes | None]:
         """Return the records of one page that have no checksum, and the page's last key if more follow."""
-        page = await self._read(Unary.RANGE, encode_range(request))
+        page = await self._read(UnaryMethod.RANGE, encode_range(request))
         unchecked = [decode_key_value(kv) for kv in page.kvs if not has_checksum(kv.value)]
         return unchecked, page.kvs[-1].key if page.more else None
 
@@ -225,19 +225,21 @@ class EtcdMetastore:
     async def lease_grant(self, ttl_seconds: int) -> int:
         """Create a lease and return its id. Retrying is safe, because an unused lease expires."""
         request = pb.LeaseGrantRequest(TTL=clamp_ttl(ttl_seconds))
-        response = await self._members.read(Unary.GRANT, request.SerializeToString())
+        response = await self._members.read(UnaryMethod.GRANT, request.SerializeToString())
         return int(response.ID)
 
     async def lease_keep_alive(self, lease: int) -> int:
         request = pb.LeaseKeepAliveRequest(ID=lease)
-        response = await self._members.stream_once(Stream.KEEP_ALIVE, request.SerializeToString())
+        response = await self._members.stream_once(
+            StreamMethod.KEEP_ALIVE, request.SerializeToString()
+        )
         if response.TTL <= 0:
             raise LeaseNotFound(f"lease {lease} has expired or does not exist")
         return int(response.TTL)
 
     async def lease_revoke(self, lease: int) -> None:
         request = pb.LeaseRevokeRequest(ID=lease)
-        await self._members.write(Unary.REVOKE, request.SerializeToString())
+        await self._members.write(UnaryMethod.REVOKE, request.SerializeToString())
 
     async def verify(self, *, afresh: bool = False) -> None:
         """Do nothing, because etcd's members verify their data against each other."""
@@ -245,7 +247,7 @@ class EtcdMetastore:
     async def compact(self, revision: int) -> None:
         request = pb.CompactionRequest(revision=revision)
         try:
-            await self._members.write(Unary.COMPACT, request.SerializeToString())
+            await self._members.write(UnaryMethod.COMPACT, request.SerializeToString())
         except RevisionUnavailable as error:
             raise await watch.compacted_error(self._members, self._options, error) from error
 
@@ -256,7 +258,7 @@ class EtcdMetastore:
 
     async def status(self) -> EtcdStatus:
         """Return the status of the preferred member. This read is not linearizable."""
-        response = await self._members.read(Unary.STATUS, b"")
+        response = await self._members.read(UnaryMethod.STATUS, b"")
         return EtcdStatus(
             response.header.revision,
             response.dbSize,
@@ -281,7 +283,7 @@ class EtcdMetastore:
         await self._members.close()
         await self.maintenance.close()
 
-    async def _read(self, call: Unary, request: bytes) -> Any:
+    async def _read(self, call: UnaryMethod, request: bytes) -> Any:
         try:
             return await self._members.read(call, request)
         except RevisionUnavailable as error:
@@ -355,18 +357,18 @@ class EtcdMetastore:
         is read alone and the others at its revision.
         """
         if len(messages) == 1:
-            response = await self._read(Unary.RANGE, messages[0])
+            response = await self._read(UnaryMethod.RANGE, messages[0])
             return [response], response.header.revision
         try:
-            response = await self._read(Unary.TXN, encode_reads(messages))
+            response = await self._read(UnaryMethod.TXN, encode_reads(messages))
         except MetastoreFull:
             self._alarm.activate()
         else:
             return [one.response_range for one in response.responses], response.header.revision
-        first = await self._read(Unary.RANGE, messages[0])
+        first = await self._read(UnaryMethod.RANGE, messages[0])
         revision = first.header.revision
         remainder = [
-            self._read(Unary.RANGE, message if own else at_revision(message, revision))
+            self._read(UnaryMethod.RANGE, message if own else at_revision(message, revision))
             for message, own in zip(messages[1:], pinned[1:], strict=True)
         ]
         return [first, *await asyncio.gather(*remainder)], revision
@@ -398,7 +400,7 @@ class EtcdMetastore:
         any_key = next(iter(footprint.written_points), None) or footprint.written_spans[0][0]
         message = encode_batch([item.message for item in batch], any_key)
         try:
-            response = await self._members.write(Unary.TXN, message)
+            response = await self._members.write(UnaryMethod.TXN, message)
         except NoSpace as error:
             self._alarm.activate()
             raise OutcomeUnknown(f"etcd ran out of space: {error}") from error
@@ -413,7 +415,7 @@ class EtcdMetastore:
     async def _send_alone(self, item: QueuedWrite) -> TxnResult | Exception:
         """Send one transaction without a batch, and return its result or its error."""
         try:
-            response = await self._members.write(Unary.TXN, item.message)
+            response = await self._members.write(UnaryMethod.TXN, item.message)
         except NoSpace as error:
             self._alarm.activate()
             return OutcomeUnknown(f"etcd ran out of space: {error}")

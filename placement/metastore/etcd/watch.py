@@ -24,8 +24,8 @@ from placement.metastore.etcd.errors import (
 from placement.metastore.etcd.members import (
     EtcdConnections,
     RevisionUnavailable,
-    Stream,
-    Unary,
+    StreamMethod,
+    UnaryMethod,
     stream_end_error,
 )
 from placement.metastore.etcd.messages import decode_event
@@ -98,7 +98,7 @@ async def compacted_error(
     # The revision is from another incarnation of the store, so report the current one.
     if error.future:
         request = pb.RangeRequest(key=_SOME_KEY, count_only=True)
-        response = await members.read(Unary.RANGE, request.SerializeToString())
+        response = await members.read(UnaryMethod.RANGE, request.SerializeToString())
         return Compacted(response.header.revision)
     stream = _follow(members, options, WatchRange(_SOME_KEY), 1)
     try:
@@ -118,7 +118,7 @@ async def _require_revision(members: EtcdConnections, options: EtcdOptions, posi
     """Raise Compacted unless etcd still has all changes from revision `position` onward."""
     request = pb.RangeRequest(key=_SOME_KEY, count_only=True, revision=position - 1)
     try:
-        await members.read(Unary.RANGE, request.SerializeToString())
+        await members.read(UnaryMethod.RANGE, request.SerializeToString())
     except RevisionUnavailable as error:
         raise await compacted_error(members, options, error) from error
     except MetastoreDenied:
@@ -149,7 +149,7 @@ async def _follow(
     )
     stream = None
     try:
-        stream = member.channel.stream(Stream.WATCH)(metadata=metadata)
+        stream = member.channel.stream(StreamMethod.WATCH)(metadata=metadata)
         async with asyncio.timeout(options.attempt_seconds):
             await stream.write(request.SerializeToString())
             response = await _next(stream)

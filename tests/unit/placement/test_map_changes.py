@@ -115,12 +115,12 @@ def test_a_drive_that_was_put_out_may_come_back_to_its_slot() -> None:
 
 def test_a_drive_that_is_taken_back_has_its_old_places() -> None:
     before = cluster(8)
-    out = mark_out(before, ids(2, 3), awaited=ids(2))
+    out = mark_out(before, ids(2, 3), auto_out=ids(2))
     assert ClusterMap.decode(out.encode()) == out
-    assert [d.slot for d in out.drives if d.awaited] == [2]
+    assert [d.slot for d in out.drives if d.is_auto_out] == [2]
     back = return_to_service(out, ids(2, 3))
     assert back.open_epochs == (2, 1)
-    assert not any(d.awaited for d in back.drives)
+    assert not any(d.is_auto_out for d in back.drives)
     old, new = Placement(before), Placement(back)
     for partition in map(Partition, range(256)):
         assert [d.slot for d in old.write_order_of(partition)] == [

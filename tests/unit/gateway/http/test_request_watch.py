@@ -45,7 +45,7 @@ def finished(**noted: Any) -> HttpRequest:
 def test_each_watcher_sees_what_it_wants_once_and_no_secret() -> None:
     watch = RequestWatch(Hands())  # type: ignore[arg-type]
     slow = TracePoll(
-        "slow", wanted=TraceFilter(bucket="b", key_prefix="a/", status="5", slower_ms=100)
+        "slow", filter=TraceFilter(bucket="b", key_prefix="a/", status="5", slower_ms=100)
     )
     every = TracePoll("all")
     for question in (slow, every):
@@ -86,7 +86,7 @@ def test_counts_are_by_operation_and_bucket_and_bounded() -> None:
         watch.note(finished(bucket=f"b{number}", status=404 if number == 0 else 200, bytes_out=5))
     watch.note(finished(bucket="b0", total_seconds=2.0))
     places = {
-        (operation, bucket): place for operation, bucket, place in watch.collect(question).places
+        (operation, bucket): place for operation, bucket, place in watch.collect(question).stats
     }
     assert len(places) == STATS_ENTRIES_MAX + 1
     first = places["GetObject", "b0"]

@@ -36,7 +36,7 @@ def record(term: int, before: int, after: int, incarnation: int = 1) -> LogRecor
 def revisions(found: list[LogRecord], since: int, place: TermId = NOWHERE) -> list[int]:
     """The last one of each record that counts."""
     end = follow_log(found, since, place)
-    assert not end.is_broken
+    assert not end.has_gap
     return [one.after for one in end.records]
 
 
@@ -115,9 +115,9 @@ def test_what_too_few_drives_may_have_is_sent_again() -> None:
 def test_a_gap_and_another_life_of_the_metadata_are_noticed() -> None:
     log = [record(5, 10, 12), record(5, 13, 14)]
     end = follow_log(log, 10, NOWHERE)
-    assert end.is_broken
+    assert end.has_gap
     assert [one.after for one in end.records] == [12]
-    assert not follow_log(log, 9, NOWHERE).is_begun
+    assert not follow_log(log, 9, NOWHERE).covers_start
     assert revisions([record(5, 10, 12), record(9, 12, 13, incarnation=2)], 10) == [12]
 
 

@@ -7,9 +7,9 @@ from dataclasses import replace
 from placement.metastore.commit_log import TermId
 from placement.metastore.lineage import (
     RUNS_MAX,
-    Agreement,
-    Dispute,
     DisputeReason,
+    HistoryAgreement,
+    HistoryDispute,
     HistoryPosition,
     LogRedundancy,
     MetadataCopy,
@@ -41,14 +41,14 @@ def copies(directory, *drives):
 
 
 def rejected(verdict):
-    assert isinstance(verdict, Agreement), verdict
+    assert isinstance(verdict, HistoryAgreement), verdict
     return {one.slot for one in verdict.rejected}
 
 
 def choices(verdict, trouble):
     """Return what each option gives up."""
-    assert isinstance(verdict, Dispute), verdict
-    assert verdict.trouble is trouble
+    assert isinstance(verdict, HistoryDispute), verdict
+    assert verdict.reason is trouble
     assert [verdict.option_of(option.keep) for option in verdict.options] == list(verdict.options)
     return [rejected(option.agreement) for option in verdict.options]
 
@@ -90,7 +90,7 @@ def test_a_tie_and_a_dissenting_dir_need_an_operator():
 def test_missing_rejected_and_restored_drives_share_the_tolerance():
     assert rejected(reconcile_copies(copies(STORE, SNAPSHOT, None, *[STORE] * 4), SIX)) == set()
     assert isinstance(
-        reconcile_copies(copies(STORE, SNAPSHOT, None, CLONE, *[STORE] * 3), SIX), Dispute
+        reconcile_copies(copies(STORE, SNAPSHOT, None, CLONE, *[STORE] * 3), SIX), HistoryDispute
     )
 
 
@@ -130,7 +130,7 @@ def test_a_drive_may_be_away_for_more_starts_than_are_remembered():
     newest = copy(None, STORE)
     for number in range(RUNS_MAX + 5):
         start = HistoryPosition(1, 200 + number)
-        runs = Agreement((newest,)).next_lineage(b"%d" % number, start, merges=False)
+        runs = HistoryAgreement((newest,)).next_lineage(b"%d" % number, start, merges=False)
         newest = MetadataCopy(None, runs, start, start)
     assert len(newest.runs) == RUNS_MAX
     assert not have_forked(copy(0, SNAPSHOT), newest)
@@ -148,12 +148,12 @@ def test_every_mixture_has_one_verdict_and_every_choice_settles_it():
             reconcile_copies(found, SIX),
             reconcile_copies(chance.sample(found, len(found)), SIX),
         )
-        if isinstance(verdict, Agreement):
+        if isinstance(verdict, HistoryAgreement):
             assert rejected(verdict) == rejected(shuffled)
             assert None not in rejected(verdict)
             assert len(verdict.rejected) <= SIX.tolerance
             continue
-        assert isinstance(shuffled, Dispute)
+        assert isinstance(shuffled, HistoryDispute)
         for option in verdict.options:
             assert verdict.option_of(option.keep) is option, (directory, drives)
             start = HistoryPosition(2, 1000)

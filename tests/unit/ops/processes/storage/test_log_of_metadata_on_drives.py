@@ -96,7 +96,7 @@ class Store:
     def revisions(self) -> list[int]:
         """What the log tells from the beginning."""
         found = read_drives_log(self.settings, LogPosition(0, TermId(1, 0))).follow(0, TermId(1, 0))
-        assert not found.is_broken
+        assert not found.has_gap
         return [record.after for record in found.records]
 
 
@@ -343,7 +343,7 @@ def test_what_a_copy_has_is_not_kept_for_drives_that_are_away(tmp_path: Path) ->
         os.rename(store.roots[0], store.roots[0] + ".away")
         place = TermId(1, 0)
         end = read_drives_log(store.settings, LogPosition(250, place)).follow(250, place)
-        assert end.is_begun
+        assert end.covers_start
         assert end.records[-1].after == 301
 
     asyncio.run(scene())

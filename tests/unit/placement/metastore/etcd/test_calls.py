@@ -13,9 +13,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from placement.metastore.etcd import frames
-from placement.metastore.etcd.calls import Http2Calls
+from placement.metastore.etcd.calls import UnaryGrpcClient
 from placement.metastore.etcd.errors import CallFailed, FailureKind, classify_failure
-from placement.metastore.etcd.frames import Frame, FrameError, HeaderReader, frame, take_frames
+from placement.metastore.etcd.frames import (
+    Frame,
+    FrameError,
+    HeaderReader,
+    encode_frame,
+    take_frames,
+)
 
 PATH = "/etcdserverpb.KV/Txn"
 
@@ -32,7 +38,7 @@ class Peer:
 
     async def greet(self, settings: dict[int, int] | None = None) -> None:
         assert await self.reader.readexactly(len(frames.PREFACE)) == frames.PREFACE
-        self.writer.write(frames.settings(settings or {}))
+        self.writer.write(frames.encode_settings(settings or {}))
 
     async def next(self, *kinds: int) -> Frame:
         """The next frame of one of these kinds."""
@@ -56,15 +62,15 @@ class Peer:
             got = await self.next(frames.DATA)
             body += got.payload
             if got.flags & frames.END_STREAM:
-                return head.stream, headers, frames.the_message(body)
+                return head.stream, headers, frames.decode_message(body)
 
     def answer(self, stream: int, message: bytes, status: str = "0", said: str = "") -> bytes:
-        body = frames.message_frame(message)
+        body = frames.encode_message(message)
         size = frames.FRAME_SIZE_BYTES_DEFAULT
         return (
             self.head(stream, [(":status", "200"), ("content-type", "application/grpc")])
             + b"".join(
-                frame(frames.DATA, 0, stream, body[at : at + size])
+                encode_frame(frames.DATA, 0, stream, body[at : at + size])
                 for at in range(0, len(body), size)
             )
             + self.head(stream, [("grpc-status", status), ("grpc-message", said)], last=True)
@@ -72,14 +78,14 @@ class Peer:
 
     def head(self, stream: int, fields: list[tuple[str, str]], *, last: bool = False) -> bytes:
         flags = frames.END_HEADERS | (frames.END_STREAM if last else 0)
-        return frame(frames.HEADERS, flags, stream, self.headers.encode(fields))
+        return encode_frame(frames.HEADERS, flags, stream, self.headers.encode(fields))
 
 
 Script = Callable[[Peer], Awaitable[None]]
 
 
 @asynccontextmanager
-async def served(*scripts: Script) -> AsyncIterator[Http2Calls]:
+async def served(*scripts: Script) -> AsyncIterator[UnaryGrpcClient]:
     """One script a connection, in order of arrival."""
     left = list(scripts)
     running: list[asyncio.Task[None]] = []
@@ -95,7 +101,7 @@ async def served(*scripts: Script) -> AsyncIterator[Http2Calls]:
 
     server = await asyncio.start_server(accept, "127.0.0.1", 0)
     port = server.sockets[0].getsockname()[1]
-    calls = Http2Calls(f"127.0.0.1:{port}", None)
+    calls = UnaryGrpcClient(f"127.0.0.1:{port}", None)
     try:
         yield calls
     finally:
@@ -115,13 +121,13 @@ def run(scene: Callable[[], Awaitable[None]]) -> None:
         runner.run(whole())
 
 
-async def ask(calls: Http2Calls, message: bytes = b"question", seconds: float = 5.0) -> bytes:
+async def ask(calls: UnaryGrpcClient, message: bytes = b"question", seconds: float = 5.0) -> bytes:
     return await calls.call(
         PATH, message, timeout_seconds=seconds, metadata=(("token", "t" * 300),)
     )
 
 
-async def failure(calls: Http2Calls, seconds: float = 5.0) -> CallFailed:
+async def failure(calls: UnaryGrpcClient, seconds: float = 5.0) -> CallFailed:
     with pytest.raises(CallFailed) as caught:
         await ask(calls, seconds=seconds)
     return caught.value
@@ -190,10 +196,10 @@ def test_windows_are_kept_to() -> None:
         peer.writer.write(peer.answer(second, message))
         body, window = got.payload, 65_535 - 1000 - 13
         while not got.flags & frames.END_STREAM:
-            peer.writer.write(frames.window_update(first, 30_000))
+            peer.writer.write(frames.encode_window_update(first, 30_000))
             allowed = 30_000
             if window < allowed:
-                peer.writer.write(frames.window_update(0, 100_000))
+                peer.writer.write(frames.encode_window_update(0, 100_000))
                 window += 100_000
             while allowed and not got.flags & frames.END_STREAM:
                 got = await peer.next(frames.DATA)
@@ -203,7 +209,7 @@ def test_windows_are_kept_to() -> None:
                 assert allowed >= 0
                 assert window >= 0
                 body += got.payload
-        peer.writer.write(peer.answer(first, b"%d" % len(frames.the_message(body))))
+        peer.writer.write(peer.answer(first, b"%d" % len(frames.decode_message(body))))
         await peer.next(frames.PING)
 
     async def scene() -> None:
@@ -267,7 +273,7 @@ def test_a_member_that_goes_away_says_what_it_has_not_begun() -> None:
         await peer.greet()
         first, _, _ = await peer.request()
         await peer.request()
-        peer.writer.write(frame(frames.GOAWAY, 0, 0, first.to_bytes(4) + bytes(4)))
+        peer.writer.write(encode_frame(frames.GOAWAY, 0, 0, first.to_bytes(4) + bytes(4)))
         peer.writer.write(peer.answer(first, b"begun"))
         await peer.next(frames.PING)
 
@@ -291,23 +297,26 @@ def test_a_member_that_goes_away_says_what_it_has_not_begun() -> None:
 @pytest.mark.parametrize(
     ("said", "verdict"),
     [
-        (lambda s: frame(frames.RST_STREAM, 0, s, (7).to_bytes(4)), FailureKind.NOT_APPLIED),
-        (lambda s: frame(frames.RST_STREAM, 0, s, (2).to_bytes(4)), FailureKind.LOST),
-        (lambda s: frame(frames.DATA, frames.END_STREAM, s, b""), FailureKind.LOST),
-        (lambda s: frame(frames.PUSH_PROMISE, 0, s, bytes(8)), FailureKind.LOST),
-        (lambda s: frame(frames.CONTINUATION, 4, s, b"\x88"), FailureKind.LOST),
+        (lambda s: encode_frame(frames.RST_STREAM, 0, s, (7).to_bytes(4)), FailureKind.NOT_APPLIED),
+        (lambda s: encode_frame(frames.RST_STREAM, 0, s, (2).to_bytes(4)), FailureKind.LOST),
+        (lambda s: encode_frame(frames.DATA, frames.END_STREAM, s, b""), FailureKind.LOST),
+        (lambda s: encode_frame(frames.PUSH_PROMISE, 0, s, bytes(8)), FailureKind.LOST),
+        (lambda s: encode_frame(frames.CONTINUATION, 4, s, b"\x88"), FailureKind.LOST),
         (
-            lambda s: frame(frames.HEADERS, 0, s, b"\x88") + frame(frames.PING, 0, 0, bytes(8)),
+            lambda s: (
+                encode_frame(frames.HEADERS, 0, s, b"\x88")
+                + encode_frame(frames.PING, 0, 0, bytes(8))
+            ),
             FailureKind.LOST,
         ),
-        (lambda s: frame(frames.HEADERS, 0xD, s, b"\xff\xff\xff\xff\xff"), FailureKind.LOST),
-        (lambda s: frame(frames.HEADERS, 0xD, s, b"\x09\x88"), FailureKind.LOST),
-        (lambda s: frame(frames.DATA, 0, s, bytes(16_385)), FailureKind.LOST),
-        (lambda s: frame(frames.SETTINGS, 0, 0, b"12345"), FailureKind.LOST),
-        (lambda s: frames.settings({frames.MAX_FRAME_SIZE: 1}), FailureKind.LOST),
-        (lambda s: frames.settings({frames.INITIAL_WINDOW_SIZE: 1 << 31}), FailureKind.LOST),
-        (lambda s: frames.window_update(0, (1 << 31) - 1), FailureKind.LOST),
-        (lambda s: frame(frames.GOAWAY, 0, 0, b"12"), FailureKind.LOST),
+        (lambda s: encode_frame(frames.HEADERS, 0xD, s, b"\xff\xff\xff\xff\xff"), FailureKind.LOST),
+        (lambda s: encode_frame(frames.HEADERS, 0xD, s, b"\x09\x88"), FailureKind.LOST),
+        (lambda s: encode_frame(frames.DATA, 0, s, bytes(16_385)), FailureKind.LOST),
+        (lambda s: encode_frame(frames.SETTINGS, 0, 0, b"12345"), FailureKind.LOST),
+        (lambda s: frames.encode_settings({frames.MAX_FRAME_SIZE: 1}), FailureKind.LOST),
+        (lambda s: frames.encode_settings({frames.INITIAL_WINDOW_SIZE: 1 << 31}), FailureKind.LOST),
+        (lambda s: frames.encode_window_update(0, (1 << 31) - 1), FailureKind.LOST),
+        (lambda s: encode_frame(frames.GOAWAY, 0, 0, b"12"), FailureKind.LOST),
         (lambda s: b"HTTP/1.1 400 Bad Request\r\n\r\n", FailureKind.LOST),
         (None, FailureKind.LOST),  # it hangs up
     ],
@@ -346,7 +355,7 @@ def test_a_silent_peer_is_left_at_the_deadline() -> None:
     async def slow(peer: Peer) -> None:
         await peer.greet()
         first, _, _ = await peer.request()
-        peer.writer.write(frame(frames.PING, 0, 0, b"8 bytes."))
+        peer.writer.write(encode_frame(frames.PING, 0, 0, b"8 bytes."))
         assert (await peer.next(frames.PING)) == Frame(frames.PING, frames.ACK, 0, b"8 bytes.")
         await asyncio.sleep(0.3)
         peer.writer.write(peer.answer(first, b"too late"))
@@ -411,7 +420,7 @@ def test_what_is_not_wholly_sent_is_taken_back() -> None:
         await peer.greet({frames.INITIAL_WINDOW_SIZE: 0})
         given_up = (await peer.next(frames.HEADERS)).stream
         assert (await peer.next(frames.RST_STREAM)).stream == given_up
-        peer.writer.write(frames.settings({frames.INITIAL_WINDOW_SIZE: 100}))
+        peer.writer.write(frames.encode_settings({frames.INITIAL_WINDOW_SIZE: 100}))
         stream, _, _ = await peer.request()
         peer.writer.write(peer.answer(stream, b"other"))
         await peer.next(frames.PING)
@@ -492,7 +501,7 @@ FRAMES = st.lists(
 
 @given(FRAMES, st.lists(st.integers(1, 30), min_size=1, max_size=5))
 def test_frames_are_the_same_in_whatever_pieces(sent: list[Frame], sizes: list[int]) -> None:
-    data = b"".join(frame(*one) for one in sent)
+    data = b"".join(encode_frame(*one) for one in sent)
     buffer, got, at, turn = bytearray(), list[Frame](), 0, 0
     while at < len(data):
         size = sizes[turn % len(sizes)]
@@ -506,7 +515,7 @@ def test_frames_are_the_same_in_whatever_pieces(sent: list[Frame], sizes: list[i
 @given(st.integers(0, 255), st.binary(max_size=20), st.sampled_from([frames.DATA, frames.HEADERS]))
 def test_padding_never_leads_outside(flags: int, payload: bytes, kind: int) -> None:
     try:
-        inner = frames.content(Frame(kind, flags, 1, payload))
+        inner = frames.unpadded_payload(Frame(kind, flags, 1, payload))
     except FrameError:
         assert flags & (frames.PADDED | frames.PRIORITY)
     else:
@@ -537,7 +546,7 @@ def test_any_bytes_as_headers_are_read_or_refused(block: bytes) -> None:
 
 @given(TEXTS, TEXTS, st.booleans())
 def test_the_headers_of_a_request_are_read_back(path: str, token: str, tls: bool) -> None:
-    block = frames.request_block(path, "host:1", tls=tls, more=(("token", token),))
+    block = frames.encode_request_headers(path, "host:1", tls=tls, metadata=(("token", token),))
     found: list[Any] = list(hpack.Decoder().decode(block))
     assert found == [
         (":method", "POST"),

@@ -13,7 +13,7 @@ import pytest
 from placement.errors import MetastoreUnavailable, OutcomeUnknown
 from placement.metastore.etcd import EtcdMetastore, EtcdOptions
 from placement.metastore.etcd import members as members_module
-from placement.metastore.etcd.members import EtcdConnections, NoSpace, Stream, Unary
+from placement.metastore.etcd.members import EtcdConnections, NoSpace, StreamMethod, UnaryMethod
 from placement.metastore.etcd.stubs import rpc_pb2 as pb
 from placement.metastore.etcd.watch import WatchRange, watch
 from placement.metastore.interface import DeleteRange, Txn, TxnResult
@@ -49,7 +49,7 @@ class FakeChannel:
     def __init__(self, kind: type[BreaksOff]) -> None:
         self.kind = kind
 
-    def stream(self, _: Stream) -> type[BreaksOff]:
+    def stream(self, _: StreamMethod) -> type[BreaksOff]:
         return self.kind
 
     async def close(self) -> None:
@@ -87,7 +87,7 @@ def test_a_watch_notices_a_member_that_stands_still(monkeypatch: pytest.MonkeyPa
     async def scene(port: int) -> None:
         options = EtcdOptions((f"http://127.0.0.1:{port}",))
         alone = EtcdConnections(options, clock=SystemClock(), randomness=SystemRandomness())
-        stream = alone.preferred.channel.stream(Stream.WATCH)()
+        stream = alone.preferred.channel.stream(StreamMethod.WATCH)()
         await stream.read()
         await asyncio.sleep(0.5)  # more pings than grpcio sends by itself
         peer.send_signal(signal.SIGSTOP)
@@ -120,10 +120,10 @@ def members(*streams: type[BreaksOff]) -> EtcdConnections:
 def test_a_call_that_breaks_off_is_tried_at_another_member() -> None:
     async def scene() -> None:
         both = members(BreaksOff, Answers)
-        assert (await both.stream_once(Stream.KEEP_ALIVE, b"")).TTL == 10
+        assert (await both.stream_once(StreamMethod.KEEP_ALIVE, b"")).TTL == 10
         alone = members(BreaksOff)
         with pytest.raises(MetastoreUnavailable, match="was interrupted"):
-            await alone.stream_once(Stream.KEEP_ALIVE, b"")
+            await alone.stream_once(StreamMethod.KEEP_ALIVE, b"")
         for one in (both, alone):
             await one.close()
 
@@ -149,7 +149,7 @@ def test_who_gives_up_himself_is_let_go() -> None:
 
     async def scene() -> None:
         alone = members(Hangs)
-        asking = asyncio.create_task(alone.stream_once(Stream.KEEP_ALIVE, b""))
+        asking = asyncio.create_task(alone.stream_once(StreamMethod.KEEP_ALIVE, b""))
         await asyncio.sleep(0.01)
         asking.cancel()
         with pytest.raises(asyncio.CancelledError):
@@ -162,7 +162,7 @@ def test_who_gives_up_himself_is_let_go() -> None:
 def test_what_only_deletes_is_sent_alone_while_etcd_is_full(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    async def write(_: Unary, message: bytes) -> pb.TxnResponse:
+    async def write(_: UnaryMethod, message: bytes) -> pb.TxnResponse:
         """As an etcd that is full: `costTxn` in its server/storage/quota.go."""
         asked = pb.TxnRequest.FromString(message)
         if any(one.HasField("request_put") for one in (*asked.success, *asked.failure)):
