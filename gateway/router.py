@@ -210,8 +210,7 @@ def _no_route_error(method: str, resource: ResourceKind, query: Mapping[str, str
     if any(value == "" and name not in _ORDINARY_PARAMETERS for name, value in query.items()):
         return _not_implemented(next(iter(query)))
     return S3Error(
-        ErrorCode.METHOD_NOT_ALLOWED,
-        details={"Method": method, "ResourceType": resource.name},
+        ErrorCode.METHOD_NOT_ALLOWED, details={"Method": method, "ResourceType": resource.name}
     )
 
 
@@ -231,7 +230,4 @@ def _reject_stray_parameters(query: Mapping[str, str]) -> None:
 
 
 def _not_implemented(what: str) -> S3Error:
-    return S3Error(
-        ErrorCode.NOT_IMPLEMENTED,
-        f"{what} is not implemented by this server.",
-    )
+    return S3Error(ErrorCode.NOT_IMPLEMENTED, f"{what} is not implemented by this server.")

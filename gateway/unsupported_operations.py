@@ -38,11 +38,7 @@ _BUCKET: Final = _build_entries(
         ("PutBucketAnalyticsConfiguration", "PUT", ("analytics",)),
         ("PutBucketIntelligentTieringConfiguration", "PUT", ("intelligent-tiering",)),
         ("PutBucketMetricsConfiguration", "PUT", ("metrics",)),
-        (
-            "UpdateBucketMetadataAnnotationTableConfiguration",
-            "PUT",
-            ("metadataAnnotationTable",),
-        ),
+        ("UpdateBucketMetadataAnnotationTableConfiguration", "PUT", ("metadataAnnotationTable",)),
         ("UpdateBucketMetadataInventoryTableConfiguration", "PUT", ("metadataInventoryTable",)),
         ("UpdateBucketMetadataJournalTableConfiguration", "PUT", ("metadataJournalTable",)),
     ),

@@ -165,11 +165,7 @@ def _list_inline(kind: EntityKind) -> ActionHandler:
 def _delete_inline(kind: EntityKind) -> ActionHandler:
     async def handle(call: ActionCall) -> None:
         await grants.delete_inline(
-            call.identities,
-            call.account_id,
-            kind,
-            call.form.name(kind),
-            call.form.policy_name(),
+            call.identities, call.account_id, kind, call.form.name(kind), call.form.policy_name()
         )
 
     return handle

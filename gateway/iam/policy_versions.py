@@ -37,11 +37,7 @@ async def _create(call: ActionCall) -> ActionResult:
     arn, document = require_customer_managed(policy_arn(call)), parse_managed_document(call)
     as_default = call.form.flag("SetAsDefault")
     version = await versions.create_version(
-        call.identities,
-        call.account_id,
-        arn,
-        pack_policy(document.encode()),
-        as_default=as_default,
+        call.identities, call.account_id, arn, pack_policy(document.encode()), as_default=as_default
     )
     return {"PolicyVersion": version_element(version, is_default=as_default)}
 

@@ -118,8 +118,7 @@ def _imported_key(call: ActionCall) -> grants.ImportedKey | None:
         return None
     if access_key is None or secret is None:
         raise IamError(
-            IamErrorCode.VALIDATION,
-            "AccessKeyId and SecretAccessKey must be specified together.",
+            IamErrorCode.VALIDATION, "AccessKeyId and SecretAccessKey must be specified together."
         )
     if not ACCESS_KEY.fullmatch(access_key):
         raise IamError(

@@ -118,9 +118,7 @@ class KeepaliveStream:
 
 
 async def _wait(
-    work: "asyncio.Task[Any]",
-    *others: "asyncio.Future[Any]",
-    timeout_seconds: float | None = None,
+    work: "asyncio.Task[Any]", *others: "asyncio.Future[Any]", timeout_seconds: float | None = None
 ) -> None:
     """Wait until the first future finishes or the timeout expires. Cancellation cancels `work`."""
     try:

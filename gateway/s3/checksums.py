@@ -231,9 +231,7 @@ def parse_algorithm(name: str) -> ChecksumAlgorithm:
     return algorithm
 
 
-def upload_checksum(
-    headers: Mapping[str, str],
-) -> tuple[ChecksumAlgorithm, ChecksumType] | None:
+def upload_checksum(headers: Mapping[str, str]) -> tuple[ChecksumAlgorithm, ChecksumType] | None:
     """Return the checksum algorithm and type that CreateMultipartUpload requests, if any.
 
     CRC64NVME supports only FULL_OBJECT. Other CRCs default to COMPOSITE, and hashes support only

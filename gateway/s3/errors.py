@@ -48,11 +48,7 @@ class ErrorCode(Enum):
         403,
         "The difference between the request time and the current time is too large.",
     )
-    INVALID_TOKEN = (
-        "InvalidToken",
-        400,
-        "The provided token is malformed or otherwise invalid.",
-    )
+    INVALID_TOKEN = ("InvalidToken", 400, "The provided token is malformed or otherwise invalid.")
     EXPIRED_TOKEN = ("ExpiredToken", 400, "The provided token has expired.")
     AUTHORIZATION_HEADER_MALFORMED = (
         "AuthorizationHeaderMalformed",
@@ -119,11 +115,7 @@ class ErrorCode(Enum):
     )
     BAD_REQUEST = ("BadRequest", 400, "An error occurred when parsing the HTTP request.")
     # Bodies and checksums
-    BAD_DIGEST = (
-        "BadDigest",
-        400,
-        "The Content-MD5 you specified did not match what we received.",
-    )
+    BAD_DIGEST = ("BadDigest", 400, "The Content-MD5 you specified did not match what we received.")
     INVALID_DIGEST = ("InvalidDigest", 400, "The Content-MD5 you specified was invalid.")
     ENTITY_TOO_LARGE = (
         "EntityTooLarge",
@@ -183,11 +175,7 @@ class ErrorCode(Enum):
         400,
         "The XML you provided was not well-formed or did not validate against our published schema",
     )
-    MAX_MESSAGE_LENGTH_EXCEEDED = (
-        "MaxMessageLengthExceeded",
-        400,
-        "Your request was too big.",
-    )
+    MAX_MESSAGE_LENGTH_EXCEEDED = ("MaxMessageLengthExceeded", 400, "Your request was too big.")
     MAX_POST_PRE_DATA_LENGTH_EXCEEDED = (
         "MaxPostPreDataLengthExceededError",
         400,
@@ -215,11 +203,7 @@ class ErrorCode(Enum):
         "The ACL that you provided was not well formed or did not validate against our published "
         "schema.",
     )
-    ACL_NOT_SUPPORTED = (
-        "AccessControlListNotSupported",
-        400,
-        "The bucket does not allow ACLs",
-    )
+    ACL_NOT_SUPPORTED = ("AccessControlListNotSupported", 400, "The bucket does not allow ACLs")
     INVALID_BUCKET_ACL_WITH_OWNERSHIP = (
         "InvalidBucketAclWithObjectOwnership",
         400,
@@ -253,11 +237,7 @@ class ErrorCode(Enum):
         409,
         "Your previous request to create the named bucket succeeded and you already own it.",
     )
-    BUCKET_NOT_EMPTY = (
-        "BucketNotEmpty",
-        409,
-        "The bucket you tried to delete is not empty",
-    )
+    BUCKET_NOT_EMPTY = ("BucketNotEmpty", 409, "The bucket you tried to delete is not empty")
     ILLEGAL_LOCATION_CONSTRAINT = (
         "IllegalLocationConstraintException",
         400,
@@ -284,11 +264,7 @@ class ErrorCode(Enum):
         404,
         "The bucket ownership controls were not found",
     )
-    NO_SUCH_CORS = (
-        "NoSuchCORSConfiguration",
-        404,
-        "The CORS configuration does not exist",
-    )
+    NO_SUCH_CORS = ("NoSuchCORSConfiguration", 404, "The CORS configuration does not exist")
     NO_SUCH_ENCRYPTION = (
         "ServerSideEncryptionConfigurationNotFoundError",
         404,
@@ -314,11 +290,7 @@ class ErrorCode(Enum):
         404,
         "The replication configuration was not found",
     )
-    NO_SUCH_TAG_SET = (
-        "NoSuchTagSet",
-        404,
-        "The TagSet does not exist",
-    )
+    NO_SUCH_TAG_SET = ("NoSuchTagSet", 404, "The TagSet does not exist")
     NO_SUCH_WEBSITE = (
         "NoSuchWebsiteConfiguration",
         404,
@@ -334,16 +306,8 @@ class ErrorCode(Enum):
         400,
         "The target bucket for logging is not valid",
     )
-    ID_MISMATCH = (
-        "IdMismatch",
-        400,
-        "Document ID does not match the specified configuration ID.",
-    )
-    INVALID_INVENTORY_DESTINATION = (
-        "InvalidS3DestinationBucket",
-        400,
-        "Invalid bucket ARN.",
-    )
+    ID_MISMATCH = ("IdMismatch", 400, "Document ID does not match the specified configuration ID.")
+    INVALID_INVENTORY_DESTINATION = ("InvalidS3DestinationBucket", 400, "Invalid bucket ARN.")
     NO_SUCH_CONFIGURATION = (
         "NoSuchConfiguration",
         404,
@@ -372,11 +336,7 @@ class ErrorCode(Enum):
         "One or more of the specified parts could not be found.  The part may not have been "
         "uploaded, or the specified entity tag may not match the part's entity tag.",
     )
-    INVALID_PART_NUMBER = (
-        "InvalidPartNumber",
-        416,
-        "The requested partnumber is not satisfiable",
-    )
+    INVALID_PART_NUMBER = ("InvalidPartNumber", 416, "The requested partnumber is not satisfiable")
     INVALID_PART_ORDER = (
         "InvalidPartOrder",
         400,
@@ -392,16 +352,8 @@ class ErrorCode(Enum):
     )
     NO_SUCH_VERSION = ("NoSuchVersion", 404, "The specified version does not exist.")
     # Server errors
-    INTERNAL_ERROR = (
-        "InternalError",
-        500,
-        "We encountered an internal error. Please try again.",
-    )
-    SERVICE_UNAVAILABLE = (
-        "ServiceUnavailable",
-        503,
-        "Service is unable to handle request.",
-    )
+    INTERNAL_ERROR = ("InternalError", 500, "We encountered an internal error. Please try again.")
+    SERVICE_UNAVAILABLE = ("ServiceUnavailable", 503, "Service is unable to handle request.")
     SLOW_DOWN = ("SlowDown", 503, "Please reduce your request rate.")
 
     def __init__(self, code: str, status: int, message: str) -> None:
@@ -444,9 +396,7 @@ def invalid_value(message: str) -> S3Error:
 def invalid_argument(name: str, value: str, message: str) -> S3Error:
     """Return an InvalidArgument error with ArgumentName and ArgumentValue elements, as AWS does."""
     return S3Error(
-        ErrorCode.INVALID_ARGUMENT,
-        message,
-        details={"ArgumentName": name, "ArgumentValue": value},
+        ErrorCode.INVALID_ARGUMENT, message, details={"ArgumentName": name, "ArgumentValue": value}
     )
 
 

@@ -291,10 +291,7 @@ class FormFile:
         if self.received_bytes > maximum:
             raise S3Error(
                 ErrorCode.ENTITY_TOO_LARGE,
-                details={
-                    "ProposedSize": str(self.received_bytes),
-                    "MaxSizeAllowed": str(maximum),
-                },
+                details={"ProposedSize": str(self.received_bytes), "MaxSizeAllowed": str(maximum)},
             )
 
     def _check_minimum_size(self) -> None:
@@ -302,10 +299,7 @@ class FormFile:
         if self.received_bytes < minimum:
             raise S3Error(
                 ErrorCode.ENTITY_TOO_SMALL,
-                details={
-                    "ProposedSize": str(self.received_bytes),
-                    "MinSizeAllowed": str(minimum),
-                },
+                details={"ProposedSize": str(self.received_bytes), "MinSizeAllowed": str(minimum)},
             )
 
     async def _read_tail(self, data: bytes) -> None:

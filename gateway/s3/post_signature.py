@@ -95,9 +95,7 @@ def parse_post_claim(fields: Mapping[str, str], region: str) -> PostClaim | None
     signed_at = sigv4.timestamp_seconds(timestamp)
     if signed_at is None or timestamp[:8] != scope[:8]:
         raise invalid_argument(
-            "X-Amz-Date",
-            timestamp,
-            "X-Amz-Date must be formated via ISO8601 Long format",
+            "X-Amz-Date", timestamp, "X-Amz-Date must be formated via ISO8601 Long format"
         )
     return PostClaim(
         access_key,

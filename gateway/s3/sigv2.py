@@ -199,7 +199,6 @@ def parse_query(request: S3Request) -> SigV2Claim:
     expires_at = parse_digits(expires, 12)
     if expires_at is None:
         raise S3Error(
-            ErrorCode.ACCESS_DENIED,
-            f"Invalid date (should be seconds since epoch): {expires}",
+            ErrorCode.ACCESS_DENIED, f"Invalid date (should be seconds since epoch): {expires}"
         )
     return SigV2Claim(access_key, signature, expires, 0, expires_at, request)

@@ -6,12 +6,7 @@ from gateway.context import Context
 from gateway.metadata.entries import BucketEntry
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.bucket_settings import BucketTarget, decode_bucket_target, find_bucket
-from gateway.s3.documents.fixed import (
-    BUCKET_OWNER,
-    DISABLED,
-    enables_abac,
-    enables_requester_pays,
-)
+from gateway.s3.documents.fixed import BUCKET_OWNER, DISABLED, enables_abac, enables_requester_pays
 from gateway.s3.documents.requests import SETTINGS_DOCUMENT_LIMIT_BYTES
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import S3Request, S3Response

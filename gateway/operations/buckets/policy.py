@@ -10,11 +10,7 @@ from gateway.domain import acl
 from gateway.domain.access import ENFORCED
 from gateway.domain.policy.actions import reject_unknown_actions
 from gateway.domain.policy.applicability import reject_inapplicable_statements
-from gateway.domain.policy.document import (
-    BUCKET_POLICY_SIZE_BYTES_MAX,
-    Policy,
-    read_bucket_policy,
-)
+from gateway.domain.policy.document import BUCKET_POLICY_SIZE_BYTES_MAX, Policy, read_bucket_policy
 from gateway.domain.policy.public_access import is_public
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.identities.policies import pack_policy, unpack_policy

@@ -35,14 +35,7 @@ from gateway.metadata.errors import (
 )
 from gateway.metadata.multipart import upload_commits, uploads
 from gateway.metadata.multipart.uploads import COMPLETING, DONE, PartEntry, PartList, UploadEntry
-from gateway.metadata.records import (
-    BlobRef,
-    Checksum,
-    ObjectRecord,
-    PartRef,
-    UploadRecord,
-    encode,
-)
+from gateway.metadata.records import BlobRef, Checksum, ObjectRecord, PartRef, UploadRecord, encode
 from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.minio_replication import with_source_version
 from gateway.objects.commit import commit_blob
@@ -268,8 +261,7 @@ def _compute_checksum(upload: UploadRecord, chosen: Sequence[PartEntry]) -> Chec
         value = composite_checksum(algorithm, [entry.record.checksum for entry in chosen])
     else:
         value = full_object_checksum(
-            algorithm,
-            [(entry.record.checksum, entry.record.size_bytes) for entry in chosen],
+            algorithm, [(entry.record.checksum, entry.record.size_bytes) for entry in chosen]
         )
     return Checksum(
         algorithm=algorithm.text,

@@ -50,12 +50,7 @@ from gateway.operations.objects.lock_headers import (
 from gateway.operations.objects.put_object import get_payload
 from gateway.operations.objects.tag_headers import request_tags
 from gateway.operations.storage_class import parse_storage_class, resolve_storage
-from gateway.s3.checksums import (
-    ChecksumAlgorithm,
-    ChecksumType,
-    encode_base64,
-    upload_checksum,
-)
+from gateway.s3.checksums import ChecksumAlgorithm, ChecksumType, encode_base64, upload_checksum
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.headers import quote_etag
 from gateway.s3.message import Principal, S3Request, S3Response

@@ -118,11 +118,7 @@ async def _resolve_update(
         if document_owner is not None and document_owner != owner:
             raise access_denied()  # an ACL cannot transfer ownership
     grants = await resolve_acl(
-        context,
-        new.requested,
-        owner=owner,
-        bucket_owner=entry.record.owner,
-        of_bucket=of_bucket,
+        context, new.requested, owner=owner, bucket_owner=entry.record.owner, of_bucket=of_bucket
     )
     reject_blocked_public_acl(entry, grants)
     return grants

@@ -16,11 +16,7 @@ from gateway.domain.storage_classes import StorageChoice
 from gateway.kms.customer import unwrap_customer_data_key
 from gateway.kms.interface import KeyUnusable
 from gateway.metadata.entries import BucketEntry, ObjectEntry
-from gateway.metadata.records import (
-    BlobRef,
-    EncryptionEnvelope,
-    ObjectRecord,
-)
+from gateway.metadata.records import BlobRef, EncryptionEnvelope, ObjectRecord
 from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.objects.bodies import StreamBody
 from gateway.objects.commit import commit_blob

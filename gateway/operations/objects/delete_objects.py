@@ -150,11 +150,7 @@ async def _delete_one(context: Context, delete: DeleteObjectInput) -> DeleteItem
         ):
             raise S3Error(ErrorCode.ACCESS_DENIED)
     deleted = await context.metadata.commits.delete(
-        entry,
-        entry.object_key(item.key),
-        previous=current,
-        conditions=item.conditions,
-        cause=cause,
+        entry, entry.object_key(item.key), previous=current, conditions=item.conditions, cause=cause
     )
     return _result_of_delete(deleted)
 
@@ -191,11 +187,7 @@ async def _delete_version(
             return DeleteItemResult(text, marker=deleted.record.delete_marker, existed=True)
     elif not item.version and current is not None:  # only the null version can exist
         await context.metadata.commits.delete(
-            entry,
-            current.record_key,
-            previous=current,
-            conditions=item.conditions,
-            cause=cause,
+            entry, current.record_key, previous=current, conditions=item.conditions, cause=cause
         )
     return DeleteItemResult(text)
 

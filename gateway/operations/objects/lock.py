@@ -6,12 +6,7 @@ import msgspec
 
 from gateway.authorization import is_action_allowed
 from gateway.context import Context
-from gateway.domain.object_lock import (
-    PERIOD_MAX,
-    DefaultRetention,
-    Retention,
-    may_change_retention,
-)
+from gateway.domain.object_lock import PERIOD_MAX, DefaultRetention, Retention, may_change_retention
 from gateway.domain.versions import ENABLED
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.records import BucketRecord, ObjectRecord
@@ -173,8 +168,7 @@ def _encode_retention(record: ObjectRecord) -> S3Response:
         raise S3Error(ErrorCode.NO_SUCH_VERSION_LOCK)
     mode, until_ms = record.retention
     return xml_response(
-        "Retention",
-        [element("Mode", mode), element("RetainUntilDate", format_iso8601(until_ms))],
+        "Retention", [element("Mode", mode), element("RetainUntilDate", format_iso8601(until_ms))]
     )
 
 

@@ -22,9 +22,7 @@ def parse_lock_headers(headers: Mapping[str, str]) -> ObjectLock:
         return UNLOCKED
     if (mode is None) != (until is None):
         raise invalid_argument(
-            MODE if mode is None else UNTIL,
-            "",
-            f"{UNTIL} and {MODE} must both be supplied",
+            MODE if mode is None else UNTIL, "", f"{UNTIL} and {MODE} must both be supplied"
         )
     retention = None
     if mode is not None and until is not None:

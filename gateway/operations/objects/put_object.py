@@ -68,12 +68,7 @@ from gateway.operations.objects.lock_headers import (
 from gateway.operations.objects.tag_headers import request_tags
 from gateway.operations.objects.versions import VERSION_ID, written_version_id
 from gateway.operations.storage_class import parse_storage_class, resolve_storage
-from gateway.s3.checksums import (
-    ALGORITHM_BY_HEADER,
-    ChecksumAlgorithm,
-    ChecksumType,
-    Digests,
-)
+from gateway.s3.checksums import ALGORITHM_BY_HEADER, ChecksumAlgorithm, ChecksumType, Digests
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import Principal, S3Request, S3Response
 from gateway.s3.payload import Payload
