@@ -1,1 +1,4 @@
-"""Grafana dashboards as code: `python -m ops.dashboards` writes their JSON and the chart's copies."""
+"""Grafana dashboards as code.
+
+`python -m ops.dashboards` writes their JSON files and the copies in the Helm chart.
+"""

@@ -1,4 +1,4 @@
-"""Writes every dashboard, and the chart's copies of dashboards and alert rules."""
+"""Writes every dashboard, and the Helm chart's copies of the dashboards and alert rules."""
 
 from ops.dashboards.pages import generated
 

@@ -1,67 +1,67 @@
 """The bucket dashboard: usage, growth and quotas."""
 
-from ops.dashboards.model import Choice, Dashboard, Kind, Panel, Query, Row
+from ops.dashboards.model import Dashboard, Panel, PanelType, Query, Row, Variable
 
-_CHOSEN = '{job=~"$job",bucket=~"$bucket"}'
+_SELECTOR = '{job=~"$job",bucket=~"$bucket"}'
 
 
-def _told(metric: str) -> str:
-    """Every gateway and keeper tells the same."""
-    return f"max by (bucket) ({metric}{_CHOSEN})"
+def _per_bucket(metric: str) -> str:
+    """Select a per-bucket metric. Every gateway and keeper reports the same value, so use max."""
+    return f"max by (bucket) ({metric}{_SELECTOR})"
 
 
 BUCKETS = Dashboard(
     name="buckets",
     title="Buckets",
-    meaning="The largest buckets, as many as `ostraka admin settings set --bucket-metrics N` says;"
-    " without it this page is empty.",
-    choices=(Choice("bucket", "ostraka_bucket_size_bytes", "bucket"),),
+    description="Size, growth and quotas of the largest buckets. Empty until you enable bucket metrics "
+    "with `ostraka admin settings set --bucket-metrics N`.",
+    variables=(Variable("bucket", "ostraka_bucket_size_bytes", "bucket"),),
     rows=(
         Row(
-            "What they hold",
+            "Usage",
             (
                 Panel(
                     title="Size",
-                    meaning="Bytes as clients see them: of objects, of versions that are not current, and"
-                    " of parts of unfinished uploads.",
-                    queries=(Query(_told("ostraka_bucket_size_bytes"), "{{bucket}}"),),
+                    description="Logical size of current objects, noncurrent versions and parts of "
+                    "incomplete uploads.",
+                    queries=(Query(_per_bucket("ostraka_bucket_size_bytes"), "{{bucket}}"),),
                     unit="bytes",
                     width=12,
                     stacked=True,
                 ),
                 Panel(
                     title="Objects",
-                    meaning="Current ones, and versions that are not.",
-                    queries=(Query(_told("ostraka_bucket_objects"), "{{bucket}}"),),
+                    description="Number of current objects and noncurrent versions.",
+                    queries=(Query(_per_bucket("ostraka_bucket_objects"), "{{bucket}}"),),
                     width=12,
                     stacked=True,
                 ),
                 Panel(
-                    title="Growth in bytes",
-                    meaning="A second; below nothing while more is deleted than written.",
+                    title="Size growth",
+                    description="Bytes per second. Negative while more is deleted than written.",
                     queries=(
                         Query(
                             "max by (bucket) (deriv(ostraka_bucket_size_bytes"
-                            f"{_CHOSEN}[$__rate_interval]))",
+                            f"{_SELECTOR}[$__rate_interval]))",
                             "{{bucket}}",
                         ),
                     ),
                     unit="Bps",
                     width=12,
-                    least=None,
+                    minimum=None,
                 ),
                 Panel(
-                    title="Growth in objects",
-                    meaning="A second.",
+                    title="Object count growth",
+                    description="Objects per second. Negative while more are deleted than written.",
                     queries=(
                         Query(
                             "max by (bucket) (deriv(ostraka_bucket_objects"
-                            f"{_CHOSEN}[$__rate_interval]))",
+                            f"{_SELECTOR}[$__rate_interval]))",
                             "{{bucket}}",
                         ),
                     ),
                     width=12,
-                    least=None,
+                    minimum=None,
                 ),
             ),
         ),
@@ -69,34 +69,35 @@ BUCKETS = Dashboard(
             "Quotas",
             (
                 Panel(
-                    title="Share of the quota of bytes",
-                    meaning="Of buckets that have one. At 100 % writes are refused.",
+                    title="Size quota used",
+                    description="Shows only buckets with a size quota. At 100%, writes are rejected.",
                     queries=(
                         Query(
-                            f"{_told('ostraka_bucket_size_bytes')}"
-                            f" / {_told('ostraka_bucket_quota_bytes')}",
+                            f"{_per_bucket('ostraka_bucket_size_bytes')}"
+                            f" / {_per_bucket('ostraka_bucket_quota_bytes')}",
                             "{{bucket}}",
                         ),
                     ),
                     unit="percentunit",
-                    kind=Kind.BARS,
+                    kind=PanelType.BARS,
                     width=12,
-                    most=1,
+                    maximum=1,
                 ),
                 Panel(
-                    title="Share of the quota of objects",
-                    meaning="Of buckets that have one. At 100 % new objects are refused.",
+                    title="Object quota used",
+                    description="Shows only buckets with an object quota. At 100%, new objects are "
+                    "rejected.",
                     queries=(
                         Query(
-                            f"{_told('ostraka_bucket_objects')}"
-                            f" / {_told('ostraka_bucket_quota_objects')}",
+                            f"{_per_bucket('ostraka_bucket_objects')}"
+                            f" / {_per_bucket('ostraka_bucket_quota_objects')}",
                             "{{bucket}}",
                         ),
                     ),
                     unit="percentunit",
-                    kind=Kind.BARS,
+                    kind=PanelType.BARS,
                     width=12,
-                    most=1,
+                    maximum=1,
                 ),
             ),
         ),

@@ -1,22 +1,22 @@
 """The drive dashboard: state, space, load, latency and group commits."""
 
-from ops.dashboards.model import Choice, Dashboard, Kind, Panel, Query, Row
+from ops.dashboards.model import Dashboard, Panel, PanelType, Query, Row, Variable
 
-_CHOSEN = '{job=~"$job",drive=~"$drive"}'
+_SELECTOR = '{job=~"$job",drive=~"$drive"}'
 
 
 def _gauge(metric: str) -> Query:
-    return Query(f"max by (drive) ({metric}{_CHOSEN})", "{{drive}}")
+    return Query(f"max by (drive) ({metric}{_SELECTOR})", "{{drive}}")
 
 
 def _rate(metric: str, by: str, legend: str) -> Query:
-    return Query(f"sum by ({by}) (rate({metric}{_CHOSEN}[$__rate_interval]))", legend)
+    return Query(f"sum by ({by}) (rate({metric}{_SELECTOR}[$__rate_interval]))", legend)
 
 
-def _average(by: str, legend: str, chosen: str = _CHOSEN) -> Query:
-    seconds = f"rate(ostraka_shard_operation_seconds_total{chosen}[$__rate_interval])"
-    number = f"rate(ostraka_shard_operations_total{chosen}[$__rate_interval])"
-    return Query(f"sum by ({by}) ({seconds}) / (sum by ({by}) ({number}) > 0)", legend)
+def _average(by: str, legend: str, selector: str = _SELECTOR) -> Query:
+    seconds = f"rate(ostraka_shard_operation_seconds_total{selector}[$__rate_interval])"
+    count = f"rate(ostraka_shard_operations_total{selector}[$__rate_interval])"
+    return Query(f"sum by ({by}) ({seconds}) / (sum by ({by}) ({count}) > 0)", legend)
 
 
 def _commits(metric: str, legend: str = "{{kind}}") -> Query:
@@ -26,15 +26,15 @@ def _commits(metric: str, legend: str = "{{kind}}") -> Query:
 DRIVES = Dashboard(
     name="drives",
     title="Drives",
-    meaning="One drive or all: state, space, operations, latency, errors.",
-    choices=(Choice("drive", "ostraka_drive_capacity_bytes", "drive"),),
+    description="State, capacity, operations, latency and errors of the selected drives.",
+    variables=(Variable("drive", "ostraka_drive_capacity_bytes", "drive"),),
     rows=(
         Row(
-            "State and space",
+            "State and capacity",
             (
                 Panel(
-                    title="Drives that do not serve",
-                    meaning="Failed, missing or full: 1 for each.",
+                    title="Unavailable drives",
+                    description="1 for each drive that is failed, missing or full.",
                     queries=(
                         Query(
                             "max by (drive, state) (ostraka_drive_state"
@@ -42,30 +42,30 @@ DRIVES = Dashboard(
                             "{{drive}} {{state}}",
                         ),
                     ),
-                    most=1,
+                    maximum=1,
                 ),
                 Panel(
                     title="Space used",
-                    meaning="Share of each drive in use.",
+                    description="Percentage of each drive's capacity that is in use.",
                     queries=(
                         Query(
-                            f"1 - max by (drive) (ostraka_drive_free_bytes{_CHOSEN}"
-                            f" / ostraka_drive_capacity_bytes{_CHOSEN})",
+                            f"1 - max by (drive) (ostraka_drive_free_bytes{_SELECTOR}"
+                            f" / ostraka_drive_capacity_bytes{_SELECTOR})",
                             "{{drive}}",
                         ),
                     ),
                     unit="percentunit",
-                    kind=Kind.BARS,
-                    most=1,
+                    kind=PanelType.BARS,
+                    maximum=1,
                 ),
                 Panel(
                     title="Shards",
-                    meaning="Present on each drive.",
+                    description="Number of shards on each drive.",
                     queries=(_gauge("ostraka_drive_shards"),),
                 ),
                 Panel(
-                    title="Drives of each node",
-                    meaning="By state, as each node tells of itself.",
+                    title="Drives per node",
+                    description="Number of drives in each state, as reported by each node.",
                     queries=(
                         Query(
                             'max by (node, state) (ostraka_node_drives{job=~"$job"})',
@@ -76,44 +76,44 @@ DRIVES = Dashboard(
                 ),
                 Panel(
                     title="Errors",
-                    meaning="Failed operations a second.",
+                    description="Failed operations per second.",
                     queries=(
                         Query(
                             "max by (drive) (rate(ostraka_drive_errors_total"
-                            f"{_CHOSEN}[$__rate_interval]))",
+                            f"{_SELECTOR}[$__rate_interval]))",
                             "{{drive}}",
                         ),
                     ),
                     width=12,
                 ),
                 Panel(
-                    title="Damaged shards set aside",
-                    meaning="Shards whose checksum was wrong; repair replaces them.",
+                    title="Quarantined shards",
+                    description="Shards that failed checksum verification. Repair replaces them.",
                     queries=(_gauge("ostraka_drive_quarantined_shards"),),
                     width=12,
                 ),
             ),
         ),
         Row(
-            "Work",
+            "Operations",
             (
                 Panel(
                     title="Operations by drive",
-                    meaning="A second, of all kinds.",
+                    description="Shard operations of all types per second.",
                     queries=(_rate("ostraka_shard_operations_total", "drive", "{{drive}}"),),
                     unit="ops",
                 ),
                 Panel(
-                    title="Operations by kind",
-                    meaning="A second, on the chosen drives.",
+                    title="Operations by type",
+                    description="Shard operations per second on the selected drives.",
                     queries=(
                         _rate("ostraka_shard_operations_total", "operation", "{{operation}}"),
                     ),
                     unit="ops",
                 ),
                 Panel(
-                    title="Bytes by kind",
-                    meaning="Of shards, a second.",
+                    title="Throughput by operation",
+                    description="Shard bytes per second.",
                     queries=(_rate("ostraka_shard_bytes_total", "operation", "{{operation}}"),),
                     unit="Bps",
                 ),
@@ -123,20 +123,20 @@ DRIVES = Dashboard(
             "Latency",
             (
                 Panel(
-                    title="Mean time of an operation, by drive",
-                    meaning="A drive that stands out is on its way to fail.",
+                    title="Mean latency by drive",
+                    description="A drive that is much slower than the others may be failing.",
                     queries=(_average("drive", "{{drive}}"),),
                     unit="s",
                 ),
                 Panel(
-                    title="Mean time of an operation, by kind",
-                    meaning="Flushes are what writes wait for.",
+                    title="Mean latency by operation",
+                    description="Writes wait for flushes, so flush latency determines write latency.",
                     queries=(_average("operation", "{{operation}}"),),
                     unit="s",
                 ),
                 Panel(
-                    title="Mean time of a flush, by drive",
-                    meaning="A flush makes a group of writes durable.",
+                    title="Mean flush latency by drive",
+                    description="A flush makes a group of writes durable.",
                     queries=(
                         _average(
                             "drive",
@@ -153,13 +153,13 @@ DRIVES = Dashboard(
             (
                 Panel(
                     title="Commits",
-                    meaning="Groups a second, of shards and of metadata.",
+                    description="Group commits per second, for shards and for metadata.",
                     queries=(_commits("ostraka_commits_total"),),
                     unit="ops",
                 ),
                 Panel(
-                    title="Writes in a commit",
-                    meaning="How well writes share a flush, on average.",
+                    title="Writes per commit",
+                    description="Average number of writes that share one flush.",
                     queries=(
                         Query(
                             "sum by (kind) (rate(ostraka_commit_members_total"
@@ -170,8 +170,8 @@ DRIVES = Dashboard(
                     ),
                 ),
                 Panel(
-                    title="Mean time of a commit",
-                    meaning="From the start of a group to its flush's end.",
+                    title="Mean commit latency",
+                    description="Time from the start of a group commit to the end of its flush.",
                     queries=(
                         Query(
                             "sum by (kind) (rate(ostraka_commit_seconds_total"

@@ -1,48 +1,48 @@
 """The main dashboard: durability, capacity, client errors and repairs."""
 
-from ops.dashboards.model import Dashboard, Kind, Panel, Query, Row, Threshold
+from ops.dashboards.model import Dashboard, Panel, PanelType, Query, Row, Threshold
 
 RED_AT_ZERO = (Threshold(None, "red"), Threshold(1, "orange"), Threshold(2, "green"))
 GREEN_AT_ZERO = (Threshold(None, "green"), Threshold(1, "orange"))
 
 
-def _scrubbed(what: str, legend: str) -> Query:
-    metric = f"ostraka_scrub_{what}_total"
+def _scrub_rate(counter: str, legend: str) -> Query:
+    metric = f"ostraka_scrub_{counter}_total"
     return Query(f'max by (job) (rate({metric}{{job=~"$job"}}[$__rate_interval]))', legend)
 
 
-def _found(what: str, legend: str) -> Query:
-    return Query(f'max by (job) (ostraka_scrub_{what}_total{{job=~"$job"}})', legend)
+def _scrub_total(counter: str, legend: str) -> Query:
+    return Query(f'max by (job) (ostraka_scrub_{counter}_total{{job=~"$job"}})', legend)
 
 
-def _by_tolerance(title: str, meaning: str, metric: str, unit: str = "short") -> Panel:
+def _tolerance_panel(title: str, description: str, metric: str, unit: str = "short") -> Panel:
     query = Query(f'max by (job, tolerance) ({metric}{{job=~"$job"}})', "{{tolerance}}")
     return Panel(
         title=title,
-        meaning=meaning,
+        description=description,
         queries=(query,),
         unit=unit,
-        kind=Kind.NUMBER,
+        kind=PanelType.NUMBER,
         width=12,
         height=5,
     )
 
 
-def _told(metric: str, legend: str) -> Query:
+def _gauge(metric: str, legend: str) -> Query:
     return Query(f'max by (job) ({metric}{{job=~"$job"}})', legend)
 
 
 HEALTH = Dashboard(
     name="health",
     title="Health",
-    meaning="What an operator looks at first: tolerance, room, service, repair.",
+    description="Overview of health, redundancy, capacity, client requests and background jobs.",
     rows=(
         Row(
             "Health",
             (
                 Panel(
                     title="State",
-                    meaning="The state that `ostraka admin status` shows. Two lines mean that gateways disagree.",
+                    description="The state that `ostraka admin status` shows. Two lines mean that gateways disagree.",
                     queries=(
                         Query(
                             'max by (job, state) (ostraka_health_state{job=~"$job"}) > 0',
@@ -53,7 +53,7 @@ HEALTH = Dashboard(
                 ),
                 Panel(
                     title="Problems",
-                    meaning="Current problems by code. `ostraka admin status` explains each one.",
+                    description="Current problems by code. `ostraka admin status` explains each one.",
                     queries=(
                         Query(
                             'max by (job, problem) (ostraka_health_problems{job=~"$job"}) > 0'
@@ -65,7 +65,7 @@ HEALTH = Dashboard(
                 ),
                 Panel(
                     title="Failures tolerated",
-                    meaning="How many more drives, machines, zones and etcd members can fail."
+                    description="How many more drives, machines, zones and etcd members can fail."
                     " Negative when too many have failed.",
                     queries=(
                         Query(
@@ -76,7 +76,7 @@ HEALTH = Dashboard(
                 ),
                 Panel(
                     title="Canary",
-                    meaning="1 while the test requests of every gateway and keeper succeed.",
+                    description="1 while the test requests of every gateway and keeper succeed.",
                     queries=(
                         Query(
                             'min by (job, step) (ostraka_canary_success{job=~"$job"})', "{{step}}"
@@ -86,7 +86,7 @@ HEALTH = Dashboard(
                 ),
                 Panel(
                     title="Canary latency",
-                    meaning="Duration of the slowest process's last test request.",
+                    description="Duration of the slowest process's last test request.",
                     queries=(
                         Query(
                             'max by (job, step) (ostraka_canary_duration_seconds{job=~"$job"})',
@@ -99,75 +99,75 @@ HEALTH = Dashboard(
             ),
         ),
         Row(
-            "May data be lost?",
+            "Redundancy",
             (
-                _by_tolerance(
+                _tolerance_panel(
                     "Blobs by remaining tolerance",
-                    "How many blobs (bodies of objects and parts) may still lose how many drives; all"
-                    " at m when all is well. Lost ones cannot be read now: they are back with"
-                    " the drives.",
+                    "Number of blobs (the data of objects and parts) by how many more drive "
+                    "failures they survive. In a healthy store, all are at m, the number of "
+                    "parity shards. Lost blobs are unreadable until their drives return.",
                     "ostraka_stored_blobs",
                 ),
-                _by_tolerance(
+                _tolerance_panel(
                     "Bytes by remaining tolerance",
-                    "Bytes in these blobs, without what coding adds.",
+                    "Logical size of the blobs at each tolerance, without erasure coding overhead.",
                     "ostraka_stored_blob_bytes",
                     "bytes",
                 ),
                 Panel(
-                    title="Drives that may fail now",
-                    meaning="Remaining tolerance of the worst object: how many more drives may be"
-                    " lost without losing data. m when all is well.",
+                    title="Drive failures tolerated",
+                    description="How many more drives can fail before the least redundant object is lost. "
+                    "In a healthy store, this equals the number of parity shards.",
                     queries=(Query('min by (job) (ostraka_remaining_tolerance{job=~"$job"})'),),
-                    kind=Kind.NUMBER,
+                    kind=PanelType.NUMBER,
                     width=6,
                     height=5,
                     thresholds=RED_AT_ZERO,
                 ),
                 Panel(
-                    title="Tolerance by design",
-                    meaning="m of the scheme of new objects.",
+                    title="Configured tolerance",
+                    description="Number of parity shards (m) in the scheme for new objects.",
                     queries=(
                         Query('max by (job) (ostraka_scheme_shards{job=~"$job",kind="parity"})'),
                     ),
-                    kind=Kind.NUMBER,
+                    kind=PanelType.NUMBER,
                     width=6,
                     height=5,
                 ),
                 Panel(
-                    title="Writes are taken",
-                    meaning="1 while the metadata store and at least m + 1 drives accept writes.",
+                    title="Write quorum",
+                    description="1 while the metadata store and at least m + 1 drives accept writes.",
                     queries=(Query('max by (job) (ostraka_write_quorum{job=~"$job"})'),),
-                    kind=Kind.NUMBER,
+                    kind=PanelType.NUMBER,
                     width=6,
                     height=5,
                     thresholds=(Threshold(None, "red"), Threshold(1, "green")),
                 ),
                 Panel(
-                    title="Shards to repair",
-                    meaning="Shards known to be missing or damaged. 1 also while the storage"
-                    " process cannot be asked.",
+                    title="Pending repairs",
+                    description="Shards that are known to be missing or damaged. Also shows 1 while the "
+                    "storage process is unreachable.",
                     queries=(Query('max by (job) (ostraka_repairs_pending{job=~"$job"})'),),
-                    kind=Kind.NUMBER,
+                    kind=PanelType.NUMBER,
                     width=6,
                     height=5,
                     thresholds=GREEN_AT_ZERO,
                 ),
                 Panel(
                     title="Remaining tolerance",
-                    meaning="As above, over time.",
+                    description="Current and configured number of tolerated drive failures, over time.",
                     queries=(
-                        Query('min by (job) (ostraka_remaining_tolerance{job=~"$job"})', "now"),
+                        Query('min by (job) (ostraka_remaining_tolerance{job=~"$job"})', "current"),
                         Query(
                             'max by (job) (ostraka_scheme_shards{job=~"$job",kind="parity"})',
-                            "by design",
+                            "configured",
                         ),
                     ),
                     width=12,
                 ),
                 Panel(
                     title="Drives by state",
-                    meaning="Drives of the store in each state.",
+                    description="Number of drives in each state.",
                     queries=(
                         Query(
                             "sum by (job, state) (max by (job, drive, state)"
@@ -181,11 +181,11 @@ HEALTH = Dashboard(
             ),
         ),
         Row(
-            "Is there room?",
+            "Capacity",
             (
                 Panel(
                     title="Space used",
-                    meaning="Share of the drives' space in use, all drives together.",
+                    description="Percentage of the total drive capacity that is in use.",
                     queries=(
                         Query(
                             "1 - sum by (job) (max by (job, drive)"
@@ -194,9 +194,9 @@ HEALTH = Dashboard(
                         ),
                     ),
                     unit="percentunit",
-                    kind=Kind.NUMBER,
+                    kind=PanelType.NUMBER,
                     width=6,
-                    most=1,
+                    maximum=1,
                     thresholds=(
                         Threshold(None, "green"),
                         Threshold(0.75, "orange"),
@@ -204,8 +204,8 @@ HEALTH = Dashboard(
                     ),
                 ),
                 Panel(
-                    title="Space of all drives",
-                    meaning="Capacity and what is free, coding overhead included.",
+                    title="Raw capacity",
+                    description="Total and free space of all drives, including erasure coding overhead.",
                     queries=(
                         Query(
                             "sum by (job) (max by (job, drive)"
@@ -223,7 +223,7 @@ HEALTH = Dashboard(
                 ),
                 Panel(
                     title="Fullest drives",
-                    meaning="The five drives with the least free share.",
+                    description="The five drives with the lowest percentage of free space.",
                     queries=(
                         Query(
                             'topk(5, 1 - min by (job, drive) (ostraka_drive_free_bytes{job=~"$job"}'
@@ -232,18 +232,18 @@ HEALTH = Dashboard(
                         ),
                     ),
                     unit="percentunit",
-                    kind=Kind.BARS,
+                    kind=PanelType.BARS,
                     width=9,
-                    most=1,
+                    maximum=1,
                 ),
             ),
         ),
         Row(
-            "Are clients served?",
+            "Client requests",
             (
                 Panel(
                     title="Requests",
-                    meaning="All requests a second.",
+                    description="Requests per second.",
                     queries=(
                         Query(
                             "sum by (job) (rate(ostraka_requests_total"
@@ -253,8 +253,9 @@ HEALTH = Dashboard(
                     unit="reqps",
                 ),
                 Panel(
-                    title="Share of requests that fail by our fault",
-                    meaning="InternalError, ServiceUnavailable, SlowDown and other 5xx answers.",
+                    title="Server error rate",
+                    description="Percentage of requests that fail with InternalError, ServiceUnavailable, "
+                    "SlowDown or another 5xx response.",
                     queries=(
                         Query(
                             "sum by (job) (rate(ostraka_requests_total"
@@ -267,8 +268,8 @@ HEALTH = Dashboard(
                     unit="percentunit",
                 ),
                 Panel(
-                    title="Bytes in and out",
-                    meaning="Bodies of requests and answers.",
+                    title="Throughput",
+                    description="Bytes per second in request and response bodies.",
                     queries=(
                         Query(
                             "sum by (job) (rate(ostraka_received_bytes_total"
@@ -286,35 +287,34 @@ HEALTH = Dashboard(
             ),
         ),
         Row(
-            "Work in the background",
+            "Background jobs",
             (
                 Panel(
                     title="Repair",
-                    meaning="Shards that wait for repair, and shards rebuilt a second.",
+                    description="Shards waiting for repair, and shards rebuilt per second.",
                     queries=(
-                        Query(
-                            'max by (job) (ostraka_repairs_pending{job=~"$job"})', "to be repaired"
-                        ),
+                        Query('max by (job) (ostraka_repairs_pending{job=~"$job"})', "pending"),
                         Query(
                             "max by (job) (rate(ostraka_repairs_total"
                             '{job=~"$job"}[$__rate_interval]))',
-                            "rebuilt a second",
+                            "rebuilt per second",
                         ),
                     ),
                 ),
                 Panel(
                     title="Garbage and orphans",
-                    meaning="Deleted or replaced blobs whose space is not freed yet, and shards"
-                    " that no record names (they are set aside after a grace time).",
+                    description="Garbage is deleted or overwritten blobs whose space has not been freed "
+                    "yet. Orphans are shards that no record refers to; they are quarantined "
+                    "after a grace period.",
                     queries=(
                         Query('max by (job) (ostraka_garbage_pending{job=~"$job"})', "garbage"),
                         Query('max by (job) (ostraka_orphan_shards{job=~"$job"})', "orphan shards"),
                     ),
                 ),
                 Panel(
-                    title="Space kept for downloads and orphans",
-                    meaning="Objects that were replaced or deleted during a download are kept until it"
-                    " ends. Orphans are kept for their retention time.",
+                    title="Space retained for downloads and orphans",
+                    description="An object that is overwritten or deleted during a download is retained "
+                    "until the download ends. Orphans are retained for their retention period.",
                     queries=(
                         Query(
                             'max by (job) (ostraka_garbage_read_bytes{job=~"$job"})', "downloads"
@@ -324,9 +324,9 @@ HEALTH = Dashboard(
                     unit="bytes",
                 ),
                 Panel(
-                    title="Garbage against its bound",
-                    meaning="At 100 % overwrites and deletes begin to be slowed down, at 200 % they"
-                    " are refused.",
+                    title="Garbage backlog",
+                    description="Pending garbage as a percentage of its limit. Overwrites and deletes are "
+                    "throttled from 100% and rejected at 200%.",
                     queries=(
                         Query(
                             'max by (job) (ostraka_garbage_pending{job=~"$job"})'
@@ -337,40 +337,41 @@ HEALTH = Dashboard(
                     unit="percentunit",
                 ),
                 Panel(
-                    title="Writes held up for garbage",
-                    meaning="Overwrites and deletes a second that waited, or were refused, because"
-                    " too much garbage waits to be collected.",
+                    title="Writes throttled by garbage backlog",
+                    description="Overwrites and deletes per second that were delayed or rejected because "
+                    "too much garbage is waiting to be collected.",
                     queries=(
                         Query(
                             "sum by (job) (rate(ostraka_garbage_slowed_commits_total"
                             '{job=~"$job"}[$__rate_interval]))',
-                            "slowed down",
+                            "throttled",
                         ),
                         Query(
                             "sum by (job) (rate(ostraka_garbage_refused_commits_total"
                             '{job=~"$job"}[$__rate_interval]))',
-                            "refused",
+                            "rejected",
                         ),
                     ),
                 ),
                 Panel(
                     title="Map epoch",
-                    meaning="Number of the newest cluster map: it grows with every change of drives"
-                    " or schemes.",
-                    queries=(_told("ostraka_map_epoch", "epoch"),),
+                    description="Version of the current cluster map. It increases with every change to "
+                    "drives or schemes.",
+                    queries=(_gauge("ostraka_map_epoch", "epoch"),),
                 ),
                 Panel(
-                    title="Moves to be done",
-                    meaning="Earlier maps that are still open, and shards that lie elsewhere than"
-                    " the newest wants them.",
+                    title="Pending moves",
+                    description="Earlier map epochs that are still open, and shards that are not yet on "
+                    "the drive that the current map assigns them.",
                     queries=(
-                        _told("ostraka_map_open_epochs", "open epochs"),
-                        _told("ostraka_misplaced_shards", "misplaced shards"),
+                        _gauge("ostraka_map_open_epochs", "open epochs"),
+                        _gauge("ostraka_misplaced_shards", "misplaced shards"),
                     ),
                 ),
                 Panel(
-                    title="Age of the count by tolerance",
-                    meaning="What was written since may not be counted yet.",
+                    title="Age of the redundancy count",
+                    description="Time since the keeper last counted blobs by remaining tolerance. Newer "
+                    "writes may not be included.",
                     queries=(
                         Query(
                             "time() - max by (job)"
@@ -381,13 +382,15 @@ HEALTH = Dashboard(
                     unit="s",
                 ),
                 Panel(
-                    title="Blobs whose tolerance is a lower bound",
-                    meaning="Those beyond the sets of drives that the keeper counts apart.",
-                    queries=(_told("ostraka_coarse_blobs", "blobs"),),
+                    title="Blobs with estimated tolerance",
+                    description="The keeper tracks a limited number of drive sets individually. For blobs "
+                    "on other sets, the reported tolerance is a lower bound.",
+                    queries=(_gauge("ostraka_coarse_blobs", "blobs"),),
                 ),
                 Panel(
-                    title="Pace of background duties",
-                    meaning="What each duty of the keeper gets done a second, in its own unit.",
+                    title="Background job rate",
+                    description="Work that each of the keeper's jobs completes per second, in the job's "
+                    "own unit.",
                     queries=(
                         Query(
                             'max by (job, duty, unit) (ostraka_background_rate{job=~"$job"})',
@@ -396,9 +399,9 @@ HEALTH = Dashboard(
                     ),
                 ),
                 Panel(
-                    title="Left of background duties",
-                    meaning="What each duty of the keeper has left to do, in its own unit, where it"
-                    " knows.",
+                    title="Background job backlog",
+                    description="Remaining work of each of the keeper's jobs, in the job's own unit, if "
+                    "it is known.",
                     queries=(
                         Query(
                             'max by (job, duty, unit) (ostraka_background_left{job=~"$job"})',
@@ -407,8 +410,9 @@ HEALTH = Dashboard(
                     ),
                 ),
                 Panel(
-                    title="Background duties are done in",
-                    meaning="Time until a duty is done at its present pace; 0 when nothing is left.",
+                    title="Background job time remaining",
+                    description="Estimated time until each job finishes at its current rate. 0 when no "
+                    "work is left.",
                     queries=(
                         Query(
                             'max by (job, duty) (ostraka_background_eta_seconds{job=~"$job"})',
@@ -419,39 +423,41 @@ HEALTH = Dashboard(
                 ),
                 Panel(
                     title="Scrub",
-                    meaning="Shards that the scrub verified and blobs that it decoded, a second.",
+                    description="Shards verified and blobs decoded per second.",
                     queries=(
-                        _scrubbed("shards", "shards"),
-                        _scrubbed("decoded_blobs", "decoded blobs"),
+                        _scrub_rate("shards", "shards"),
+                        _scrub_rate("decoded_blobs", "decoded blobs"),
                     ),
                 ),
                 Panel(
-                    title="Bytes verified by the scrub",
-                    meaning="A second. A pass has a set time, so the more is stored the faster.",
-                    queries=(_scrubbed("bytes", "bytes"),),
+                    title="Scrub throughput",
+                    description="Bytes verified per second. A pass has a fixed duration, so the rate "
+                    "grows with the amount of stored data.",
+                    queries=(_scrub_rate("bytes", "bytes"),),
                     unit="Bps",
                 ),
                 Panel(
-                    title="What the scrub found",
-                    meaning="Damaged shards (repaired at once), shards on drives that failed meanwhile,"
-                    " and blobs that decode to other bytes than were stored (never).",
+                    title="Scrub results",
+                    description="Damaged shards (repaired immediately), shards skipped because their "
+                    "drive failed, and blobs whose decoded content differs from what was "
+                    "stored (should always be 0).",
                     queries=(
-                        _found("damaged_shards", "damaged"),
-                        _found("skipped_shards", "not read"),
-                        _found("different_blobs", "different blobs"),
+                        _scrub_total("damaged_shards", "damaged"),
+                        _scrub_total("skipped_shards", "skipped"),
+                        _scrub_total("different_blobs", "mismatched blobs"),
                     ),
                 ),
                 Panel(
                     title="Damaged metadata records",
-                    meaning="Records that cannot be decoded, and that nothing on the drives could mend.",
+                    description="Records that cannot be decoded and could not be repaired from the drives.",
                     queries=(
                         Query('max by (job) (ostraka_metadata_records_damaged{job=~"$job"})'),
                     ),
                 ),
                 Panel(
-                    title="Oldest verified partitions",
-                    meaning="Age of the check that is longest ago; a pass lasts 14 days unless told"
-                    " otherwise.",
+                    title="Oldest scrub age",
+                    description="Time since the least recently scrubbed partition was verified. By "
+                    "default, a pass takes 14 days.",
                     queries=(
                         Query(
                             'max by (job) (ostraka_scrub_oldest_age_seconds{job=~"$job"})', "oldest"
@@ -460,36 +466,38 @@ HEALTH = Dashboard(
                     unit="s",
                 ),
                 Panel(
-                    title="Age of the metadata on the drives",
-                    meaning="What a rebuild from the drives would not know of: a snapshot and the"
-                    " changes since are written by the keeper.",
+                    title="Metadata snapshot age",
+                    description="The keeper copies the metadata to the drives as a snapshot plus later "
+                    "changes. A rebuild from the drives would miss changes that are newer "
+                    "than this.",
                     queries=(
                         Query('max by (job) (ostraka_snapshot_age_seconds{job=~"$job"})', "age"),
                     ),
                     unit="s",
                 ),
                 Panel(
-                    title="Bytes of the snapshot",
-                    meaning="Of the newest copy of the metadata with the changes since; they fall when"
-                    " a new one begins.",
+                    title="Metadata snapshot size",
+                    description="Size of the latest snapshot plus later changes. It drops when a new "
+                    "snapshot starts.",
                     queries=(Query('max by (job) (ostraka_snapshot_bytes{job=~"$job"})', "bytes"),),
                     unit="bytes",
                 ),
                 Panel(
-                    title="Snapshot under way",
-                    meaning="Whether pages are being copied, keys copied so far, parts written a"
-                    " second; and whether a rebuild, or metadata from a backup, waits to be confirmed.",
+                    title="Metadata snapshot progress",
+                    description="Whether a snapshot is running, the keys copied so far, and the parts "
+                    "written per second. Also shows whether a rebuild, or metadata restored "
+                    "from a backup, is waiting for confirmation.",
                     queries=(
                         Query('max by (job) (ostraka_snapshot_running{job=~"$job"})', "running"),
                         Query('max by (job) (ostraka_snapshot_keys{job=~"$job"})', "keys"),
                         Query(
                             "max by (job) (rate(ostraka_snapshot_parts_total"
                             '{job=~"$job"}[$__rate_interval]))',
-                            "parts a second",
+                            "parts per second",
                         ),
                         Query(
                             'max by (job) (ostraka_rebuild_unconfirmed{job=~"$job"})',
-                            "rebuild to confirm",
+                            "unconfirmed rebuild",
                         ),
                         Query(
                             'max by (job) (ostraka_metadata_behind{job=~"$job"})',
@@ -499,9 +507,9 @@ HEALTH = Dashboard(
                 ),
                 Panel(
                     title="Lifecycle",
-                    meaning="Objects, versions, markers and uploads that the buckets' rules ended, and"
-                    " what they moved to other storage classes, a second; unreadable ones are damaged"
-                    " records.",
+                    description="Objects, versions, delete markers and uploads that lifecycle rules "
+                    'expire or transition per second. The outcome "unreadable" counts '
+                    "damaged records.",
                     queries=(
                         Query(
                             "max by (job, outcome) (rate(ostraka_lifecycle_records_total"
@@ -511,8 +519,8 @@ HEALTH = Dashboard(
                     ),
                 ),
                 Panel(
-                    title="Bytes moved by lifecycle rules",
-                    meaning="To other storage classes, as stored, a second.",
+                    title="Lifecycle transition throughput",
+                    description="Stored bytes moved to other storage classes per second.",
                     queries=(
                         Query(
                             "max by (job) (rate(ostraka_lifecycle_transitioned_bytes_total"
@@ -524,8 +532,9 @@ HEALTH = Dashboard(
                 ),
                 Panel(
                     title="Degraded reads and writes",
-                    meaning="Reads that had to rebuild data, reads that failed because it cannot be"
-                    " read, and writes that left a drive out or were stored narrower, a second.",
+                    description="Per second: reads that had to reconstruct data, reads that failed "
+                    "because the data is unreadable, and writes that skipped a drive or were "
+                    "stored at reduced width.",
                     queries=(
                         Query(
                             "sum by (job) (rate(ostraka_degraded_reads_total"

@@ -5,12 +5,12 @@ from enum import Enum
 from typing import Any
 
 COLUMNS = 24
-JOB = "ostraka_write_quorum"
-"""A metric that every gateway shows: the choice of stores is read from its job label."""
+JOB_METRIC = "ostraka_write_quorum"
+"""A metric that every gateway exports. Its job label fills the dashboards' store selector."""
 
 
-class Kind(Enum):
-    """How a panel is drawn."""
+class PanelType(Enum):
+    """The Grafana visualization that a panel uses."""
 
     LINES = "timeseries"
     NUMBER = "stat"
@@ -19,7 +19,9 @@ class Kind(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Query:
-    """An expression and how its series are called. `{{label}}` takes a label's value."""
+    """A PromQL expression and its legend format, in which `{{label}}` expands to a label's
+    value.
+    """
 
     expression: str
     legend: str = ""
@@ -27,40 +29,40 @@ class Query:
 
 @dataclass(frozen=True, slots=True)
 class Threshold:
-    """From this value upwards the number has this colour."""
+    """The color that a panel uses for values at or above `value`. None marks the base color."""
 
     value: float | None
-    colour: str
+    color: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Panel:
-    """One picture. `unit` is one of Grafana's (`s`, `bytes`, `reqps`, `percentunit`, `short`)."""
+    """One Grafana panel. `unit` is a Grafana unit ID, such as `s`, `bytes` or `percentunit`."""
 
     title: str
-    meaning: str
+    description: str
     queries: tuple[Query, ...]
     unit: str = "short"
-    kind: Kind = Kind.LINES
+    kind: PanelType = PanelType.LINES
     width: int = 8
     height: int = 8
-    least: float | None = 0
-    most: float | None = None
+    minimum: float | None = 0
+    maximum: float | None = None
     thresholds: tuple[Threshold, ...] = ()
     stacked: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """A heading and the panels under it, from left to right and on."""
+    """A titled group of panels, laid out from left to right and wrapped at the grid's width."""
 
     title: str
     panels: tuple[Panel, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class Choice:
-    """A list at the top of the dashboard, filled with the values of a metric's label."""
+class Variable:
+    """A dashboard variable: a drop-down list of the values of one label of a metric."""
 
     name: str
     metric: str
@@ -69,25 +71,25 @@ class Choice:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Dashboard:
-    """A page. Its identity in Grafana is `ostraka-<name>`."""
+    """A Grafana dashboard, whose UID is `ostraka-<name>`."""
 
     name: str
     title: str
-    meaning: str
+    description: str
     rows: tuple[Row, ...]
-    choices: tuple[Choice, ...] = ()
+    variables: tuple[Variable, ...] = ()
 
     def panels(self) -> tuple[Panel, ...]:
-        """All of them, in order."""
+        """Return the panels of all rows in display order."""
         return tuple(panel for row in self.rows for panel in row.panels)
 
     def document(self) -> dict[str, Any]:
-        """The JSON model."""
-        choices = (Choice("job", JOB, "job"), *self.choices)
+        """Return the dashboard as Grafana's JSON model."""
+        variables = (Variable("job", JOB_METRIC, "job"), *self.variables)
         return {
             "uid": f"ostraka-{self.name}",
             "title": f"Ostraka / {self.title}",
-            "description": self.meaning,
+            "description": self.description,
             "tags": ["ostraka"],
             "editable": True,
             "graphTooltip": 1,
@@ -105,24 +107,34 @@ class Dashboard:
                     "keepTime": True,
                 }
             ],
-            "templating": {"list": [_SOURCE, *(_choice(choice) for choice in choices)]},
-            "panels": _placed(self.rows),
+            "templating": {
+                "list": [
+                    _DATASOURCE_VARIABLE,
+                    *(_variable_json(variable) for variable in variables),
+                ]
+            },
+            "panels": _lay_out(self.rows),
         }
 
 
-_SOURCE = {"name": "datasource", "label": "Source", "type": "datasource", "query": "prometheus"}
-_FROM = {"type": "prometheus", "uid": "${datasource}"}
+_DATASOURCE_VARIABLE = {
+    "name": "datasource",
+    "label": "Data source",
+    "type": "datasource",
+    "query": "prometheus",
+}
+_DATASOURCE = {"type": "prometheus", "uid": "${datasource}"}
 
 
-def _choice(choice: Choice) -> dict[str, Any]:
-    where = "" if choice.name == "job" else '{job=~"$job"}'
-    query = f"label_values({choice.metric}{where}, {choice.label})"
+def _variable_json(variable: Variable) -> dict[str, Any]:
+    where = "" if variable.name == "job" else '{job=~"$job"}'
+    query = f"label_values({variable.metric}{where}, {variable.label})"
     return {
-        "name": choice.name,
-        "label": choice.name.capitalize(),
+        "name": variable.name,
+        "label": variable.name.capitalize(),
         "type": "query",
-        "datasource": _FROM,
-        "query": {"query": query, "refId": choice.name},
+        "datasource": _DATASOURCE,
+        "query": {"query": query, "refId": variable.name},
         "definition": query,
         "refresh": 2,
         "sort": 1,
@@ -133,38 +145,38 @@ def _choice(choice: Choice) -> dict[str, Any]:
     }
 
 
-def _placed(rows: tuple[Row, ...]) -> list[dict[str, Any]]:
-    placed: list[dict[str, Any]] = []
+def _lay_out(rows: tuple[Row, ...]) -> list[dict[str, Any]]:
+    panels: list[dict[str, Any]] = []
     top = 0
     for row in rows:
-        place = {"x": 0, "y": top, "w": COLUMNS, "h": 1}
-        placed.append(
-            {"id": len(placed) + 1, "type": "row", "title": row.title, "gridPos": place,
+        position = {"x": 0, "y": top, "w": COLUMNS, "h": 1}
+        panels.append(
+            {"id": len(panels) + 1, "type": "row", "title": row.title, "gridPos": position,
              "collapsed": False, "panels": []}
         )  # fmt: skip
         left, top, tallest = 0, top + 1, 0
         for panel in row.panels:
             if left + panel.width > COLUMNS:
                 left, top, tallest = 0, top + tallest, 0
-            place = {"x": left, "y": top, "w": panel.width, "h": panel.height}
-            placed.append({"id": len(placed) + 1, "gridPos": place, **_panel(panel)})
+            position = {"x": left, "y": top, "w": panel.width, "h": panel.height}
+            panels.append({"id": len(panels) + 1, "gridPos": position, **_panel_json(panel)})
             left, tallest = left + panel.width, max(tallest, panel.height)
         top += tallest
-    return placed
+    return panels
 
 
-def _panel(panel: Panel) -> dict[str, Any]:
-    steps = [{"value": step.value, "color": step.colour} for step in panel.thresholds]
+def _panel_json(panel: Panel) -> dict[str, Any]:
+    steps = [{"value": step.value, "color": step.color} for step in panel.thresholds]
     defaults: dict[str, Any] = {
         "unit": panel.unit,
         "thresholds": {"mode": "absolute", "steps": steps or [{"value": None, "color": "green"}]},
     }
-    if panel.least is not None:
-        defaults["min"] = panel.least
-    if panel.most is not None:
-        defaults["max"] = panel.most
+    if panel.minimum is not None:
+        defaults["min"] = panel.minimum
+    if panel.maximum is not None:
+        defaults["max"] = panel.maximum
     options: dict[str, Any] = {}
-    if panel.kind is Kind.LINES:
+    if panel.kind is PanelType.LINES:
         defaults["custom"] = {
             "fillOpacity": 20 if panel.stacked else 5,
             "stacking": {"mode": "normal" if panel.stacked else "none"},
@@ -178,18 +190,18 @@ def _panel(panel: Panel) -> dict[str, Any]:
     return {
         "type": panel.kind.value,
         "title": panel.title,
-        "description": panel.meaning,
-        "datasource": _FROM,
+        "description": panel.description,
+        "datasource": _DATASOURCE,
         "fieldConfig": {"defaults": defaults, "overrides": []},
         "options": options,
         "targets": [
             {
                 "refId": chr(ord("A") + number),
-                "datasource": _FROM,
+                "datasource": _DATASOURCE,
                 "expr": query.expression,
                 "legendFormat": query.legend or "__auto",
-                # Bars are of now: what was among the fullest an hour ago has no place there.
-                **({"instant": True, "range": False} if panel.kind is Kind.BARS else {}),
+                # Use an instant query, or a top-N bar gauge would also show past members.
+                **({"instant": True, "range": False} if panel.kind is PanelType.BARS else {}),
             }
             for number, query in enumerate(panel.queries)
         ],

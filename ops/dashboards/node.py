@@ -1,74 +1,78 @@
 """The node dashboard: its drives, their latency, and its process."""
 
-from ops.dashboards.model import Choice, Dashboard, Panel, Query, Row
+from ops.dashboards.model import Dashboard, Panel, Query, Row, Variable
 
-_CHOSEN = 'job=~"$job",instance=~"$instance"'
+_SELECTOR = 'job=~"$job",instance=~"$instance"'
 _DRIVE = "{{instance}} {{drive}}"
 
 
-def _rate(metric: str, by: str, more: str = "") -> str:
-    return f"sum by ({by}) (rate({metric}{{{_CHOSEN}{more}}}[$__rate_interval]))"
+def _rate(metric: str, by: str, extra_labels: str = "") -> str:
+    return f"sum by ({by}) (rate({metric}{{{_SELECTOR}{extra_labels}}}[$__rate_interval]))"
 
 
-def _mean(by: str, more: str = "") -> str:
-    seconds = _rate("ostraka_shard_operation_seconds_total", by, more)
-    return f"{seconds} / ({_rate('ostraka_shard_operations_total', by, more)} > 0)"
+def _mean(by: str, extra_labels: str = "") -> str:
+    seconds = _rate("ostraka_shard_operation_seconds_total", by, extra_labels)
+    return f"{seconds} / ({_rate('ostraka_shard_operations_total', by, extra_labels)} > 0)"
 
 
-def _panel(title: str, meaning: str, expression: str, legend: str, unit: str = "short") -> Panel:
-    return Panel(title=title, meaning=meaning, queries=(Query(expression, legend),), unit=unit)
+def _panel(
+    title: str, description: str, expression: str, legend: str, unit: str = "short"
+) -> Panel:
+    return Panel(
+        title=title, description=description, queries=(Query(expression, legend),), unit=unit
+    )
 
 
-def _process(metric: str, more: str = "") -> str:
-    return f"max by (instance, process) ({metric}{{{_CHOSEN}{more}}})"
+def _process(metric: str, extra_labels: str = "") -> str:
+    return f"max by (instance, process) ({metric}{{{_SELECTOR}{extra_labels}}})"
 
 
 NODE = Dashboard(
     name="node",
     title="Node",
-    meaning="One node, by the address of its admin port: what it tells of its own drives, and what its"
-    " process needs. A store of one machine is one node, too.",
-    choices=(Choice("instance", "ostraka_node_drives", "instance"),),
+    description="Drive and process metrics that one node reports, selected by the address of its admin "
+    "port. A single-machine store appears as one node.",
+    variables=(Variable("instance", "ostraka_node_drives", "instance"),),
     rows=(
         Row(
             "Drives",
             (
                 _panel(
                     "Drives by state",
-                    "As the node itself sees them.",
-                    f"max by (node, state) (ostraka_node_drives{{{_CHOSEN}}})",
+                    "Number of drives in each state, as reported by the node.",
+                    f"max by (node, state) (ostraka_node_drives{{{_SELECTOR}}})",
                     "{{node}} {{state}}",
                 ),
                 _panel(
                     "Operations by drive",
-                    "A second, of all kinds.",
+                    "Shard operations of all types per second.",
                     _rate("ostraka_shard_operations_total", "instance, drive"),
                     _DRIVE,
                     "ops",
                 ),
                 _panel(
-                    "Operations by kind",
-                    "A second, on all of its drives.",
+                    "Operations by type",
+                    "Shard operations per second on all of the node's drives.",
                     _rate("ostraka_shard_operations_total", "instance, operation"),
                     "{{instance}} {{operation}}",
                     "ops",
                 ),
                 _panel(
-                    "Bytes by drive",
-                    "Of shards, a second.",
+                    "Throughput by drive",
+                    "Shard bytes per second.",
                     _rate("ostraka_shard_bytes_total", "instance, drive"),
                     _DRIVE,
                     "Bps",
                 ),
                 _panel(
-                    "Mean time of an operation, by drive",
-                    "A drive that stands out is on its way to fail.",
+                    "Mean latency by drive",
+                    "A drive that is much slower than the others may be failing.",
                     _mean("instance, drive"),
                     _DRIVE,
                     "s",
                 ),
                 _panel(
-                    "Mean time of a flush, by drive",
+                    "Mean flush latency by drive",
                     "A flush makes a group of writes durable.",
                     _mean("instance, drive", ',operation="flush"'),
                     _DRIVE,
@@ -81,20 +85,20 @@ NODE = Dashboard(
             (
                 _panel(
                     "CPU",
-                    "Cores in use.",
+                    "CPU cores used by each process.",
                     _rate("ostraka_process_cpu_seconds_total", "instance, process"),
                     "{{instance}} {{process}}",
                 ),
                 _panel(
-                    "Lag of the event loop",
-                    "How late a timer ran at worst in the last minute or two.",
+                    "Event loop lag",
+                    "Longest timer delay in the last one to two minutes.",
                     _process("ostraka_event_loop_lag_seconds"),
                     "{{instance}} {{process}}",
                     "s",
                 ),
                 _panel(
                     "Resident memory",
-                    "Of each process.",
+                    "Resident set size of each process.",
                     _process("ostraka_process_memory_bytes", ',kind="resident"'),
                     "{{instance}} {{process}}",
                     "bytes",

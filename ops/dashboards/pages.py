@@ -18,10 +18,13 @@ DASHBOARDS = (HEALTH, TRAFFIC, BUCKETS, NODE, DRIVES, PROCESSES, ETCD)
 
 
 def generated() -> dict[Path, str]:
-    """Every generated file and what it should hold. Helm reads only what lies in the chart."""
+    """Return the content of every generated file by path.
+
+    The chart needs its own copies, because Helm reads only files inside the chart.
+    """
     files = {CHART_FILES / "alerts.yaml": ALERTS.read_text()}
     for dashboard in DASHBOARDS:
         content = json.dumps(dashboard.document(), indent=1) + "\n"
-        for folder in (OPS / "dashboards" / "json", CHART_FILES / "dashboards"):
-            files[folder / f"ostraka-{dashboard.name}.json"] = content
+        for directory in (OPS / "dashboards" / "json", CHART_FILES / "dashboards"):
+            files[directory / f"ostraka-{dashboard.name}.json"] = content
     return files

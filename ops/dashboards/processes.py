@@ -1,41 +1,41 @@
 """The process dashboard: CPU, memory, event loop and file descriptors."""
 
-from ops.dashboards.model import Choice, Dashboard, Panel, Query, Row
+from ops.dashboards.model import Dashboard, Panel, Query, Row, Variable
 
-_CHOSEN = 'job=~"$job",instance=~"$instance"'
-_NAMED = "{{instance}} {{process}}"
+_SELECTOR = 'job=~"$job",instance=~"$instance"'
+_LEGEND = "{{instance}} {{process}}"
 
 PROCESSES = Dashboard(
     name="processes",
     title="Processes",
-    meaning="One instance or all: what its processes need of the machine.",
-    choices=(Choice("instance", "ostraka_process_open_files", "instance"),),
+    description="CPU, memory and file descriptor usage of the selected instances.",
+    variables=(Variable("instance", "ostraka_process_open_files", "instance"),),
     rows=(
         Row(
             "Processes",
             (
                 Panel(
                     title="CPU",
-                    meaning="Cores in use by each process.",
+                    description="CPU cores used by each process.",
                     queries=(
                         Query(
                             "sum by (instance, process) (rate(ostraka_process_cpu_seconds_total"
-                            f"{{{_CHOSEN}}}[$__rate_interval]))",
-                            _NAMED,
+                            f"{{{_SELECTOR}}}[$__rate_interval]))",
+                            _LEGEND,
                         ),
                     ),
                     width=12,
                     stacked=True,
                 ),
                 Panel(
-                    title="Lag of the event loop",
-                    meaning="How late a timer ran at worst in the last minute or two. Above a"
-                    " second clients notice.",
+                    title="Event loop lag",
+                    description="Longest timer delay in the last one to two minutes. Clients notice "
+                    "delays of more than a second.",
                     queries=(
                         Query(
                             "max by (instance, process)"
-                            f" (ostraka_event_loop_lag_seconds{{{_CHOSEN}}})",
-                            _NAMED,
+                            f" (ostraka_event_loop_lag_seconds{{{_SELECTOR}}})",
+                            _LEGEND,
                         ),
                     ),
                     unit="s",
@@ -43,35 +43,37 @@ PROCESSES = Dashboard(
                 ),
                 Panel(
                     title="Resident memory",
-                    meaning="Of each process; shared pages are counted in each.",
+                    description="Resident set size of each process. Shared pages count toward every "
+                    "process that maps them.",
                     queries=(
                         Query(
                             "max by (instance, process) (ostraka_process_memory_bytes"
-                            f'{{{_CHOSEN},kind="resident"}})',
-                            _NAMED,
+                            f'{{{_SELECTOR},kind="resident"}})',
+                            _LEGEND,
                         ),
                     ),
                     unit="bytes",
                 ),
                 Panel(
-                    title="Memory of an instance",
-                    meaning="Proportional sizes added up: what the machine gives.",
+                    title="Memory per instance",
+                    description="Sum of the proportional set sizes of all processes, which is the memory "
+                    "that the instance actually uses.",
                     queries=(
                         Query(
                             "sum by (instance) (ostraka_process_memory_bytes"
-                            f'{{{_CHOSEN},kind="proportional"}})',
+                            f'{{{_SELECTOR},kind="proportional"}})',
                             "{{instance}}",
                         ),
                     ),
                     unit="bytes",
                 ),
                 Panel(
-                    title="Open descriptors",
-                    meaning="Connections and files.",
+                    title="Open file descriptors",
+                    description="Open connections and files of each process.",
                     queries=(
                         Query(
-                            f"max by (instance, process) (ostraka_process_open_files{{{_CHOSEN}}})",
-                            _NAMED,
+                            f"max by (instance, process) (ostraka_process_open_files{{{_SELECTOR}}})",
+                            _LEGEND,
                         ),
                     ),
                 ),

@@ -1,27 +1,27 @@
 """The traffic dashboard: requests, errors and latency by S3 operation."""
 
-from ops.dashboards.model import Choice, Dashboard, Panel, Query, Row
+from ops.dashboards.model import Dashboard, Panel, Query, Row, Variable
 
-_CHOSEN = '{job=~"$job",operation=~"$operation"}'
+_SELECTOR = '{job=~"$job",operation=~"$operation"}'
 
 
 def _rate(metric: str, by: str, legend: str) -> Query:
-    return Query(f"sum by ({by}) (rate({metric}{_CHOSEN}[$__rate_interval]))", legend)
+    return Query(f"sum by ({by}) (rate({metric}{_SELECTOR}[$__rate_interval]))", legend)
 
 
 def _quantile(share: float, metric: str, legend: str, by: str = "job") -> Query:
-    rate = f"rate({metric}_bucket{_CHOSEN}[$__rate_interval])"
+    rate = f"rate({metric}_bucket{_SELECTOR}[$__rate_interval])"
     return Query(f"histogram_quantile({share}, sum by ({by}, le) ({rate}))", legend)
 
 
-def _events(kind: str, legend: str) -> Query:
-    """Every gateway and keeper tells the same."""
+def _event_rate(kind: str, legend: str) -> Query:
+    """Query an event counter's rate. Every gateway and keeper reports the same value."""
     rate = f'rate(ostraka_events_{kind}_total{{job=~"$job"}}[$__rate_interval])'
     return Query(f"max by (destination) ({rate})", legend)
 
 
-def _replicated(kind: str, legend: str) -> Query:
-    """As above."""
+def _replication_rate(kind: str, legend: str) -> Query:
+    """Query a replication counter's rate. Every gateway and keeper reports the same value."""
     rate = f'rate(ostraka_replication_{kind}_total{{job=~"$job"}}[$__rate_interval])'
     return Query(f"max by (bucket, destination) ({rate})", legend)
 
@@ -29,31 +29,32 @@ def _replicated(kind: str, legend: str) -> Query:
 TRAFFIC = Dashboard(
     name="traffic",
     title="Traffic",
-    meaning="Requests, errors and latency, by operation.",
-    choices=(Choice("operation", "ostraka_requests_total", "operation"),),
+    description="Requests, errors and latency, by operation.",
+    variables=(Variable("operation", "ostraka_requests_total", "operation"),),
     rows=(
         Row(
             "Requests",
             (
                 Panel(
                     title="Requests by operation",
-                    meaning="A second.",
+                    description="Requests per second.",
                     queries=(_rate("ostraka_requests_total", "operation", "{{operation}}"),),
                     unit="reqps",
                     width=12,
                     stacked=True,
                 ),
                 Panel(
-                    title="Answers by code",
-                    meaning="HTTP status of good answers, S3 error code of others; a second.",
+                    title="Responses by code",
+                    description="Responses per second, by HTTP status for successes and by S3 error code "
+                    "for failures.",
                     queries=(_rate("ostraka_requests_total", "code", "{{code}}"),),
                     unit="reqps",
                     width=12,
                     stacked=True,
                 ),
                 Panel(
-                    title="Requests under way",
-                    meaning="By gateway.",
+                    title="Requests in flight",
+                    description="Requests that each gateway is currently serving.",
                     queries=(
                         Query(
                             'sum by (instance) (ostraka_requests_inflight{job=~"$job"})',
@@ -62,15 +63,15 @@ TRAFFIC = Dashboard(
                     ),
                 ),
                 Panel(
-                    title="Bytes in by operation",
-                    meaning="Bodies of requests.",
+                    title="Bytes received by operation",
+                    description="Bytes per second in request bodies.",
                     queries=(_rate("ostraka_received_bytes_total", "operation", "{{operation}}"),),
                     unit="Bps",
                     stacked=True,
                 ),
                 Panel(
-                    title="Bytes out by operation",
-                    meaning="Bodies of answers.",
+                    title="Bytes sent by operation",
+                    description="Bytes per second in response bodies.",
                     queries=(_rate("ostraka_sent_bytes_total", "operation", "{{operation}}"),),
                     unit="Bps",
                     stacked=True,
@@ -81,8 +82,8 @@ TRAFFIC = Dashboard(
             "Latency",
             (
                 Panel(
-                    title="Time to the first byte",
-                    meaning="Of all chosen operations together: half, nine in ten, 99 in 100.",
+                    title="Time to first byte",
+                    description="p50, p90 and p99 across all selected operations.",
                     queries=(
                         _quantile(0.5, "ostraka_first_byte_seconds", "p50"),
                         _quantile(0.9, "ostraka_first_byte_seconds", "p90"),
@@ -91,8 +92,8 @@ TRAFFIC = Dashboard(
                     unit="s",
                 ),
                 Panel(
-                    title="Whole request",
-                    meaning="Bodies included: large objects take their time.",
+                    title="Request duration",
+                    description="Includes the transfer of the body, so large objects take longer.",
                     queries=(
                         _quantile(0.5, "ostraka_request_seconds", "p50"),
                         _quantile(0.9, "ostraka_request_seconds", "p90"),
@@ -101,8 +102,8 @@ TRAFFIC = Dashboard(
                     unit="s",
                 ),
                 Panel(
-                    title="p99 to the first byte by operation",
-                    meaning="One request in a hundred waits longer.",
+                    title="p99 time to first byte by operation",
+                    description="1% of requests wait longer than this.",
                     queries=(
                         _quantile(0.99, "ostraka_first_byte_seconds", "{{operation}}", "operation"),
                     ),
@@ -115,18 +116,18 @@ TRAFFIC = Dashboard(
             (
                 Panel(
                     title="Events by destination",
-                    meaning="That its destination took, that were given up, and rounds in which it did not take"
-                    " all; a second.",
+                    description="Per second: delivered events, dropped events, and delivery attempts in "
+                    "which the destination did not accept every event.",
                     queries=(
-                        _events("delivered", "{{destination}}"),
-                        _events("dropped", "{{destination}} given up"),
-                        _events("failed", "{{destination}} failed"),
+                        _event_rate("delivered", "{{destination}}"),
+                        _event_rate("dropped", "{{destination}} dropped"),
+                        _event_rate("failed", "{{destination}} failed"),
                     ),
                     width=12,
                 ),
                 Panel(
-                    title="Events that wait",
-                    meaning="For their delivery; for a day at most.",
+                    title="Queued events",
+                    description="Events waiting for delivery. An event is dropped after one day.",
                     queries=(
                         Query(
                             'max by (destination) (ostraka_events_waiting{job=~"$job"})',
@@ -141,24 +142,25 @@ TRAFFIC = Dashboard(
             "Replication",
             (
                 Panel(
-                    title="Versions by destination",
-                    meaning="That the other store took, and rounds that it did not answer well; a second.",
+                    title="Replicated versions by destination",
+                    description="Per second: versions that the destination accepted, and failed attempts.",
                     queries=(
-                        _replicated("sent", "{{bucket}} → {{destination}}"),
-                        _replicated("failed", "{{bucket}} → {{destination}} failed"),
+                        _replication_rate("sent", "{{bucket}} → {{destination}}"),
+                        _replication_rate("failed", "{{bucket}} → {{destination}} failed"),
                     ),
                     width=8,
                 ),
                 Panel(
-                    title="Bytes by destination",
-                    meaning="Of objects that the other store took, a second.",
-                    queries=(_replicated("sent_bytes", "{{bucket}} → {{destination}}"),),
+                    title="Replication throughput by destination",
+                    description="Object bytes per second that the destination accepted.",
+                    queries=(_replication_rate("sent_bytes", "{{bucket}} → {{destination}}"),),
                     unit="Bps",
                     width=8,
                 ),
                 Panel(
-                    title="Versions that wait",
-                    meaning="For their replication; and those that were refused.",
+                    title="Replication backlog",
+                    description="Versions waiting to be replicated, and versions that the destination "
+                    "rejected.",
                     queries=(
                         Query(
                             "max by (bucket, destination) "
@@ -168,7 +170,7 @@ TRAFFIC = Dashboard(
                         Query(
                             "max by (bucket, destination) "
                             '(ostraka_replication_refused{job=~"$job"})',
-                            "{{bucket}} → {{destination}} refused",
+                            "{{bucket}} → {{destination}} rejected",
                         ),
                     ),
                     width=8,
@@ -176,11 +178,11 @@ TRAFFIC = Dashboard(
             ),
         ),
         Row(
-            "What went wrong",
+            "Errors",
             (
                 Panel(
                     title="Internal errors",
-                    meaning="Requests that met a bug, a second.",
+                    description="Requests per second that failed because of a bug.",
                     queries=(
                         Query(
                             "sum by (instance) (rate(ostraka_internal_errors_total"
@@ -191,8 +193,8 @@ TRAFFIC = Dashboard(
                     width=12,
                 ),
                 Panel(
-                    title="Lost lines of the access log",
-                    meaning="Lines that could not be written, a second.",
+                    title="Dropped access log lines",
+                    description="Access log lines per second that could not be written.",
                     queries=(
                         Query(
                             "sum by (instance) (rate(ostraka_access_log_lost_lines_total"

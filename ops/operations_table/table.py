@@ -1,4 +1,4 @@
-"""Writes the reference of S3 operations from the registry: `python -m ops.operations_table`."""
+"""Builds the Markdown table of S3 operations from the gateway's registry."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -18,23 +18,23 @@ _TITLES = {
 
 
 def operations_table() -> str:
-    """In Markdown, for each resource: the operations, and those that answer NotImplemented."""
+    """Return Markdown that lists the supported and unsupported operations of each resource type."""
     return "\n\n".join("\n".join(_section(resource)) for resource in _TITLES)
 
 
 def _section(resource: ResourceKind) -> Iterator[str]:
-    offered = {row.name: row.permission for row in OPERATIONS if row.match.resource is resource}
-    missing = {row.name for row in UNSUPPORTED if row.match.resource is resource} - offered.keys()
-    yield from (f"## {_TITLES[resource]}", "", "| operation | policy action |", "|---|---|")
-    yield from (f"| {name} | `{offered[name]}` |" for name in sorted(offered))
+    supported = {row.name: row.permission for row in OPERATIONS if row.match.resource is resource}
+    missing = {row.name for row in UNSUPPORTED if row.match.resource is resource} - supported.keys()
+    yield from (f"## {_TITLES[resource]}", "", "| Operation | Policy action |", "|---|---|")
+    yield from (f"| {name} | `{supported[name]}` |" for name in sorted(supported))
     if missing:
         yield from ("", "Not implemented:", "", *(f"- {name}" for name in sorted(missing)))
 
 
-def with_table(text: str) -> str:
-    """The page with the table as it should be. ValueError when the marks are missing."""
+def replace_table(text: str) -> str:
+    """Replace the table between the page's markers. Raises ValueError if a marker is missing."""
     head, begin, rest = text.partition(BEGIN)
     _, end, tail = rest.partition(END)
     if not begin or not end:
-        raise ValueError(f"the page lacks the marks {BEGIN} and {END}")
+        raise ValueError(f"the page must contain the markers {BEGIN} and {END}")
     return f"{head}{BEGIN}\n\n{operations_table()}\n\n{END}{tail}"

@@ -1,1 +1,1 @@
-"""Reference pages made from the code: `python -m ops.reference` writes them to `ops/docs`."""
+"""Reference pages generated from the code. `python -m ops.reference` writes them to `ops/docs`."""

@@ -15,37 +15,37 @@ ostraka \- an S3-compatible object store with erasure coding
 [\fIOPTION\fR]...
 .SH DESCRIPTION
 .B ostraka serve
-runs a whole store on one machine,
+runs a whole store on one machine, and
 .B ostraka up
-a machine of a cluster.
+runs one machine of a cluster.
 .B ostraka
 .I COMMAND
 .B \-\-help
-tells the options of a command.
+lists the options of a command.
 .SH COMMANDS
 """
 TAIL = r""".SH FILES
 .TP
 .I /var/lib/ostraka
-What a machine of a cluster knows: settings, keys, certificates and etcd's data.
+State of a cluster machine: settings, keys, certificates and etcd data.
 .TP
 .I /opt/ostraka/share/ostraka
-Documentation, units, alerts, dashboards and the Helm chart.
+Documentation, systemd units, alerts, dashboards and the Helm chart.
 """
 
 
 def man_page() -> str:
-    """All commands with their first sentences."""
+    """Return the troff source of the man page, with a summary of every command."""
     entries = []
     for name, command in commands():
         summary = re.sub(r"\s+", " ", (command.help or "").partition("\n\n")[0])
-        entries.append(f".TP\n.B {_text(name)}\n{_text(summary)}\n")
+        entries.append(f".TP\n.B {_escape_troff(name)}\n{_escape_troff(summary)}\n")
     return HEAD + "".join(entries) + TAIL
 
 
-def _text(words: str) -> str:
-    """As troff prints it as it stands."""
-    escaped = words.replace("\\", r"\e").replace("-", r"\-")
+def _escape_troff(text: str) -> str:
+    """Escape text so that troff prints it literally."""
+    escaped = text.replace("\\", r"\e").replace("-", r"\-")
     return rf"\&{escaped}" if escaped.startswith((".", "'")) else escaped
 
 

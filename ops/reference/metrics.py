@@ -15,45 +15,47 @@ from placement.ids import DriveId
 from storage_node.interface import DriveCondition, DriveReport
 
 
-def _listed(values: type[Enum]) -> str:
+def _format_values(values: type[Enum]) -> str:
     return ", ".join(f"`{one.value}`" for one in values)
 
 
 LABELS = {
-    "operation": "S3 operation as AWS names it (`PutObject`), `Unrouted` for what is none,"
-    " `Health`, `Preflight`, `MinioAdmin`, and `Website` on the website port;"
-    " of shard metrics `put`, `get`, `commit`, `delete`, `flush`",
-    "code": "HTTP status of successful answers, else the S3 error code (`NoSuchKey`)",
-    "duty": "of the keeper: `repair`, `moves`, `garbage`, `re-encoding`, `sweep`, `scrub`, `snapshot`,"
-    " `lifecycle`, `inventories`, `notifications`, `replication`",
-    "unit": "what a duty counts: `objects`, `bytes`, `entries`, `shards`, `parts`, `records`, `events`,"
-    " `versions`",
-    "destination": "of event notifications, as `ostraka admin destination create` named it; of"
-    " replication `STORE/BUCKET`",
-    "bucket": "name of a bucket: of those that are replicated, and of the largest ones, as many as"
-    " `ostraka admin settings set --bucket-metrics N` says",
-    "drive": "path of the drive; in a cluster the node's name and the path",
-    "state": f"of a drive {_listed(DriveCondition)}; of the store {_listed(State)}",
-    "problem": "the code of a [problem](health.md#problems)",
-    "step": "of the canary: `write`, `read`, `delete`",
-    "severity": _listed(Severity),
-    "domain": "what can fail: `drives`, `machines`, `zones`, `etcd_members`",
-    "kind": "of commits `metadata` or `shards`; of memory `resident` or `proportional`;"
-    " of shards `data` or `parity`; of metadata's size `file` or `used`",
-    "node": "name of a storage node, HOST:PORT; `local` on a single machine",
-    "outcome": "`expired` (current objects), `noncurrent` (versions), `markers` (delete markers alone),"
-    " `uploads` (given up), `transitioned` and `transitioned_noncurrent` (moved to another storage class),"
-    " `skipped` (changed meanwhile), `unreadable` (damaged records, passed over)",
+    "operation": "S3 operation name (`PutObject`), `Unrouted` for a request that matches no operation, "
+    "`Health`, `Preflight`, `MinioAdmin`, or `Website` on the website port. For shard "
+    "metrics: `put`, `get`, `commit`, `delete`, `flush`",
+    "code": "HTTP status for successful responses, otherwise the S3 error code (`NoSuchKey`)",
+    "duty": "Background job of the keeper: `repair`, `moves`, `garbage`, `re-encoding`, `sweep`, "
+    "`scrub`, `snapshot`, `lifecycle`, `inventories`, `notifications`, `replication`",
+    "unit": "Unit in which a background job measures its work: `objects`, `bytes`, `entries`, "
+    "`shards`, `parts`, `records`, `events`, `versions`",
+    "destination": "For event notifications, the name given to `ostraka admin destination create`. For "
+    "replication, `STORE/BUCKET`",
+    "bucket": "Bucket name. Covers replicated buckets and the N largest buckets, where N is set by "
+    "`ostraka admin settings set --bucket-metrics N`",
+    "drive": "Path of the drive, preceded by the node's name in a cluster",
+    "state": f"For a drive: {_format_values(DriveCondition)}. For the store: {_format_values(State)}",
+    "problem": "Code of a [problem](health.md#problems)",
+    "step": "Canary request: `write`, `read`, `delete`",
+    "severity": _format_values(Severity),
+    "domain": "Failure domain: `drives`, `machines`, `zones`, `etcd_members`",
+    "kind": "For commits: `metadata` or `shards`. For memory: `resident` or `proportional`. For "
+    "shards: `data` or `parity`. For metadata size: `file` or `used`",
+    "node": "Name of a storage node as HOST:PORT, or `local` on a single machine",
+    "outcome": "`expired` (current objects), `noncurrent` (versions), `markers` (delete markers with no "
+    "versions left), `uploads` (aborted), `transitioned` and `transitioned_noncurrent` (moved "
+    "to another storage class), `skipped` (changed concurrently), `unreadable` (damaged "
+    "records, skipped)",
     "process": "`storage`, `keeper`, `node`, `worker-N`, …",
-    "tolerance": "drives that may still be lost: `lost` (cannot be read now), `0`, `1`, … to m",
-    "le": "upper bound of a histogram's bucket",
+    "tolerance": "Number of further drive failures that a blob survives, from `0` to m, or `lost` if it is "
+    "currently unreadable",
+    "le": "Upper bound of a histogram bucket",
 }
-"""Every label there is: a closed set, as are the values of each."""
+"""The description of every metric label. Metrics must not use any other label."""
 
 
 @dataclass(frozen=True, slots=True)
 class Family:
-    """One metric as Prometheus shows it. `samples` are the names of its series."""
+    """One Prometheus metric family. `samples` holds the names of its series."""
 
     name: str
     kind: str
@@ -63,8 +65,8 @@ class Family:
 
 
 def families() -> Iterator[Family]:
-    """Every metric, read from an exposition that shows each of them."""
-    for family in text_string_to_metric_families(render(_specimen()).decode()):
+    """Yield every metric family, by parsing a sample exposition that contains all of them."""
+    for family in text_string_to_metric_families(render(_sample_counts()).decode()):
         labels = {name: None for sample in family.samples for name in sample.labels}
         yield Family(
             name=family.name + ("_total" if family.type == "counter" else ""),
@@ -76,23 +78,25 @@ def families() -> Iterator[Family]:
 
 
 def page() -> str:
-    """`ops/docs/metrics.md`."""
+    """Return the Markdown source of `ops/docs/metrics.md`."""
     lines = [
         "# Metrics",
         "",
-        "The metrics that `/metrics` on the admin port shows. [Monitoring](monitoring.md) says which",
-        "process reports what, and how to combine them. Counters do not fall when a process of a store",
-        "is replaced.",
+        "The admin port serves these metrics at `/metrics`. [Monitoring](monitoring.md) explains "
+        "which",
+        "process reports which metrics, and how to combine them. Counters do not reset when one "
+        "of a",
+        "store's processes restarts.",
         "",
         "This page is generated from the code by `python -m ops.reference`.",
         "",
-        "| metric | kind | labels | meaning |",
+        "| Metric | Type | Labels | Description |",
         "|---|---|---|---|",
     ]
     for family in families():
         labels = ", ".join(f"`{label}`" for label in family.labels if label != "le")
         lines.append(f"| `{family.name}` | {family.kind} | {labels} | {family.meaning} |")
-    lines += ["", "## Labels", "", "| label | values |", "|---|---|"]
+    lines += ["", "## Labels", "", "| Label | Values |", "|---|---|"]
     lines += [f"| `{name}` | {meaning} |" for name, meaning in LABELS.items()]
     return "\n".join(lines) + "\n"
 
@@ -107,7 +111,7 @@ _PROCESS = ProcessCounts(
 )
 
 
-def _specimen() -> StoreCounts:
+def _sample_counts() -> StoreCounts:
     requests = RequestCounts()
     operation = requests.operation("PutObject")
     operation.codes["200"] = 1

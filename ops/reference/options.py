@@ -21,7 +21,7 @@ from ops.config.environment import (
 
 
 def commands() -> Iterator[tuple[str, Any]]:
-    """Every command with its full name, in the order of the help."""
+    """Yield every CLI command with its full name, in the order of `--help`."""
     top: Any = typer.main.get_command(app)
     for name, command in top.commands.items():
         if name != "admin":
@@ -31,38 +31,41 @@ def commands() -> Iterator[tuple[str, Any]]:
 
 def _walk(name: str, command: Any) -> Iterator[tuple[str, Any]]:
     if hasattr(command, "commands"):
-        for inner, found in command.commands.items():
-            yield from _walk(f"{name} {inner}", found)
+        for inner, subcommand in command.commands.items():
+            yield from _walk(f"{name} {inner}", subcommand)
     else:
         yield name, command
 
 
 def variables() -> dict[str, str]:
-    """Environment variables and what each is for."""
-    known = {
+    """Return the description of every environment variable by name."""
+    descriptions = {
         ROOT_ACCESS_KEY: "Root's access key: 3 to 128 letters and digits.",
         ROOT_SECRET_KEY: "Root's secret key: 8 to 128 printable characters without spaces.",
-        LIFECYCLE_DAY_SECONDS: "For tests: seconds that a day of lifecycle rules lasts for the keeper"
-        " (0.1 to 86400, the default).",
-        SCRUB_PASS_SECONDS: "Seconds in which the keeper verifies every shard once (1 to 31622400;"
-        " default 1209600, 14 days).",
-        SNAPSHOT_SECONDS: "Seconds between snapshots of the metadata on the drives (1 to 31622400;"
-        " default 86400, a day). Changes are copied twice a minute.",
+        LIFECYCLE_DAY_SECONDS: "For tests: length in seconds of one day in lifecycle rules (0.1 to 86400; default: "
+        "86400).",
+        SCRUB_PASS_SECONDS: "Duration in seconds of one scrub pass, which verifies every shard (1 to 31622400; "
+        "default: 1209600, or 14 days).",
+        SNAPSHOT_SECONDS: "Seconds between snapshots of the metadata on the drives (1 to 31622400; default: "
+        "86400, or one day). Changes are copied twice a minute.",
         CANARY_SECONDS: "Seconds between the canary's test requests (0.1 to 3600; default: 5)."
         " 0 turns the canary off.",
         HUNG_SECONDS: "Seconds after which `serve`, `up` and `gateway` restart a hung process (5 to"
         " 3600; default 30). Storage processes and nodes get twice as long.",
     }
-    known[NODE_CA] = "CA of the nodes' certificates, PEM. Connections to the nodes then use TLS."
+    descriptions[NODE_CA] = (
+        "PEM file of the CA that signed the nodes' certificates. Setting it enables TLS for "
+        "connections to nodes."
+    )
     for _, command in commands():
         for parameter in command.params:
             if parameter.envvar:
-                known[str(parameter.envvar)] = f"`{parameter.opts[0]}`: {parameter.help}"
-    return known
+                descriptions[str(parameter.envvar)] = f"`{parameter.opts[0]}`: {parameter.help}"
+    return descriptions
 
 
 def page() -> str:
-    """`ops/docs/configuration.md`."""
+    """Return the Markdown source of `ops/docs/configuration.md`."""
     lines = [
         "# Commands and options",
         "",
@@ -73,44 +76,44 @@ def page() -> str:
         "",
         "## Environment",
         "",
-        "Other variables that begin with `OSTRAKA_` are refused at start.",
+        "Any other variable that starts with `OSTRAKA_` is rejected at startup.",
         "",
-        "| variable | meaning |",
+        "| Variable | Description |",
         "|---|---|",
     ]
     lines += [f"| `{name}` | {meaning} |" for name, meaning in variables().items()]
     for name, command in commands():
         arguments = [p for p in command.params if p.param_type_name == "argument"]
-        words = [name, *(_argument(parameter) for parameter in arguments)]
+        usage = [name, *(_format_argument(parameter) for parameter in arguments)]
         summary = (command.help or "").partition("\n\n")[0].replace("\n", " ")
-        lines += ["", f"## `{' '.join(words)}`", "", summary, ""]
+        lines += ["", f"## `{' '.join(usage)}`", "", summary, ""]
         options = [p for p in command.params if p.param_type_name == "option"]
         if options:
-            lines += ["| option | default | meaning |", "|---|---|---|"]
-            lines += [_option(parameter) for parameter in options]
+            lines += ["| Option | Default | Description |", "|---|---|---|"]
+            lines += [_format_option_row(parameter) for parameter in options]
     return "\n".join(lines) + "\n"
 
 
-def _argument(parameter: Any) -> str:
-    shown = parameter.metavar or str(parameter.name).upper()
-    return shown if parameter.required else f"[{shown}]"
+def _format_argument(parameter: Any) -> str:
+    text = parameter.metavar or str(parameter.name).upper()
+    return text if parameter.required else f"[{text}]"
 
 
-def _kind(parameter: Any) -> str:
+def _default_metavar(parameter: Any) -> str:
     kinds = {int: "N", float: "NUMBER", Path: "PATH"}
     return kinds.get(parameter.type_descriptor.annotation, "TEXT")
 
 
-def _option(parameter: Any) -> str:
+def _format_option_row(parameter: Any) -> str:
     default = parameter.default
     if parameter.required:
-        shown = "required"
+        text = "required"
     elif default is None or default is False or default == "" or callable(default):
-        shown = ""
+        text = ""
     else:
-        shown = f"`{default}`"
-    value = "" if parameter.is_flag else f" {parameter.metavar or _kind(parameter)}"
+        text = f"`{default}`"
+    value = "" if parameter.is_flag else f" {parameter.metavar or _default_metavar(parameter)}"
     repeated = " Repeatable." if parameter.multiple and "repeat" not in parameter.help else ""
     names = ", ".join(f"`{name}{value}`" for name in parameter.opts)
-    cells = (names, shown, f"{parameter.help or ''}{repeated}")
+    cells = (names, text, f"{parameter.help or ''}{repeated}")
     return "| " + " | ".join(cell.replace("|", r"\|") for cell in cells) + " |"

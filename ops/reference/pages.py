@@ -8,7 +8,7 @@ DOCS = Path(__file__).parents[1] / "docs"
 
 
 def generated() -> dict[Path, str]:
-    """Every generated page and what it should hold."""
+    """Return the content of every generated reference page by path."""
     return {
         DOCS / "metrics.md": metrics.page(),
         DOCS / "configuration.md": options.page(),

@@ -2,9 +2,9 @@
 
 from pathlib import Path
 
-from ops.operations_table.table import PAGE, with_table
+from ops.operations_table.table import PAGE, replace_table
 
 
 def test_the_page_of_operations_is_the_registry() -> None:
     text = (Path(__file__).parents[2] / PAGE).read_text("utf-8")
-    assert text == with_table(text), "run: python -m ops.operations_table"
+    assert text == replace_table(text), "run: python -m ops.operations_table"

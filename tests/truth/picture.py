@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from ops.dashboards.model import COLUMNS, Dashboard, Kind, Panel
+from ops.dashboards.model import COLUMNS, Dashboard, PanelType, Panel
 from tests.truth.expressions import ready
 from tests.truth.prometheus import Prometheus
 
@@ -86,7 +86,7 @@ def _places(dashboard: Dashboard) -> list[dict[str, int]]:
 def _series(panel: Panel, prometheus: Prometheus, seconds: float) -> list[Series]:
     found = []
     for query in panel.queries:
-        if panel.kind is Kind.BARS:
+        if panel.kind is PanelType.BARS:
             now = prometheus.query(ready(query.expression))
             found += [
                 Series(legend(query.legend, labels), ((0.0, value),)) for labels, value in now
@@ -104,16 +104,16 @@ def _series(panel: Panel, prometheus: Prometheus, seconds: float) -> list[Series
 def _content(panel: Panel, series: Sequence[Series], w: int, h: int) -> Iterator[str]:
     if not series:
         yield f'<text x="{w / 2}" y="{h / 2}" text-anchor="middle">no data</text>'
-    elif panel.kind is Kind.NUMBER and len(series) > 1:
+    elif panel.kind is PanelType.NUMBER and len(series) > 1:
         step = w / len(series)
         for number, one in enumerate(series):
             x, amount = (number + 0.5) * step, shown(one.points[-1][1], panel.unit)
             yield f'<text x="{x}" y="{h / 2 + 10}" font-size="20" text-anchor="middle">{amount}</text>'
             yield f'<text x="{x}" y="{h / 2 + 34}" text-anchor="middle">{html.escape(one.name)}</text>'
-    elif panel.kind is Kind.NUMBER:
+    elif panel.kind is PanelType.NUMBER:
         value = series[0].points[-1][1]
         colour = next(
-            (t.colour for t in reversed(panel.thresholds) if t.value is None or value >= t.value),
+            (t.color for t in reversed(panel.thresholds) if t.value is None or value >= t.value),
             "green",
         )
         colour = {"green": COLOURS[0], "orange": COLOURS[3], "red": COLOURS[5]}[colour]
@@ -121,14 +121,14 @@ def _content(panel: Panel, series: Sequence[Series], w: int, h: int) -> Iterator
             f'<text x="{w / 2}" y="{h / 2 + 22}" font-size="36" text-anchor="middle"'
             f' fill="{colour}">{shown(value, panel.unit)}</text>'
         )
-    elif panel.kind is Kind.BARS:
+    elif panel.kind is PanelType.BARS:
         yield from _bars(panel, series, w, h)
     else:
         yield from _lines(panel, series, w, h)
 
 
 def _bars(panel: Panel, series: Sequence[Series], w: int, h: int) -> Iterator[str]:
-    most = panel.most or max(one.points[-1][1] for one in series) or 1
+    most = panel.maximum or max(one.points[-1][1] for one in series) or 1
     step = (h - 30) / len(series)
     for number, one in enumerate(series):
         y, value = 28 + number * step, one.points[-1][1]

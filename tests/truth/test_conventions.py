@@ -84,7 +84,7 @@ def test_panels_have_titles_and_explain_themselves() -> None:
     for dashboard in dashboards.DASHBOARDS:
         titles = [panel.title for panel in dashboard.panels()]
         assert len(titles) == len(set(titles))
-        assert all(len(panel.meaning) > 5 for panel in dashboard.panels())
+        assert all(len(panel.description) > 5 for panel in dashboard.panels())
         document = dashboard.document()
         places = [panel["gridPos"] for panel in document["panels"]]
         cells = [
