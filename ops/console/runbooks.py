@@ -1,60 +1,47 @@
-"""Shows the runbooks in pages: the little Markdown that they use, as HTML. Their texts are the project's."""
+"""Renders the alert runbooks from Markdown to HTML for the console's pages."""
 
-import html
 import re
 from functools import cache
 from pathlib import Path
 from typing import Final
 
-FOLDER: Final = Path(__file__).parents[1] / "runbooks"
+from markdown_it import MarkdownIt
+from markdown_it.token import Token
+
+RUNBOOK_DIRECTORY: Final = Path(__file__).parents[1] / "runbooks"
 _NAME: Final = re.compile("[A-Za-z]+")
-_ITEM: Final = re.compile(r"(?:\d+\.|-) ")
-_INLINE: Final = re.compile(r"`([^`]+)`|\[([^]]+)\]\(([^)]+)\)|\*([^*]+)\*")
+_TITLE_AND_SEVERITY: Final = re.compile(r"\A# .*\s+(Severity:.*)?")
+_MARKDOWN: Final = MarkdownIt("commonmark", {"html": False}).enable("table").disable("image")
 
 
 @cache
 def runbook(name: str) -> str:
-    """The text below its title, as HTML in which all text is escaped; "" when there is none."""
-    path = FOLDER / f"{name}.md"
+    """Return a runbook as HTML without its title and severity, or "" if it does not exist."""
+    path = RUNBOOK_DIRECTORY / f"{name}.md"
     if _NAME.fullmatch(name) is None or not path.is_file():
         return ""
-    return _rendered(path.read_text().partition("\n")[2])
+    return render_markdown(_TITLE_AND_SEVERITY.sub("", path.read_text(encoding="utf-8")))
 
 
-def _rendered(text: str) -> str:
-    shown = []
-    for block in re.split(r"\n{2,}", text.strip()):
-        if block.startswith("#"):
-            shown.append(f"<h3>{_inline(block.lstrip('# '))}</h3>")
-        elif _ITEM.match(block):
-            shown.append(_listed(block))
-        elif block.startswith("```"):
-            shown.append(f"<pre>{html.escape(block.strip('`').partition(chr(10))[2])}</pre>")
-        elif not block.startswith("Severity:"):
-            shown.append(f"<p>{_inline(block)}</p>")
-    return "".join(shown)
+def render_markdown(text: str) -> str:
+    """Render Markdown as HTML that is safe to embed in a page. Raw HTML is escaped."""
+    tokens = _MARKDOWN.parse(text)
+    for token in tokens:
+        if token.type in ("heading_open", "heading_close"):
+            token.tag = "h3"  # The page has its own h1 and h2.
+        token.attrs.pop("style", None)  # The content security policy blocks inline styles.
+        if token.children:
+            _restrict_links(token.children)
+    return str(_MARKDOWN.renderer.render(tokens, _MARKDOWN.options, {}))
 
 
-def _listed(block: str) -> str:
-    """Items, whose own items are indented."""
-    shown = ""
-    for item in re.split(r"\n(?=(?:\d+\.|-) )", block):
-        head, *inner = re.split(r"\n +(?=(?:\d+\.|-) )", _ITEM.sub("", item, count=1))
-        below = "".join(f"<li>{_inline(_ITEM.sub('', each, count=1))}</li>" for each in inner)
-        shown += f"<li>{_inline(head)}{f'<ol>{below}</ol>' if below else ''}</li>"
-    return f"<ol>{shown}</ol>" if block[0].isdigit() else f"<ul>{shown}</ul>"
-
-
-def _inline(text: str) -> str:
-    """Code, and links to other runbooks; other pages of the manual are named only."""
-
-    def shown(match: re.Match[str]) -> str:
-        code, label, target, strong = match.groups()
-        if code:
-            return f"<code>{code}</code>"
-        if strong:
-            return f"<em>{strong}</em>"
-        name = target.removesuffix(".md")
-        return f'<a href="/runbook?name={name}">{label}</a>' if _NAME.fullmatch(name) else label
-
-    return _INLINE.sub(shown, html.escape(re.sub(r"\s*\n\s*", " ", text), quote=False))
+def _restrict_links(tokens: list[Token]) -> None:
+    """Point links to other runbooks at the console, and reduce all other links to their text."""
+    is_runbook = False
+    for token in tokens:
+        if token.type == "link_open":
+            name = str(token.attrs["href"]).removesuffix(".md")
+            is_runbook = _NAME.fullmatch(name) is not None
+            token.attrs = {"href": f"/runbook?name={name}"}
+        if token.type in ("link_open", "link_close"):
+            token.hidden = not is_runbook

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from ops.dashboards.model import COLUMNS, Dashboard, PanelType, Panel
+from ops.dashboards.model import COLUMNS, Dashboard, Panel, PanelType
 from tests.truth.expressions import ready
 from tests.truth.prometheus import Prometheus
 

@@ -3,7 +3,7 @@
 from typing import Any
 
 from ops.admin.shared_disks import disk_of, shared_disk_warning, space_of
-from ops.console.runbooks import FOLDER, runbook
+from ops.console.runbooks import RUNBOOK_DIRECTORY, render_markdown, runbook
 from ops.console.views.attention import full_text, jobs_of
 from ops.console.views.graphs import graph_of, graphs_of
 from placement.ids import DriveId
@@ -80,11 +80,27 @@ def test_work_that_rests_is_left_out() -> None:
 
 
 def test_every_runbook_is_shown() -> None:
-    for path in FOLDER.glob("*.md"):
+    for path in RUNBOOK_DIRECTORY.glob("*.md"):
         shown = runbook(path.stem)
         assert "<h3>What to do</h3>" in shown, path
         assert "```" not in shown
         assert "](" not in shown
-    assert runbook("OstrakaMetadataFull").count("<ol>") == 2, "a list within a list"
+        assert "Severity:" not in shown
+    assert "<ul>" in runbook("OstrakaMetadataFull").partition("</ol>")[0], "a nested list"
     assert runbook("../docs/console") == ""
     assert runbook("Nothing") == ""
+
+
+def test_markdown_links_only_to_other_runbooks() -> None:
+    html = render_markdown(
+        "[a](OstrakaDriveDead.md) [b](../docs/etcd.md) [c](https://example.com)"
+        " [d](javascript:x) <https://example.com> ![e](https://example.com/e.png)"
+    )
+    assert html.startswith('<p><a href="/runbook?name=OstrakaDriveDead">a</a> b c ')
+    assert (html.count("<a"), html.count("</a>"), "<img" in html) == (1, 1, False)
+
+
+def test_markdown_escapes_html_and_renders_tables_without_inline_styles() -> None:
+    html = render_markdown("<script>x</script>\n\n| a |\n|--:|\n| <b> |")
+    assert "&lt;script&gt;" in html
+    assert "<td>&lt;b&gt;</td>" in html
