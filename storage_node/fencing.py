@@ -35,9 +35,7 @@ class FencingTerms:
 
     @asynccontextmanager
     async def within(self, term: int) -> AsyncIterator[None]:
-        """Prevent a new term from starting inside the block. Raises TermEnded if `term` is
-        stale.
-        """
+        """Keep new terms from starting inside the block. Raises TermEnded if `term` is stale."""
         async with self._turn:
             if term < self._newest:
                 raise TermEnded(f"term {term} has ended; the current term is {self._newest}")

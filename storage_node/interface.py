@@ -167,9 +167,7 @@ class DriveReport(msgspec.Struct, frozen=True, gc=False):
     repairs: str = msgspec.field(default="", name="mended")
     """A description of the drive's own files that were repaired since the node started."""
     device: int = 0
-    """The number of the device that holds the drive, or 0 if unknown. Drives on one device fail
-    together.
-    """
+    """The drive's device number, or 0 if unknown. Drives on one device fail together."""
 
 
 class NodeStats(TypedDict):
@@ -196,9 +194,7 @@ class NodeInterface(Protocol):
     async def put(
         self, shards: Sequence[PutShard], payload: Sequence[Buffer], *, background: bool = False
     ) -> tuple[Outcome, ...]:
-        """Store small shards durably. The `payload` buffers are treated as one concatenated
-        buffer.
-        """
+        """Store small shards durably. Their offsets refer to the concatenated `payload`."""
         ...
 
     async def open(
@@ -216,9 +212,7 @@ class NodeInterface(Protocol):
         ...
 
     async def abort(self, shards: Sequence[tuple[DriveId, int]]) -> None:
-        """Discard staged shards, given as (drive, token). Closing the connection also discards
-        them.
-        """
+        """Discard staged shards, given as (drive, token). So does closing the connection."""
         ...
 
     async def get(self, reads: Sequence[GetShard]) -> tuple[Buffer | Outcome, ...]:
@@ -276,9 +270,7 @@ class NodeInterface(Protocol):
         ...
 
     async def report_damage(self, drive: DriveId, shard: ShardId) -> None:
-        """Report a checksum failure. The node verifies the shard, quarantines it and queues it for
-        repair.
-        """
+        """Report a checksum failure, so that the node checks the shard and queues a repair."""
         ...
 
     async def damaged(self, limit: int) -> tuple[tuple[DriveId, ShardId], ...]:

@@ -73,9 +73,7 @@ LOOKUP_BLOBS_MIN = 4
 """Lookups of fewer blobs run on the event loop, which is faster than switching to a thread."""
 OFFLOAD_THREADS = 32
 DRIVE_THREADS = 12
-"""The pool size per drive, which exceeds what a hung drive can occupy. `OFFLOAD_THREADS` is the
-pool's minimum size.
-"""
+"""The thread pool's size per drive, which exceeds what a hung drive can occupy."""
 
 _checksum = xxhash.xxh3_64_intdigest
 
@@ -180,9 +178,7 @@ class Node:
         return node
 
     async def add_drive(self, config: DriveConfig) -> str:
-        """Add a drive to the running node. Return "" on success, or the reason why the drive cannot
-        be used.
-        """
+        """Add a drive to the running node. Return "" on success, or the reason for failure."""
         return await self._supervisor.add_drive(config)
 
     async def remove_drive(self, slot: Slot) -> None:
@@ -191,20 +187,16 @@ class Node:
 
     @property
     def slots(self) -> dict[Slot, DriveId | None]:
-        """Return the drive id of each slot, including offline drives. The id is None if the drive
-        was never created.
-        """
+        """Return each slot's drive id, even if offline, or None if it was never created."""
         return self._supervisor.slots
 
     def is_in_place(self, drive_id: DriveId) -> bool:
-        """Return whether a drive is in use and its path still leads to it. Safe in any thread. Raises OSError."""
+        """Return whether a drive is open and still at its path. Thread-safe. Raises OSError."""
         drive = self._drives.get(drive_id)
         return drive is not None and drive.probe.is_in_place()
 
     async def run_maintenance(self) -> None:
-        """Run one maintenance round: close failed drives, reopen returned ones, measure space and
-        compact.
-        """
+        """Close failed drives, reopen returned ones, measure free space and compact, once."""
         await self._supervisor.run_maintenance()
 
     async def close(self) -> None:
@@ -221,10 +213,7 @@ class Node:
     # -- Small shards --
 
     def put(
-        self,
-        shards: Sequence[PutShard],
-        payload: memoryview,
-        done: Callable[[list[Outcome]], None],
+        self, shards: Sequence[PutShard], payload: memoryview, done: Callable[[list[Outcome]], None]
     ) -> None:
         """Append small shards to segments, and call `done` once each is durable or has failed.
 
@@ -240,10 +229,7 @@ class Node:
             done([])
 
     def prepare_records(
-        self,
-        shards: Sequence[PutShard],
-        payload: memoryview,
-        ticket: WriteTicket,
+        self, shards: Sequence[PutShard], payload: memoryview, ticket: WriteTicket
     ) -> tuple[list[PendingRecord], list[int]]:
         """Build the segment records for a put. Raises ValueError for an invalid shard.
 
@@ -293,9 +279,7 @@ class Node:
         return sorted(staying, key=lambda d: d.health.is_full)
 
     def submit_log(self, records: Sequence[PendingRecord]) -> None:
-        """Queue metadata log records, even if the write queue is full. Raises NodeBusy if the node
-        is closed.
-        """
+        """Queue metadata log records, even if the queue is full. Raises NodeBusy once closed."""
         self._committer.submit_without_limit(records)
 
     async def delete(self, shards: Sequence[tuple[DriveId, ShardId]]) -> tuple[Outcome, ...]:
@@ -352,9 +336,7 @@ class Node:
     async def _append_markers(
         self, kind: RecordKind, records: Sequence[tuple[Drive, bytes, tuple[int, int]]]
     ) -> list[Outcome]:
-        """Append tombstones or damage marks, given as (drive, key, target), and return their
-        outcomes.
-        """
+        """Append tombstones or damage marks, given as (drive, key, target)."""
         ticket, settled = make_awaitable_ticket(len(records))
         self._committer.submit(
             [
@@ -439,9 +421,7 @@ class Node:
         return tuple([result for result in results if result is not None])
 
     def _try_get_cached(self, read: GetShard) -> Buffer | None:
-        """Return the requested bytes from the page cache, or None if the read would block or
-        fails.
-        """
+        """Return the bytes from the page cache, or None if the read would block or fails."""
         drive = self._drives.get(read.drive)
         if drive is None:
             return None
@@ -567,7 +547,7 @@ class Node:
         return await self._list(drive_id, lambda lookup: lookup.list_after(key, limit))
 
     async def list_by_suffix(self, drive_id: DriveId, suffix: bytes) -> tuple[ShardInfo, ...]:
-        """List a drive's shards whose blob id ends with `suffix`. Raises KeyError if it is offline."""
+        """List shards whose blob id ends with `suffix`. Raises KeyError for an offline drive."""
         return await self._list(drive_id, lambda lookup: lookup.find_by_suffix(suffix))
 
     async def _list(
@@ -601,9 +581,7 @@ class Node:
     # -- Damage --
 
     async def report_damage(self, drive_id: DriveId, shard: ShardId) -> None:
-        """Verify a shard that a reader reported, and mark it for repair if it is damaged or
-        missing.
-        """
+        """Verify a reported shard, and mark it for repair if it is damaged or missing."""
         drive = self._drives.get(drive_id)
         if drive is None or drive.health.has_failed:
             return

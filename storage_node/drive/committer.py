@@ -256,9 +256,7 @@ class Committer:
     async def _make_room(
         self, drive: CommitTarget, records: list[PendingRecord], size: int
     ) -> bool:
-        """Wait until `size` bytes can be appended. On failure, settle the records and return
-        False.
-        """
+        """Wait until `size` bytes can be appended, or fail the records and return False."""
         room = self._loop.create_task(drive.log.make_room(size))
         self._making_room.add(room)
         room.add_done_callback(self._making_room.discard)

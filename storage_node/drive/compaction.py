@@ -30,15 +30,11 @@ from storage_node.io.offload import Offload
 log = logging.getLogger("ostraka.drive")
 
 SCAN_BATCH_SIZE = 128
-"""The number of records scanned per step. Each needs an index lookup on the event loop, which
-delays clients.
-"""
+"""The number of records scanned per step. Each needs an index lookup that delays clients."""
 DEAD_SHARE = 0.5
 """A segment is compacted when more than this fraction of it is dead."""
 SCARCE_DEAD_SHARE = 0.25
-"""The dead fraction that triggers compaction when space is low. Three bytes are then copied to free
-one.
-"""
+"""The dead fraction that triggers compaction on low space, copying three bytes to free one."""
 _CHUNK_SIZE_BYTES = 2 << 20
 _MISSING = Outcome.MISSING
 _COMPLETED = (Outcome.STORED, Outcome.DONE, _MISSING)
@@ -178,9 +174,7 @@ async def _copy(
     fd: int,
     live_records: list[tuple[ScannedRecord, bytes | None]],
 ) -> bool:
-    """Append copies of the records and wait until they are durable and indexed. Return whether all
-    succeeded.
-    """
+    """Append copies of the records, and return whether all became durable and indexed."""
     files = drive.files
     bodies = await offload(
         lambda: [

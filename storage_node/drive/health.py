@@ -43,7 +43,7 @@ class IndexState(Enum):
 
 
 class IndexRisk(IntEnum):
-    """What a drive's failure means for its index at the next opening. Higher is worse."""
+    """The effect of a drive's failure on its index at the next opening. Higher is worse."""
 
     NONE = 0
     WRITES_LOST = 1

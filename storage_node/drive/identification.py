@@ -42,9 +42,7 @@ SEGMENT_HEADERS_MAX = 16
 
 @dataclass(frozen=True, slots=True)
 class DriveDirectory:
-    """A directory that is to serve as the drive of a slot. `expected` is the drive id in the
-    cluster map.
-    """
+    """A directory to use as a slot's drive. `expected` is the drive id in the cluster map."""
 
     path: str
     slot: Slot
@@ -105,9 +103,7 @@ def _read_and_check(files: FileLayer, directory: DriveDirectory) -> DriveIdentit
 
 
 def _restore_identity(files: FileLayer, directory: DriveDirectory) -> DriveIdentity | None:
-    """Rewrite and return the expected drive's identity if the segments name that drive. Otherwise
-    return None.
-    """
+    """Rewrite and return the expected identity, or None if the segments do not confirm it."""
     expected = directory.expected
     if expected is None or _read_id_from_segments(files, directory.path) != expected:
         return None

@@ -1,7 +1,7 @@
 """The lock that gives one process the sole right to change a drive.
 
-The lock is on the drive's directory, so it survives replacing any file in it. The identity file is locked as well,
-because earlier releases know only that lock.
+The lock is on the drive's directory, so it survives replacing any file in it. The identity
+file is locked as well, because earlier releases know only that lock.
 """
 
 import errno
@@ -68,7 +68,7 @@ class PrelockedFiles(RealFiles):
         return super().lock(path)
 
     def release(self) -> None:
-        """Release the early locks. Drives that a node has opened stay locked until it closes them."""
+        """Release the early locks. Drives that a node has open stay locked until closed."""
         with self._guard:
             self._held = {}
         for lock in self._locks:
@@ -90,8 +90,8 @@ def is_in_use(root: str) -> bool:
 def in_use_message(root: str) -> str:
     """Return the error message for a drive that another process has locked."""
     return (
-        f"drive {root} is in use by another ostraka process: stop that process first. A copy of a store needs"
-        " its own copies of the drives, and a new store needs empty drives"
+        f"drive {root} is in use by another ostraka process: stop that process first. A copy of a"
+        " store needs its own copies of the drives, and a new store needs empty drives"
     )
 
 

@@ -21,12 +21,7 @@ from storage_node.drive.segment_replay import (
     read_file_entry,
     replay_segments,
 )
-from storage_node.drive.segments import (
-    ActiveSegment,
-    list_segments,
-    remove_segment,
-    segment_path,
-)
+from storage_node.drive.segments import ActiveSegment, list_segments, remove_segment, segment_path
 from storage_node.drive.shard_verification import verify_shard
 from storage_node.formats.bad_sectors import read_unless_unreadable
 from storage_node.formats.layout import (
@@ -45,13 +40,7 @@ from storage_node.formats.segment_record import (
     scan_segment,
     shard_key,
 )
-from storage_node.index.index import (
-    CONDEMNED,
-    IndexDamaged,
-    SegmentStats,
-    ShardIndex,
-    decode_entry,
-)
+from storage_node.index.index import CONDEMNED, IndexDamaged, SegmentStats, ShardIndex, decode_entry
 from storage_node.index.trust import IndexTrust, assess_trust, record_trust
 from storage_node.interface import ShardId
 from storage_node.io.files import FileLayer, exists, fsync_directory
@@ -66,9 +55,7 @@ write-ahead log must fit on a full disk.
 
 @dataclass(slots=True)
 class OpenedIndex:
-    """The result of opening a drive's index: the index, the segment to append to, and the replayed
-    records.
-    """
+    """A drive's opened index, with the segment to append to and the replayed records."""
 
     index: ShardIndex
     stats: dict[int, SegmentStats]
@@ -78,19 +65,11 @@ class OpenedIndex:
     """NONE means that the index is empty and must be rebuilt."""
     replay: ReplayResult
     was_damaged: bool = False
-    """Whether the old index was corrupt, missing or suspect after a drive failure. False after a
-    mere machine crash.
-    """
+    """Whether the old index was corrupt, missing or suspect, other than by a machine crash."""
 
 
 def open_index(
-    files: FileLayer,
-    root: str,
-    drive: DriveId,
-    boot: str,
-    *,
-    trusted: bool,
-    continue_segment: bool,
+    files: FileLayer, root: str, drive: DriveId, boot: str, *, trusted: bool, continue_segment: bool
 ) -> OpenedIndex:
     """Open a drive's index and replay newer records, or create an empty index to be rebuilt.
 

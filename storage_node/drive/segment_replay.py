@@ -105,9 +105,7 @@ def replay_segments(
 
 
 def _load_pending_renames(index: ShardIndex, replay: ReplayResult) -> set[bytes]:
-    """Return the keys of shard files whose rename was pending at the last write-back, and add them
-    to `replay`.
-    """
+    """Add the shards with a pending rename in the index to `replay`, and return their keys."""
     keys = index.meta(PENDING_RENAMES) or b""
     pending = {keys[at : at + KEY_SIZE_BYTES] for at in range(0, len(keys), KEY_SIZE_BYTES)}
     for key in pending - replay.changes.keys():
@@ -153,9 +151,7 @@ def apply_record(
 
 
 def _is_superseded(record: ScannedRecord, segment: int, location: tuple[int, int]) -> bool:
-    """Return whether the shard at `location` was stored after the copy that a tombstone or damage mark
-    targets.
-    """
+    """Return whether the shard at `location` is newer than a tombstone's or mark's target."""
     if location > record.target:
         return True
     # The position of a FILE record is unknown, but only tombstones for shards in segments are ever
@@ -184,9 +180,7 @@ def _reconcile_file(files: FileLayer, root: str, key: bytes, replay: ReplayResul
 
 
 def read_file_entry(files: FileLayer, path: str, shard: ShardId) -> bytes | None:
-    """Build an index entry from a shard file's footer. Return None if the file is missing or not
-    that complete shard.
-    """
+    """Build an index entry from a shard file's footer, or return None if there is no valid one."""
     try:
         fd = files.open(path, os.O_RDONLY)
     except FileNotFoundError:

@@ -12,7 +12,7 @@ _EMPTY = SegmentStats(0, 0)
 class LogFloor:
     """The revision up to which a snapshot covers the metadata log on the drives.
 
-    Older log records are dead. `covered` is None if there is no log, as on a cluster's node.
+    Older log records are dead. `covered` is None on a cluster's node, which has no log.
     """
 
     covered: int | None = None

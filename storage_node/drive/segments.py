@@ -25,9 +25,7 @@ log = logging.getLogger("ostraka.drive")
 SEGMENT_SIZE_BYTES = 64 << 20
 PREWRITE_SIZE_BYTES = 4 << 20
 PREWRITE_SIZE_BYTES_MIN = 256 << 10
-"""The smallest prewrite step. Steps grow with the bytes appended, so that an idle drive prewrites
-little.
-"""
+"""The smallest prewrite step. Steps grow with the bytes appended, so idle drives write little."""
 
 _ZEROS = bytes(1 << 20)
 _SUFFIX = ".seg"
@@ -67,9 +65,7 @@ def remove_segment(files: FileLayer, root: str, segment: int) -> None:
 
 
 class ActiveSegment:
-    """The segment that is being appended to. The bytes from `position` to `prewritten` are zeros on
-    disk.
-    """
+    """The segment being appended to. From `position` to `prewritten`, it holds zeros on disk."""
 
     __slots__ = ("fd", "id", "position", "prewritten")
 
@@ -81,9 +77,7 @@ class ActiveSegment:
 
 
 class SegmentLog:
-    """Appends records to a drive's active segment, and starts a new segment when that one is
-    full.
-    """
+    """Appends records to a drive's active segment, and starts a new one when it is full."""
 
     def __init__(
         self,
@@ -98,9 +92,7 @@ class SegmentLog:
         segment_size_bytes: int = SEGMENT_SIZE_BYTES,
         prewrite_size_bytes: int = PREWRITE_SIZE_BYTES,
     ) -> None:
-        """Continue appending to `active` if given. Otherwise the first append creates segment
-        `next_segment`.
-        """
+        """Append to `active` if given. Otherwise the first append creates `next_segment`."""
         self.active = active
         self._files = files
         self._directory = directory
@@ -127,9 +119,7 @@ class SegmentLog:
         return not self._prewriting or end <= active.prewritten
 
     async def make_room(self, size_bytes: int) -> None:
-        """Wait for prewriting or start a new segment, until `size_bytes` can be appended. Raises
-        OSError.
-        """
+        """Wait for prewriting or start a segment until `size_bytes` fit. Raises OSError."""
         while not self.has_room(size_bytes):
             active = self.active
             if self._prewriting:
@@ -139,9 +129,7 @@ class SegmentLog:
                 await self._begin_next()
 
     def append(self, buffers: Sequence[Buffer], size_bytes: int) -> None:
-        """Append buffers to the active segment. If this raises OSError, the position is
-        unchanged.
-        """
+        """Append buffers to the active segment. On OSError, the position is unchanged."""
         active = self.active
         assert active is not None
         self._files.pwritev(active.fd, buffers, active.position)

@@ -59,15 +59,11 @@ class DriveSpaceMonitor:
         await self._maintain_reserve(slot, drive)
 
     def has_enough_space(self, slot: DriveSlot) -> bool:
-        """Return whether a full drive may accept shards again. The margin above the reserve
-        prevents flapping.
-        """
+        """Return whether free space exceeds the reserve by a margin that prevents flapping."""
         return slot.free_bytes >= self._reserve_bytes * 5 // 4
 
     async def _probe_for_space(self, slot: DriveSlot, drive: Drive) -> None:
-        """Make a full drive writable again if a test write succeeds. Free space does not reflect
-        quotas or inodes.
-        """
+        """Make a full drive writable if a test write shows that quota and inodes allow it."""
         files, size = self._files, self._reserve_file_bytes
         try:
             if await drive.calls("a test write", lambda: has_room(files, drive.root, 2 * size)):
@@ -79,9 +75,7 @@ class DriveSpaceMonitor:
             drive.health.handle_error(error)
 
     async def _maintain_reserve(self, slot: DriveSlot, drive: Drive) -> None:
-        """Release the reserve file when the disk is full, and recreate it when there is space
-        again.
-        """
+        """Release the reserve file when the disk is full, and recreate it when space returns."""
         size, free_bytes = self._reserve_file_bytes, slot.free_bytes
         try:
             if slot.holds_reserve and is_scarce(free_bytes, size):
@@ -103,9 +97,7 @@ class DriveSpaceMonitor:
         slot.holds_reserve = False
 
     def reserve_before_close(self, slot: DriveSlot) -> None:
-        """Create the reserve file before closing, because other programs may fill the disk before
-        the next start.
-        """
+        """Create the reserve file, because the disk may fill up before the next start."""
         root, size = slot.path, self._reserve_file_bytes
         if not slot.holds_reserve and self._files.space(root).free_bytes >= size + size // 4:
             make_reserve(self._files, root, size)

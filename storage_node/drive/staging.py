@@ -100,9 +100,7 @@ class ShardStager:
         return len(self._staged)
 
     async def open(self, drive: Drive, shard: ShardId) -> tuple[int, str] | Outcome:
-        """Create a temporary file for a shard. Return its token and path, or the failure
-        outcome.
-        """
+        """Create a shard's temporary file. Return its token and path, or a failure outcome."""
         if drive.health.has_failed:
             return Outcome.DRIVE_FAILED
         if drive.health.is_full or len(self._staged) + self._opening >= STAGED_COUNT_MAX:
@@ -160,9 +158,7 @@ class ShardStager:
             del self._staged[token]
 
     async def commit(self, requests: Sequence[tuple[int, bytes, int]]) -> tuple[Outcome, ...]:
-        """Commit staged shards, given as (token, envelope, length). STORED means durable. Raises
-        NodeBusy.
-        """
+        """Commit staged shards durably, given as (token, envelope, length). Raises NodeBusy."""
         outcomes = [Outcome.MISSING] * len(requests)
         items = []
         for position, (token, envelope, length) in enumerate(requests):
@@ -184,9 +180,7 @@ class ShardStager:
         return tuple(outcomes)
 
     async def _run_commit_steps(self, items: list[_PendingCommit], outcomes: list[Outcome]) -> None:
-        """Run the commit steps in order. Each step handles only the shards that passed the previous
-        one.
-        """
+        """Run the commit steps in order, each for the shards that passed the previous step."""
         loop = asyncio.get_running_loop()
         began = loop.time()
         items = await self._run_step(self._finish_file, items, outcomes)
@@ -229,9 +223,7 @@ class ShardStager:
         return passed
 
     async def _finish_file(self, item: _PendingCommit) -> Outcome | None:
-        """Append the envelope and footer to a staged file. Return None on success, or the failure
-        outcome.
-        """
+        """Append the envelope and footer to a staged file. Return None or a failure outcome."""
         staged, files = item.staged, self._files
         if staged.drive.health.has_failed:
             return Outcome.DRIVE_FAILED
@@ -264,9 +256,7 @@ class ShardStager:
     async def _append_file_records(
         self, items: list[_PendingCommit], outcomes: list[Outcome]
     ) -> list[_PendingCommit]:
-        """Append a FILE record for each shard to its drive's segment log, and return the shards
-        that succeeded.
-        """
+        """Append a FILE record for each shard, and return the shards that succeeded."""
         if not items:
             return []
         ticket, done = make_awaitable_ticket(len(items))
@@ -294,9 +284,7 @@ class ShardStager:
         return [item for item in items if outcomes[item.position] is Outcome.STORED]
 
     async def _rename(self, item: _PendingCommit) -> Outcome | None:
-        """Rename a staged file into place and open its directory for flushing. Return None on
-        success.
-        """
+        """Rename a staged file into place and open its directory. Return None on success."""
         staged, files = item.staged, self._files
         drive = staged.drive
         path, directory = (
@@ -368,6 +356,7 @@ class ShardStager:
 
 
 def _has_failed(drive: Drive) -> bool:
+    """Read the state again after an await, without mypy's narrowing."""
     return drive.health.has_failed
 
 

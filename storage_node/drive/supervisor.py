@@ -18,12 +18,7 @@ from placement.runtime.clock import Clock, Randomness
 from storage_node import interface
 from storage_node.drive.committer import Committer
 from storage_node.drive.compaction import SCARCE_DEAD_SHARE, compact_one
-from storage_node.drive.disk_reserve import (
-    RESERVE_SIZE_BYTES,
-    has_reserve,
-    has_room,
-    is_scarce,
-)
+from storage_node.drive.disk_reserve import RESERVE_SIZE_BYTES, has_reserve, has_room, is_scarce
 from storage_node.drive.drive import Drive, NodeRun
 from storage_node.drive.health import IndexRisk, IndexState
 from storage_node.drive.identification import (
@@ -103,12 +98,10 @@ OnAdopted = Callable[[Slot, DriveId, DriveId], Awaitable[None]]
 
 
 class DriveAdmission(Protocol):
-    """An additional check of each drive that is opened. Both methods block and run while the drive
-    is locked.
-    """
+    """An extra check of each drive that is opened. Both methods block and run under its lock."""
 
     def check(self, root: str, slot: Slot) -> None:
-        """Raise DriveRefused if the drive must not be used. Nothing on the drive has been changed yet."""
+        """Raise DriveRejected if the drive must not be used. Runs before any change to it."""
         ...
 
     def record(self, root: str) -> None:
@@ -132,24 +125,18 @@ class DriveConfig:
 
 @dataclass(frozen=True, slots=True)
 class NodeConfig:
-    """The configuration of a storage node. A drive with less than `reserve_bytes` free counts as
-    full.
-    """
+    """The configuration of a storage node. A drive with under `reserve_bytes` free is full."""
 
     cluster_id: bytes
     incarnation: int
     drives: tuple[DriveConfig, ...]
     reserve_bytes: int = 64 << 20
     reserve_file_size_bytes: int = RESERVE_SIZE_BYTES
-    """The part of the reserve that a file holds. The file is deleted when the disk is completely
-    full.
-    """
+    """The part of the reserve held by a file, which is deleted when the disk is completely full."""
     segment_size_bytes: int = SEGMENT_SIZE_BYTES
     prewrite_size_bytes: int = PREWRITE_SIZE_BYTES
     optional_drives: int = 0
-    """The number of drives that the node may start without. Startup waits for a hung drive only if
-    it is needed.
-    """
+    """The number of drives that the node may start without, for example because they hang."""
     admission: DriveAdmission | None = None
 
 
@@ -266,9 +253,7 @@ class DriveSupervisor:
             slot.maintenance = None
 
     async def add_drive(self, config: DriveConfig) -> str:
-        """Add a drive to the running node. Return "" on success, or the reason why the drive cannot
-        be used.
-        """
+        """Add a drive to the running node. Return "" on success, or the reason for failure."""
         slot = self._new_slot(config)
         opening = asyncio.ensure_future(self._open_slot(slot, first=True))
         slot.maintenance = opening
@@ -296,9 +281,7 @@ class DriveSupervisor:
 
     @property
     def slots(self) -> dict[Slot, DriveId | None]:
-        """Return the drive id of each slot, including offline drives. The id is None if the drive
-        was never created.
-        """
+        """Return each slot's drive id, even if offline, or None if it was never created."""
         return {
             slot.slot: slot.expected if slot.drive is None else slot.drive.id
             for slot in self._drive_slots
@@ -490,8 +473,8 @@ class DriveSupervisor:
     def _lock_and_identify(self, slot: DriveSlot) -> DriveIdentity | None:
         """Return the drive's identity and keep its lock, or return None if the drive is missing.
 
-        The lock comes first because identifying a drive can rewrite its identity file, which would take the drive
-        away from a process that is using it. Raises DriveRejected and OSError.
+        The lock comes first because identifying a drive can rewrite its identity file, which would
+        take the drive away from a process that is using it. Raises DriveRejected and OSError.
         """
         config, identity = self._config, None
         directory = DriveDirectory(
@@ -515,7 +498,7 @@ class DriveSupervisor:
     def _open_locked_drive(
         self, slot: DriveSlot, identity: DriveIdentity
     ) -> tuple[Drive, list[int], bool]:
-        """Open a locked drive, and release the lock if that fails. Raises OSError and IndexDamaged."""
+        """Open a locked drive, unlocking it on failure. Raises OSError and IndexDamaged."""
         try:
             if not identity.has_checksum:
                 identity = rewrite_identity(self._files, slot.path, identity)
@@ -529,9 +512,7 @@ class DriveSupervisor:
     def _open_drive(
         self, slot: DriveSlot, identity: DriveIdentity
     ) -> tuple[Drive, list[int], bool]:
-        """Open a drive's segments and index. Runs in a worker thread. Raises OSError and
-        IndexDamaged.
-        """
+        """Open a drive's segments and index. Blocks. Raises OSError and IndexDamaged."""
         files, root, config = self._files, slot.path, self._config
         status = files.stat(f"{root}/{IDENTITY_NAME}")
         slot.holds_reserve = has_reserve(files, root, config.reserve_file_size_bytes)

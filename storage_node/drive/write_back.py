@@ -74,7 +74,7 @@ class IndexWriter:
     def check_due(self) -> bool:
         """Return whether enough changes or time have accumulated for a write-back.
 
-        None is due during a rebuild. If the changes then exceed their limit, the drive becomes full.
+        None is due during a rebuild. Too many changes then mark the drive as full.
         """
         health, unwritten = self._health, self._index.unwritten_count
         if health.is_rebuilding:

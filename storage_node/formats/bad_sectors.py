@@ -17,9 +17,7 @@ from storage_node.io.files import FileLayer
 
 BLOCK_SIZE_BYTES = 4096
 UNREADABLE_BLOCKS_MAX = 16
-"""The most unreadable blocks that one read tolerates. With more, the disk is considered to be
-failing.
-"""
+"""The most unreadable blocks that one read tolerates before the disk counts as failing."""
 
 T = TypeVar("T")
 
@@ -65,9 +63,7 @@ def read_unless_unreadable(files: FileLayer, root: str, read: Callable[[], T]) -
 
 
 def pread_skipping_bad_blocks(files: FileLayer, fd: int, length: int, offset: int) -> bytes:
-    """Read like `FileLayer.pread`, but return zeros for unreadable blocks. Raises OSError if there
-    are too many.
-    """
+    """Read a byte range, with zeros for bad blocks. Raises OSError if there are too many."""
     try:
         return files.pread(fd, length, offset)
     except OSError as error:

@@ -17,15 +17,11 @@ IDENTITY_SIZE_BYTES_MAX = 64 << 10
 
 
 class DriveRejected(Exception):
-    """A directory must not be used as the requested drive. The message is a sentence for the
-    operator.
-    """
+    """A directory must not be used as the requested drive. The message is for the operator."""
 
 
 class IdentityDamaged(DriveRejected):
-    """A drive's identity file is corrupt. That drive stays offline, and the others are still
-    used.
-    """
+    """A drive's identity file is corrupt. Only that drive stays offline."""
 
 
 class IdentityUnverified(IdentityDamaged):
@@ -83,9 +79,7 @@ class DriveIdentity:
 
 
 def decode_identity(data: bytes, path: str) -> DriveIdentity:
-    """Parse an identity file. Raises IdentityDamaged if it is corrupt, and DriveRejected if its
-    format is too new.
-    """
+    """Parse an identity file. Raises IdentityDamaged if corrupt, or DriveRejected if too new."""
     damaged = IdentityDamaged(f"{path}/{IDENTITY_NAME} is damaged and cannot be read.")
     try:
         fields: dict[str, Any] = json.loads(data)
@@ -112,9 +106,7 @@ def decode_identity(data: bytes, path: str) -> DriveIdentity:
 
 
 def read_identity(files: FileLayer, path: str) -> DriveIdentity | None:
-    """Return the identity of the drive at `path`, or None if the file or the directory is
-    missing.
-    """
+    """Return the identity of the drive at `path`, or None if its identity file is missing."""
     try:
         data = read_small_file(files, f"{path}/{IDENTITY_NAME}", IDENTITY_SIZE_BYTES_MAX)
     except (FileNotFoundError, NotADirectoryError):
@@ -133,9 +125,7 @@ def create_identity(
     adopted_by_drives_flag: bool,
     replaces: DriveId | None = None,
 ) -> DriveIdentity:
-    """Write a new identity into an existing directory. It is durable once the directory is
-    flushed.
-    """
+    """Write a new identity into an existing directory, which the caller must flush."""
     identity = DriveIdentity(
         cluster_id,
         DriveId(randomness.token(16)),
@@ -157,9 +147,7 @@ def rewrite_identity(files: FileLayer, path: str, identity: DriveIdentity) -> Dr
 def raise_incarnation(
     files: FileLayer, path: str, identity: DriveIdentity, incarnation: int
 ) -> DriveIdentity:
-    """Record a later metadata incarnation on the drive, so that older metadata rejects the
-    drive.
-    """
+    """Record a later metadata incarnation, so that older metadata rejects the drive."""
     return rewrite_identity(files, path, replace(identity, incarnation=incarnation))
 
 

@@ -54,9 +54,7 @@ def make_directories(files: FileLayer, root: str) -> None:
 
 
 class ShardDirectories:
-    """The subdirectories that hold a drive's shard files. Each is created on first use and never
-    removed.
-    """
+    """The subdirectories for a drive's shard files, created on first use and never removed."""
 
     def __init__(self, files: FileLayer, root: str) -> None:
         """Make the existing subdirectories durable. Raises OSError."""
@@ -76,9 +74,7 @@ class ShardDirectories:
 
 
 def flush_shard_directory(files: FileLayer, directory: str) -> None:
-    """Flush a directory of shard files. A directory that was never created is skipped. Raises
-    OSError.
-    """
+    """Flush a directory of shard files, unless it was never created. Raises OSError."""
     try:
         fsync_directory(files, directory)
     except FileNotFoundError:

@@ -1,6 +1,4 @@
-"""The keys of metadata log records in segments. A key holds the record's revision range and
-term.
-"""
+"""The segment keys of metadata log records, which hold a record's revision range and term."""
 
 from typing import NamedTuple
 
@@ -8,9 +6,7 @@ _BEFORE, _TERM = 6, 12
 
 
 class LogKey(NamedTuple):
-    """The revisions and term of a log record. `is_first` marks a term's first record, which changes
-    nothing.
-    """
+    """The revisions and term of a log record. `is_first` marks a term's empty first record."""
 
     before: int
     term: int

@@ -32,9 +32,7 @@ STOP_TIMEOUT_SECONDS = 2.0
 """How long shutdown waits for the final marks, so that a hung drive cannot block it."""
 _BLOCK_SIZE_BYTES = 4096
 _FIELDS = struct.Struct("<4sH2x16sQQQI4x")
-"""The mark's layout: magic, version, cluster, incarnation, revision, snapshot and part. An xxh3-64
-follows.
-"""
+"""A mark's fields: magic, version, cluster, incarnation, revision, snapshot and part."""
 _MAGIC, _VERSION = b"OmdM", 1
 
 log = logging.getLogger("ostraka.metadata")
@@ -83,9 +81,7 @@ def decode_marks(data: bytes) -> list[MetadataMark]:
 def read_newest_mark(
     files: FileLayer, roots: Iterable[str], cluster_id: bytes
 ) -> MetadataMark | None:
-    """Return the cluster's newest mark on the given drives, or None. Unreadable drives are
-    skipped.
-    """
+    """Return the cluster's newest mark on the given drives, skipping unreadable ones."""
     marks: list[MetadataMark] = []
     for root in roots:
         with contextlib.suppress(OSError):
@@ -109,7 +105,7 @@ class MetadataMarkWriter:
     def __init__(
         self, files: FileLayer, is_in_place: Callable[[DriveId], bool] = lambda _: True
     ) -> None:
-        """`is_in_place` keeps marks off a snapshot or clone that has just taken a drive's path, and its id."""
+        """Use `is_in_place` to keep marks off a clone that has just taken a drive's path."""
         self._is_in_place = is_in_place
         self._files = files
         self._writing: dict[str, threading.Thread] = {}
@@ -122,9 +118,7 @@ class MetadataMarkWriter:
     def write(
         self, mark: MetadataMark, drives: Mapping[str, DriveId], *, last: bool = False
     ) -> None:
-        """Start writing `mark` to each drive that does not have it yet. `drives` is keyed by
-        path.
-        """
+        """Start writing `mark` to each drive that lacks it. `drives` is keyed by path."""
         for root, drive in drives.items():
             writing = self._writing.get(root)
             if writing is not None and writing.is_alive():

@@ -49,9 +49,7 @@ ALL_EARLIER_RECORDS = (0xFFFF_FFFF, 0)
 
 _checksum = xxhash.xxh3_64_intdigest
 OUT_OF_ORDER_LOG = (0, 1)
-"""The target of a metadata log record that was moved or resent, so that newer log records may
-precede it.
-"""
+"""The target of a log record that was moved or resent, and may therefore follow newer ones."""
 NO_PAYLOAD_CHECKSUM = _checksum(b"")
 
 
@@ -67,15 +65,11 @@ class RecordKind(IntEnum):
     file. Compaction preserves the target, because its copy may follow a newer PUT of the shard.
     """
     FILE = 3
-    """The shard is a separate file. The payload holds the shard and envelope lengths
-    (`FILE_LENGTHS`).
-    """
+    """The shard is a separate file. The payload holds its lengths (see `FILE_LENGTHS`)."""
     DAMAGED = 4
     """The shard's copies at or before `target` are damaged, and the shard must be rebuilt."""
     MARK = 5
-    """The shard must be rebuilt unless it exists. Written for a missing shard, and for a compacted
-    DAMAGED record.
-    """
+    """The shard must be rebuilt unless it exists. Compaction turns DAMAGED into this kind."""
     LOG = 6
     """The record is a piece of the metadata log (see `metadata_log`). It is not indexed."""
 
@@ -106,9 +100,7 @@ def parse_shard_key(key: bytes) -> ShardId:
 
 
 def encode_record_prefix(segment: int, offset: int, key: bytes, envelope_length: int) -> bytes:
-    """Return the bytes with which a shard's PUT record at the given segment and offset must
-    start.
-    """
+    """Return the expected first bytes of a shard's PUT record at a segment and offset."""
     return _PREFIX.pack(
         MAGIC, RECORD_VERSION, RecordKind.PUT, key[16], segment, offset, key[:16], envelope_length
     )
@@ -177,9 +169,7 @@ def encode_segment_header(drive: DriveId, segment: int) -> bytes:
 
 
 def decode_segment_header(data: bytes) -> tuple[DriveId, int] | None:
-    """Return the drive id and segment id from a segment header, or None if the header is
-    damaged.
-    """
+    """Return the drive id and segment id from a segment header, or None if it is damaged."""
     if len(data) < SEGMENT_HEADER_SIZE_BYTES:
         return None
     magic, version, drive, segment, checksum = _SEGMENT_HEADER.unpack(
@@ -243,9 +233,7 @@ def parse_record(view: Buffer, at: int, segment: int, offset: int) -> ScannedRec
 def scan_segment(
     files: FileLayer, fd: int, segment: int, start: int, end: int
 ) -> Iterator[ScannedRecord]:
-    """Yield the records between two offsets in order, skipping torn, damaged and unreadable
-    ones.
-    """
+    """Yield the records between two offsets in order, skipping damaged and unreadable ones."""
     position = start + -start % ALIGNMENT
     window = memoryview(b"")
     raw = b""

@@ -46,9 +46,7 @@ _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(ShardEnvelope)
 _VERSION_BYTE = bytes([ENVELOPE_VERSION])
 _INDEX_OFFSET = 6
-"""The overhead before the index in an encoded envelope: version, array header, and two bytes each
-for group and blob.
-"""
+"""The encoding overhead before an envelope's index: version, array header and two bin headers."""
 _INDICES = tuple(bytes([index]) for index in range(128))
 
 

@@ -49,9 +49,7 @@ def encode_key_ranges(blobs: Collection[bytes]) -> bytes:
 
 
 class BlobLookup:
-    """Runs bulk queries on one drive's index in a worker thread. Call it only from the event
-    loop.
-    """
+    """Runs bulk queries on one drive's index in a thread. Call it only from the event loop."""
 
     def __init__(self, index: ShardIndex, offload: Offload) -> None:
         self._index = index
@@ -95,9 +93,7 @@ class BlobLookup:
         return b"".join(sorted([*key_set, *(key for key, entry in recent.items() if entry)]))
 
     async def list_after(self, key: bytes, limit: int) -> IndexRows:
-        """Return the (key, entry) pairs after `key`, ignoring changes not yet written back. Raises
-        IndexDamaged.
-        """
+        """Return the written-back (key, entry) pairs after `key`. Raises IndexDamaged."""
         async with self._lock:
             return await self._offload(lambda: self._read(_AFTER, key, limit))
 
@@ -133,9 +129,7 @@ class BlobLookup:
         return data
 
     async def close(self) -> None:
-        """Close the connection. Lookups that are still queued close their own connection when they
-        finish.
-        """
+        """Close the connection. Lookups that are still queued leave no connection open."""
         async with self._lock:
             self.is_closed = True
             self._disconnect()

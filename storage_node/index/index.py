@@ -26,24 +26,18 @@ _ENTRY = struct.Struct("<IIIQII")
 ENTRY_SIZE_BYTES = _ENTRY.size
 SCHEMA_VERSION = 1
 DAMAGED_COUNT_MAX = 1 << 16
-"""The most damage marks that a drive keeps. Further reports are ignored until some shards are
-rebuilt.
-"""
+"""The most damage marks per drive. Further reports are ignored until shards are rebuilt."""
 
 _FILE_SIZE_BYTES_MAX = 1 << 48
 
 PENDING_RENAMES = "unnamed"
-"""The name of the `meta` row that lists the keys of large shards whose files may not have been
-renamed into place.
-"""
+"""The name of the `meta` row listing the shards whose files may not be renamed into place yet."""
 
 DELETED = b""
 """The entry that represents a deleted shard among the in-memory changes."""
 
 CORRUPTION_ERRORS = (sqlite3.Error, UnicodeDecodeError)
-"""The exceptions that a corrupt database can raise. SQLite's messages may quote bytes that are not
-UTF-8.
-"""
+"""The exceptions that a corrupt database can raise. SQLite's messages may not be valid UTF-8."""
 
 _SCHEMA = """
 CREATE TABLE IF NOT EXISTS meta (name TEXT PRIMARY KEY, value BLOB NOT NULL) WITHOUT ROWID;
@@ -76,9 +70,7 @@ assert (KEY_SIZE_BYTES, ENTRY_SIZE_BYTES) == (17, 28), "the SQL above hard-codes
 
 
 CONDEMNED = -1
-"""A `dead_bytes` value that marks a segment as fully compacted, with only its file left to
-remove.
-"""
+"""The `dead_bytes` value of a fully compacted segment whose file is about to be removed."""
 
 
 class IndexFull(OSError):
@@ -189,9 +181,7 @@ class ShardIndex:
                 raise _translate_error(error, self.path) from error
             raise
         self.has_ordered_writes = False
-        """Whether SQLite orders its writes with flushes, so that a power cut cannot corrupt the
-        file.
-        """
+        """Whether SQLite orders its writes by flushing, so that the file survives a power cut."""
         self.damaged: dict[bytes, None] = {}
         self._stored = 0
         self._stored_change = 0
@@ -218,18 +208,14 @@ class ShardIndex:
             self.is_counted = not self.written_count
 
     def adjust_count(self, difference: int) -> None:
-        """Add `difference` to the shard count and mark the count as exact. No write-back may be
-        running.
-        """
+        """Correct the shard count by `difference`. No write-back may be running."""
         assert not self._flushing
         self.written_count += difference
         self._stored += difference
         self.is_counted = True
 
     def reload(self) -> None:
-        """Reload the shard count and damage marks after a rebuild has written directly to the
-        file.
-        """
+        """Reload the shard count and damage marks after a rebuild has written to the file."""
         self._stored = self.written_count
         try:
             rows = self._reader.execute("SELECT key FROM damaged LIMIT ?", (DAMAGED_COUNT_MAX,))
@@ -254,9 +240,7 @@ class ShardIndex:
         return entry or None
 
     def find_stored(self, key: bytes) -> bytes | None:
-        """Return a shard's encoded entry from the database file, ignoring in-memory changes.
-        Thread-safe.
-        """
+        """Return a shard's encoded entry, ignoring in-memory changes. Thread-safe."""
         try:
             row = self._reader.execute("SELECT entry FROM shards WHERE key = ?", (key,)).fetchone()
         except CORRUPTION_ERRORS as error:
@@ -268,15 +252,11 @@ class ShardIndex:
         return row[0]
 
     def is_written(self, key: bytes) -> bool:
-        """Return whether all changes to a shard's entry have been written back to the database
-        file.
-        """
+        """Return whether all changes to a shard's entry have been written back to the file."""
         return key not in self._recent and key not in self._flushing
 
     def read_damaged_keys(self) -> set[bytes]:
-        """Return the keys of damaged shards from the database file, ignoring in-memory changes.
-        Thread-safe.
-        """
+        """Return the keys of damaged shards, ignoring in-memory changes. Thread-safe."""
         try:
             return {key for (key,) in self._reader.execute("SELECT key FROM damaged")}
         except CORRUPTION_ERRORS as error:
@@ -304,9 +284,7 @@ class ShardIndex:
         return [(key, rows[key]) for key in sorted(rows) if rows[key]]
 
     def unwritten_changes(self, blobs: Collection[bytes]) -> dict[bytes, bytes]:
-        """Return the in-memory entries of these blobs' shards, by key. Deleted shards map to
-        `DELETED`.
-        """
+        """Return the in-memory entries of these blobs' shards, by key. Some may be `DELETED`."""
         return {
             key: entry
             for changes in (self._flushing, self._recent)
@@ -325,9 +303,7 @@ class ShardIndex:
 
     @property
     def count(self) -> int:
-        """Return the number of shards. A shard that was stored again counts twice until the next
-        write-back.
-        """
+        """Return the number of shards. One that was stored again counts twice until write-back."""
         total = self._stored + self._flushing_change + self._recent_change
         return max(0 if self.is_counted else 1, total)
 
@@ -365,9 +341,7 @@ class ShardIndex:
             self._marks[key] = False
 
     def begin_write_back(self) -> tuple[dict[bytes, bytes], dict[bytes, bool]]:
-        """Return the entries and marks to write. The entries stay visible to lookups until
-        `end_write_back`.
-        """
+        """Return the entries and marks to write. Lookups see them until `end_write_back`."""
         assert not self._flushing, "a write-back is already running"
         self._flushing, self._recent = self._recent, {}
         self._flushing_change, self._recent_change = self._recent_change, 0
@@ -468,9 +442,7 @@ class ShardIndex:
         self._run(_SET_META, (name, value))
 
     def enable_ordered_writes(self) -> None:
-        """Make SQLite flush before it overwrites data that recovery from a power cut needs. Raises
-        IndexDamaged.
-        """
+        """Make SQLite flush as needed to survive a power cut. Raises IndexDamaged."""
         self._run("PRAGMA synchronous=NORMAL")
         self.has_ordered_writes = True
 

@@ -38,9 +38,7 @@ class ShardCounter:
             raise IndexDamaged(str(error)) from error
 
     async def run(self, offload: Offload, clock: Clock) -> int | None:
-        """Return the actual shard count minus the expected count, or None if stopped. Raises
-        IndexDamaged.
-        """
+        """Return the actual minus the expected count, or None if stopped. Raises IndexDamaged."""
         try:
             for step in (self._prefetch_next, self._count_page):
                 while not self._stopping:
@@ -54,9 +52,7 @@ class ShardCounter:
             self._connection.close()
 
     def stop(self) -> None:
-        """Stop after the current page. Cancelling `run` is unsafe, because a thread may be
-        reading.
-        """
+        """Stop after the current page. Do not cancel `run` instead: a thread may be reading."""
         self._stopping = True
 
     def _prefetch_next(self) -> bool:

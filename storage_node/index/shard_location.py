@@ -41,9 +41,7 @@ class ShardSpan(NamedTuple):
     proof_at: int
 
     def read(self, pread: Pread) -> Buffer | None:
-        """Return the span's bytes, or None if the read would block. Raises ShardMismatch and
-        OSError.
-        """
+        """Return the bytes, or None if reading would block. Raises ShardMismatch and OSError."""
         size = self.skip + self.length
         data = pread(size, self.offset)
         if data is None:

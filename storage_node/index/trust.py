@@ -22,9 +22,7 @@ from storage_node.index.index import IndexDamaged, IndexFull, ShardIndex
 from storage_node.io.files import FileLayer, FileStatus
 
 FLUSH_SECONDS = 4.0
-"""The interval between index flushes. After a power cut, about this many seconds of writes are
-replayed.
-"""
+"""The interval between index flushes, which bounds the writes to replay after a power cut."""
 _ROW = "boot"
 SUSPECT_PREFIX = "!"
 

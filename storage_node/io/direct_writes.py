@@ -13,16 +13,12 @@ from storage_node.io.files import FileLayer
 from storage_node.io.shard_file import BLOCK_SIZE_BYTES, O_DIRECT
 
 DIRECT_SIZE_BYTES_MIN = 256 << 10
-"""The smallest piece that is written with direct I/O. Smaller pieces belong to blobs that a single
-flush writes out.
-"""
+"""The smallest piece that is written with direct I/O. Small blobs need only a single flush."""
 _COPY_SIZE_BYTES = 1 << 20
 
 
 class DirectWriter:
-    """Appends pieces to files with direct I/O. Thread-safe: each write borrows a pooled 1 MiB
-    buffer.
-    """
+    """Appends to files with direct I/O. Thread-safe: each write borrows a pooled 1 MiB buffer."""
 
     def __init__(self, files: FileLayer) -> None:
         self._files = files

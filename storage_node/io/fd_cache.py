@@ -17,14 +17,10 @@ class FdCache:
         self._close = files.close if close is None else close
         self._fds: dict[str, int] = {}
         self.drop_count = 0
-        """The number of calls to `drop`. A descriptor opened before a drop may be stale and must
-        not be cached.
-        """
+        """The number of `drop` calls. A descriptor opened before a drop must not be cached."""
 
     def get(self, path: str) -> int:
-        """Return the cached descriptor of `path`, or -1. The descriptor is valid until the next
-        call.
-        """
+        """Return the cached descriptor of `path`, valid until the next call, or -1."""
         fd = self._fds.pop(path, -1)
         if fd >= 0:
             self._fds[path] = fd
@@ -50,9 +46,7 @@ class FdCache:
             self._close(fd)
 
     def take_deleted(self) -> list[int]:
-        """Evict and return the descriptors of deleted files. The caller closes them to free the
-        space. Raises OSError.
-        """
+        """Evict the descriptors of deleted files for the caller to close. Raises OSError."""
         fds = self._fds
         deleted = [path for path, fd in fds.items() if not self._files.fstat(fd).st_nlink]
         return [fds.pop(path) for path in deleted]

@@ -55,9 +55,7 @@ class FileLayer(Protocol):
     def close(self, fd: int) -> None: ...
 
     def lock(self, path: str) -> int:
-        """Open a file or directory and hold an exclusive lock on it until the descriptor is
-        closed.
-        """
+        """Open a file or directory and lock it exclusively until the descriptor is closed."""
         ...
 
     def pread(self, fd: int, length: int, offset: int) -> bytes:
@@ -149,9 +147,7 @@ class RealFiles:
         return b"".join(pieces)
 
     def pread_into(self, fd: int, buffer: bytearray | memoryview, offset: int) -> int:
-        """Read into `buffer` and return the byte count, which is short only at the end of the
-        file.
-        """
+        """Fill `buffer` and return the byte count, which is short only at the end of the file."""
         view, got = memoryview(buffer), 0
         while got < len(view):
             count = os.preadv(fd, (view[got:],), offset + got)
@@ -261,9 +257,7 @@ def read_small_file(files: FileLayer, path: str, size_bytes_max: int) -> bytes:
 
 
 def write_atomically(files: FileLayer, directory: str, name: str, data: bytes) -> None:
-    """Replace a small file atomically. The change is durable once the caller flushes
-    `directory`.
-    """
+    """Replace a small file atomically. The caller flushes `directory` to make that durable."""
     draft = f"{directory}/{name}.new"
     fd = files.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC)
     try:

@@ -25,9 +25,7 @@ class FlushTimeout(TimeoutError):
 
 
 class FlushGroup:
-    """Flushes that were started together. `done` resolves when all have finished, and `errors` has
-    one entry per file.
-    """
+    """Flushes started together. When `done` resolves, `errors` has one entry per file."""
 
     __slots__ = ("_began", "_loop", "_pending", "done", "errors", "seconds")
 

@@ -28,9 +28,7 @@ class DiskTimeouts:
     all_seconds: float = 60.0
     """The timeout while no flush of the group has finished."""
     bytes_per_second: float = 4 << 20
-    """The slowest acceptable write rate. Each timeout is extended by the time the data takes at
-    this rate.
-    """
+    """The slowest acceptable write rate, used to extend the timeouts for large flushes."""
     call_seconds: float = 20.0
     """The timeout for disk calls other than flushes."""
 
@@ -55,9 +53,7 @@ class _WatchedFlush:
 
 
 class FlushWatchdog:
-    """Waits for flush groups and fails flushes that miss their deadline. Each node has one
-    watchdog.
-    """
+    """Waits for a node's flush groups, and fails flushes that miss their deadline."""
 
     def __init__(self, timeouts: DiskTimeouts | None = None) -> None:
         self._timeouts = timeouts or DiskTimeouts()

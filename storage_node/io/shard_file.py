@@ -13,9 +13,7 @@ from storage_node.interface import Buffer
 from storage_node.io.writeback import begin_writeback
 
 BLOCK_SIZE_BYTES = 4096
-"""The alignment of memory, offset and length for direct I/O. It suits devices with 512- and
-4,096-byte blocks.
-"""
+"""The alignment that direct I/O needs for memory, offset and length on common devices."""
 O_DIRECT: int = getattr(os, "O_DIRECT", 0)
 """The open flag for direct I/O, or 0 on systems without it."""
 WRITEBACK_SIZE_BYTES = 4 << 20
@@ -23,9 +21,7 @@ WRITEBACK_SIZE_BYTES = 4 << 20
 
 
 class ShardFile:
-    """The open file of a staged shard. All methods block. Threads may write different ranges
-    concurrently.
-    """
+    """The open file of a staged shard. Methods block. Threads may write different ranges."""
 
     __slots__ = ("_descriptor", "_direct", "_written_back", "device")
 
@@ -48,9 +44,7 @@ class ShardFile:
         """The file's device number. Writing to files on one device in parallel gains nothing."""
 
     def write(self, part: memoryview, offset: int) -> None:
-        """Write `part` at `offset`. Its address, length and offset must be block-aligned. Raises
-        OSError.
-        """
+        """Write `part` at `offset`, with block-aligned address and length. Raises OSError."""
         if self._direct:
             try:
                 written = os.pwrite(self._descriptor, part, offset)

@@ -24,8 +24,6 @@ _sync_file_range = _load_sync_file_range()
 
 
 def begin_writeback(descriptor: int, offset: int, length: int) -> None:
-    """Start writing a byte range to disk. Call this in a thread, because it blocks while the disk's
-    queue is full.
-    """
+    """Start writing a byte range to disk. This blocks while the disk's queue is full."""
     if _sync_file_range is not None:
         _sync_file_range(descriptor, offset, length, _SYNC_FILE_RANGE_WRITE)

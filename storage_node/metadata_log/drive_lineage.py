@@ -1,6 +1,4 @@
-"""Reads and writes the history that a drive of `serve` records: its lineage file, metadata mark and
-log.
-"""
+"""Reads and writes the history on a drive of `serve`: its lineage file, metadata mark and log."""
 
 import contextlib
 import errno
@@ -43,7 +41,7 @@ def read_lineage(files: FileLayer, root: str, cluster_id: bytes) -> Lineage:
 def read_last_records(
     files: FileLayer, root: str, secret: bytes, revision: int = LATEST
 ) -> list[LogRecord]:
-    """Return the log records near the end of a drive, at most back to `revision`. Raises OSError."""
+    """Return a drive's last log records, at most back to `revision`. Raises OSError."""
     try:
         return read_tail(files, root, secret, 0, revision, windows_max=TAIL_WINDOWS_MAX)
     except (FileNotFoundError, NotADirectoryError):  # the drive was never opened
@@ -53,9 +51,7 @@ def read_last_records(
 def describe_drive(
     files: FileLayer, root: str, slot: int, cluster_id: bytes, records: Sequence[LogRecord]
 ) -> MetadataCopy | None:
-    """Summarize the history of a drive whose log ends with `records`. Returns None if it has never
-    served metadata.
-    """
+    """Summarize the history of a drive whose log ends with `records`. None if it has no history."""
     mark = read_newest_mark(files, [root], cluster_id)
     marked = BEGINNING if mark is None else HistoryPosition(mark.incarnation, mark.revision)
     runs = read_lineage(files, root, cluster_id)
@@ -80,9 +76,7 @@ def describe_drive(
 
 
 class LineageAdmission:
-    """Rejects drives from other histories of a store, and writes the current lineage to the
-    admitted drives.
-    """
+    """Rejects drives from other histories of a store, and writes the lineage to the rest."""
 
     def __init__(
         self,
@@ -94,9 +88,7 @@ class LineageAdmission:
         rejected: Collection[MetadataCopy],
         reason: str,
     ) -> None:
-        """Reject the drives in `rejected`, which were outvoted at startup. `reason` is the message
-        for the operator.
-        """
+        """Reject the drives that were outvoted at startup, with the operator message `reason`."""
         self._files = files
         self._cluster_id = cluster_id
         self._secret = secret
@@ -125,13 +117,13 @@ class LineageAdmission:
         is_rejected = (drive.runs, drive.logged) in self._rejected
         if is_rejected or have_forked(drive, MetadataCopy(None, self._runs, now, now)):
             raise ForeignContent(self._reason)
-        # New records would hide the gap from the next start, which decides whether the store can do without it.
+        # New records would hide the gap from the next start, which must decide if it matters.
         if flushed is not None and drive.logged < HistoryPosition(
             self._runs[-1].start.incarnation, flushed
         ):
             raise ForeignContent(
-                "it holds less than it did earlier, as after restoring a snapshot. Put the up-to-date drive back,"
-                " or restart the store to use this one"
+                "it holds less than it did earlier, as after restoring a snapshot. Put the"
+                " up-to-date drive back, or restart the store to use this one"
             )
 
     def record(self, root: str) -> None:
@@ -146,7 +138,7 @@ class LineageAdmission:
         except OSError as error:
             if error.errno not in (errno.ENOSPC, errno.EDQUOT):
                 raise
-            # A full drive must still serve reads. With its old lineage, this run's records would look like a fork.
+            # A full drive must still serve reads, but a stale lineage would look like a fork.
             log.warning("drive %s has no room for %s: %s", root, LINEAGE_NAME, error.strerror)
             for name in (LINEAGE_NAME, f"{LINEAGE_NAME}.new"):
                 with contextlib.suppress(FileNotFoundError):

@@ -75,9 +75,7 @@ class _LogPiece(NamedTuple):
 
 
 class _SegmentWindow(NamedTuple):
-    """Bytes of a segment from offset `start`. Every record that starts in the first `length` bytes
-    is complete.
-    """
+    """A segment's bytes from `start`. Records starting in the first `length` bytes are whole."""
 
     data: bytes
     segment: int
@@ -91,9 +89,7 @@ def derive_log_secret(cluster_key: bytes) -> bytes:
 
 
 class ShardCargo:
-    """Shards that are flushed together with a metadata log record. `outcomes` and `is_stored` are
-    set after the flush.
-    """
+    """Shards that are flushed together with a metadata log record, and their outcomes."""
 
     __slots__ = (
         "_offline_positions",
@@ -145,9 +141,7 @@ class MetadataLog:
     def __init__(
         self, node: Node, secret: bytes, copies: int, drives: int, run: bytes = b""
     ) -> None:
-        """Write `copies` copies of each record. `drives` is the store's drive count, including
-        offline drives.
-        """
+        """Write `copies` copies of each record. The count `drives` includes offline drives."""
         self.copies = copies
         self.all_drives = drives
         self._node = node
@@ -176,7 +170,7 @@ class MetadataLog:
             node = self._node
             members = [slot for slot, drive in node.slots.items() if drive not in node.leaving]
             if members != self._members:
-                # Recovery trusts the members in the last record it finds, so every drive must learn of new ones.
+                # Recovery trusts the last record's members, so all drives must learn of new ones.
                 everywhere |= bool(self._members) and not set(members) <= set(self._members)
                 self._members = members
             record = msgspec.structs.replace(
@@ -202,9 +196,7 @@ class _LogAppend:
         target: tuple[int, int],
         flushed: dict[int, int],
     ) -> None:
-        """Prepare the append. Each drive that stores the record is entered in `flushed` under its
-        slot.
-        """
+        """Prepare the append. Drives that store the record are entered in `flushed` by slot."""
         self._flushed = flushed
         self._node = node
         self._target = target
@@ -372,9 +364,7 @@ def read_tail(
 
 
 def read_newest_incarnation(files: FileLayer, root: str, secret: bytes) -> int:
-    """Return the metadata incarnation of a drive's last log records, or 0 if none is near its end.
-    Raises OSError.
-    """
+    """Return the incarnation of a drive's last log records, or 0 if none. Raises OSError."""
     for window in islice(
         _read_windows_backward(files, root, partial(pread_skipping_bad_blocks, files)),
         TAIL_WINDOWS_MAX,

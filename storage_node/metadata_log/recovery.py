@@ -66,9 +66,7 @@ class LogTail:
         )
 
     def _has_gap(self) -> bool:
-        """Return whether earlier records are missing. They may be on drives that have since left
-        the log.
-        """
+        """Return whether earlier records are missing, perhaps on drives that left the log."""
         place = self.since.place or _NO_TERM
         return follow_log(self.records, self.since.revision, place, lambda _: True).has_gap
 
@@ -77,9 +75,7 @@ class LogTail:
         return follow_log(self.records, revision, place, self._is_whole)
 
     def _is_whole(self, record: LogRecord) -> bool:
-        """Return whether every blob that was written with a log record has enough shards to be
-        read.
-        """
+        """Return whether every blob written with a log record has enough shards to be read."""
         needed = set(record.needs)
         indexes: dict[bytes, set[int]] = {}
         required: dict[bytes, int] = {}
@@ -126,9 +122,7 @@ def read_log(
 
 
 def read_log_incarnation(files: FileLayer, online: Sequence[str], secret: bytes) -> int:
-    """Return the newest metadata incarnation that wrote a log to these drives, or 0 if there is
-    none.
-    """
+    """Return the newest metadata incarnation that wrote a log to these drives, or 0 if none."""
     newest = 0
     for root in online:
         try:
@@ -171,9 +165,7 @@ def bring_up_to_date(
 
 
 def is_log_ahead(path: str, read: Callable[[LogPosition], LogTail]) -> bool:
-    """Return whether the log on the drives is ahead of a stopped store's metadata file. Raises
-    sqlite3.Error.
-    """
+    """Return whether the log is ahead of a stopped store's metadata file. Raises sqlite3.Error."""
     since = read_position(path)
     if since is None or since.place is None:
         return False

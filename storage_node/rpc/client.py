@@ -46,9 +46,7 @@ SLOW_TIMEOUT_SECONDS = 120.0
 
 
 _NEVER_BACKGROUND = frozenset({NodeVerb.REPORTS, NodeVerb.STATS, NodeVerb.ABORT})
-"""Requests that never get background priority, because they are short and health checks depend on
-them.
-"""
+"""Short requests that never get background priority, because health checks depend on them."""
 
 
 class _UnknownVerb(PeerUnavailable):
@@ -56,19 +54,13 @@ class _UnknownVerb(PeerUnavailable):
 
 
 class NodeClient:
-    """Implements `NodeInterface` over one RPC connection. Connection failures and timeouts raise
-    PeerUnavailable.
-    """
+    """Implements `NodeInterface` over one RPC connection. Failures raise PeerUnavailable."""
 
     shares_files = True
-    """Whether this process can write the node's files directly. If so, staged shards have a
-    path.
-    """
+    """Whether this process can write the node's files, so that staged shards have a path."""
 
     background = False
-    """Whether reads, writes and lookups get background priority, so that they yield to S3
-    clients.
-    """
+    """Whether reads, writes and lookups get background priority and yield to S3 clients."""
 
     def __init__(self, rpc: RpcClient) -> None:
         self._rpc = rpc
@@ -199,9 +191,7 @@ class NodeClient:
         )
 
     async def holders(self, blobs: Sequence[BlobId]) -> Sequence[Sequence[ShardHolder]]:
-        """Return the drive and index of each blob's shards. Falls back to `locate` on older
-        nodes.
-        """
+        """Return the drive and index of each blob's shards, using `locate` on older nodes."""
         try:
             reply = await self._call(NodeVerb.HOLDERS, wire.encode(list(blobs)))
         except _UnknownVerb:
@@ -244,9 +234,7 @@ class NodeClient:
     async def delete_surplus(
         self, term: int, shards: Sequence[tuple[DriveId, ShardId]]
     ) -> tuple[Outcome, ...]:
-        """Delete up to `BATCH_COUNT_MAX` surplus shards on behalf of the repair leader of
-        `term`.
-        """
+        """Delete up to `BATCH_COUNT_MAX` surplus shards for the repair leader of `term`."""
         message = wire.encode((term, _shard_tuples(shards)))
         reply = await self._call(NodeVerb.DELETE_SURPLUS, message)
         return wire.decode_outcomes(reply.header, len(shards))

@@ -55,19 +55,13 @@ DIRECT_READ_SIZE_BYTES_MAX = 2 << 20
 CACHED_LOCATIONS_MAX = 4096
 """The most shard locations cached per drive, which take about 2 MiB."""
 _ENVELOPE_SIZE_BYTES_MAX = 4096
-"""Locations of shards with a larger envelope are not cached, because a cached read includes the
-envelope.
-"""
+"""The largest envelope for which a location is cached. A cached read includes the envelope."""
 READ_THREADS = 256
-"""The size limit of a process's read pool. Each drive occupies at most `blocking_calls.CALLS_MAX`
-threads.
-"""
+"""The size limit of a process's read pool. One drive occupies at most `CALLS_MAX` threads."""
 READ_BATCH_SIZE = 64
 """The most reads from one drive that a thread performs in one batch."""
 READ_TIMEOUT_SECONDS = 20.0
-"""If a direct read takes longer, the client falls back to RPC and lets the node assess the
-drive.
-"""
+"""The timeout of a direct read, after which the client falls back to RPC."""
 _FIND = "SELECT entry FROM shards WHERE key = ?"
 _LOCAL_READ_ERRORS = (OSError, *CORRUPTION_ERRORS, IndexDamaged)
 
@@ -119,9 +113,7 @@ class _LocalDrive:
         )
 
     def read(self, shard: ShardId, offset: int, length: int) -> Buffer | None:
-        """Return a byte range of a shard from the page cache, or None. Raises OSError and
-        sqlite3.Error.
-        """
+        """Read part of a shard if it is in the page cache. Raises OSError and sqlite3.Error."""
         span = self.find(shard, offset, length)
         if span is None:
             return None
@@ -148,18 +140,14 @@ class _LocalDrive:
         return span
 
     def find_plausible(self, read: GetShard) -> ShardSpan | None:
-        """Return the file span for a read, or None if the shard's index entry is missing or
-        implausible.
-        """
+        """Return a read's file span, or None if its index entry is missing or implausible."""
         try:
             return self.find(read.shard, read.offset, read.length)
         except ShardMismatch:
             return None
 
     def read_span(self, span: ShardSpan, buffer: bytearray | memoryview) -> Buffer | None:
-        """Read a span into `buffer`, or return None if the node should be asked. Runs in a thread.
-        Raises OSError.
-        """
+        """Read a span into `buffer`, or return None if the node must read it. Blocks."""
         try:
             fd = self._files.open(span.path, os.O_RDONLY)
         except FileNotFoundError:  # deleted, compacted, or the drive is missing
@@ -208,9 +196,7 @@ class _LocalDrive:
         return None
 
     def _descriptor(self, path: str) -> int:
-        """Return a descriptor that is valid until the next call, or -1 if opening would need disk
-        I/O. Raises OSError.
-        """
+        """Return a borrowed descriptor, or -1 if opening would need disk I/O. Raises OSError."""
         fd = self._fds.get(path)
         if fd < 0 and (fd := open_if_cached(path)) >= 0:
             self._fds.add(path, fd)
@@ -255,9 +241,7 @@ class _LocalDrive:
 
 
 class LocalNodeClient(NodeClient):
-    """A node client for gateways on the node's host, which reads from the drives directly when it
-    can.
-    """
+    """A client for a node on the same host, which reads directly from the drives when it can."""
 
     def __init__(self, rpc: RpcClient) -> None:
         super().__init__(rpc)
@@ -332,9 +316,7 @@ class LocalNodeClient(NodeClient):
     async def _read_in_thread(
         self, drive_id: DriveId, reads: Sequence[GetShard]
     ) -> Sequence[Buffer | None]:
-        """Perform reads from one drive sequentially in a thread. Reads that need the node return
-        None.
-        """
+        """Perform one drive's reads in a thread. Reads that need the node return None."""
         drive = self._drives.get(drive_id)
         if drive is None:  # direct reads were disabled in the meantime
             return [None] * len(reads)
@@ -367,9 +349,7 @@ class LocalNodeClient(NodeClient):
         self._needs_refresh = True
 
     async def reports(self) -> tuple[DriveReport, ...]:
-        """Return the node's drive reports, and use them to update the set of directly readable
-        drives.
-        """
+        """Return the node's drive reports, and update the set of directly readable drives."""
         reports = await super().reports()
         self._needs_refresh = False
         readable = {r.drive: r.path for r in reports if r.condition in READABLE}
@@ -400,9 +380,7 @@ class LocalNodeClient(NodeClient):
             self._disable_direct_reads(drive_id, drive)
 
     def _is_local(self, drive_id: DriveId, path: str) -> bool:
-        """Return whether `path` is the given drive in this process, which always holds on a single
-        machine.
-        """
+        """Return whether this process sees the drive at `path`. Always true on one machine."""
         return True
 
     def _drop(self, drive_id: DriveId) -> None:

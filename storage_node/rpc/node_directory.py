@@ -24,9 +24,7 @@ Connect = Callable[[NodeRecord], NodeInterface]
 """A function that creates a client for a node. The client connects on demand."""
 
 _ConnectionKey = tuple[str, bool, str]
-"""A node's address, TLS setting and kernel boot id. The node's client is replaced when a restart
-changes any of them.
-"""
+"""A node's address, TLS setting and kernel boot id. A change requires a new client."""
 
 
 class UnregisteredNode(NodeClient):
@@ -50,9 +48,7 @@ class UnregisteredNode(NodeClient):
 
 
 class NodeDirectory(Mapping[str, NodeInterface]):
-    """Maps the names of all known nodes to clients. Iteration is safe while nodes join and
-    leave.
-    """
+    """Maps the names of known nodes to clients. Iteration is safe while nodes join and leave."""
 
     def __init__(self, view: MembershipView, connect: Connect) -> None:
         self._view = view

@@ -1,6 +1,4 @@
-"""The server side of `NodeVerb.PUT_AND_COMMIT`. The `put_and_commit` module describes the
-request.
-"""
+"""The server side of the request that the `put_and_commit` module describes."""
 
 from collections.abc import Mapping
 from typing import Any, Protocol
@@ -58,9 +56,7 @@ class _BatchResponse:
 
 
 class _WritePromise:
-    """The `TxnPromise` of one write in an RPC. It combines the shard outcomes with the transaction
-    result.
-    """
+    """The `TxnPromise` of one write in an RPC, which adds the shard outcomes to the result."""
 
     __slots__ = ("_batch", "_number", "outcomes")
 
@@ -96,14 +92,10 @@ class _WritePromise:
 
 
 def serve_put_and_commit(node: Node, owner: MetadataOwner) -> Mapping[int, Handler]:
-    """Return the PUT_AND_COMMIT handler, for an RpcServer that also serves the node and the
-    metastore.
-    """
+    """Return the PUT_AND_COMMIT handler, for the RpcServer of the node and the metastore."""
 
     def put_and_commit(request: Request) -> None:
-        """Start each write in the request. Replies come from callbacks, which avoids creating a
-        task.
-        """
+        """Start each write in the request. Callbacks send the reply, to avoid a task."""
         try:
             messages = wire.require_batch_size(_read_messages(request.header))
         except (ProtocolError, ValueError) as error:
@@ -122,9 +114,7 @@ def serve_put_and_commit(node: Node, owner: MetadataOwner) -> Mapping[int, Handl
     def start_write(
         message: PutAndCommitMessage, payload: memoryview, promise: _WritePromise
     ) -> None:
-        """Store one write's shards and submit its transaction. Raises ValueError for an invalid
-        shard.
-        """
+        """Store a write's shards and submit its transaction. Raises ValueError if invalid."""
         shards = wire.require_batch_size(message.shards)
         txn = Txn(message.compares, message.success, message.failure)
         if shards and owner.takes_cargo:

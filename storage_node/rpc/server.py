@@ -84,9 +84,7 @@ class _NodeHandlers:
         self._node = node
 
     def put(self, request: Request) -> None:
-        """Handle PUT. This is the hot path, so the committer replies from a callback instead of a
-        task.
-        """
+        """Handle PUT. On this hot path the committer replies from a callback, without a task."""
 
         def done(outcomes: list[Outcome]) -> None:
             request.reply(wire.encode_outcomes(outcomes))
@@ -198,9 +196,7 @@ class _NodeHandlers:
         request.reply(wire.encode(self._node.stats()))
 
     def _staged_tokens(self, connection: Connection) -> set[int]:
-        """Return the tokens of the shards staged on a connection. They are aborted when the
-        connection closes.
-        """
+        """Return the tokens of a connection's staged shards, which are aborted when it closes."""
         tokens = connection.state.get(_STAGED)
         if tokens is None:
             tokens = connection.state[_STAGED] = set()

@@ -29,9 +29,7 @@ MESSAGE_VERSION = 1
 _VERSION_BYTE = bytes((MESSAGE_VERSION,))
 
 READ_SIZE_BYTES_MAX = 8 << 20
-"""The largest payload of one GET or APPEND request. Larger transfers are split into several
-requests.
-"""
+"""The largest payload of one GET or APPEND request. Larger transfers are split."""
 BATCH_COUNT_MAX = 4096
 """The most shards in one message."""
 
@@ -103,9 +101,7 @@ _REPORT_FIELDS_FIRST = 9
 
 
 class ReportMessage(msgspec.Struct, array_like=True, gc=False):
-    """A `DriveReport` on the wire. Add new fields at the end; each request states how many it
-    knows.
-    """
+    """A `DriveReport` on the wire. Add new fields at the end; clients say how many they know."""
 
     drive: bytes
     path: str

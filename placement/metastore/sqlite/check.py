@@ -42,7 +42,7 @@ _PAUSE_SECONDS = 0.001
 
 
 class RowCheck:
-    """One incremental pass over all rows, which tolerates concurrent commits."""
+    """One incremental scan of all rows, which tolerates concurrent commits."""
 
     def __init__(self) -> None:
         self._next = b""
@@ -67,7 +67,7 @@ class RowCheck:
                 add_change(self.sums, change)
 
     def require_sums(self, sums: Sums) -> None:
-        """Raise RowDamaged unless the checksums of the finished pass add up to `sums`."""
+        """Raise RowDamaged unless the checksums of the finished scan add up to `sums`."""
         for kind in self.sums.keys() | sums.keys():
             if self.sums.get(kind, 0) != sums.get(kind, 0):
                 raise RowDamaged(f"rows whose keys start with {kind!r} are missing or unexpected")
@@ -80,9 +80,7 @@ class RowVerifier:
     """
 
     def __init__(self, path: str, header: StoreHeader, revision: Callable[[], int]) -> None:
-        """Start from the sums in `header`. `revision` returns the committed revision. Raises
-        RowDamaged.
-        """
+        """Start from the sums in `header`. `revision` returns the committed revision."""
         self._path = path
         self._header = header
         self._sums = RowSums(header.sums)
@@ -98,9 +96,7 @@ class RowVerifier:
         self._changes += changes
 
     def write(self, connection: sqlite3.Connection, revision: int) -> None:
-        """Write the new revision and checksum sums to the header row, within the open
-        transaction.
-        """
+        """Write the new revision and sums to the header row, within the open transaction."""
         self._sums.apply(self._changes)
         write_header(connection, self._header._replace(revision=revision, sums=self._sums.encode()))
 

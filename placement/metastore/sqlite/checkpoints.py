@@ -12,13 +12,9 @@ from functools import partial
 from placement.metastore.sqlite.file import DiskThread, connect
 
 CHECKPOINT_ROWS = 4_000
-"""The number of rows written between checkpoints. At one 4 KiB page per row, that is about 16 MiB
-of WAL.
-"""
+"""The number of rows written between checkpoints: about 16 MiB of WAL, at one page per row."""
 CHECKPOINT_ROWS_WHEN_FULL = 128
-"""The number of rows between checkpoints on a full disk, where the WAL must fit into the released
-reserve.
-"""
+"""The rows between checkpoints on a full disk, where the WAL must fit into the reserve."""
 WAL_PAGES_MAX = 16_384
 """Above this WAL size (64 MiB), a checkpoint waits for readers so that it can reset the WAL."""
 
@@ -32,9 +28,7 @@ class Checkpointer:
         loop: asyncio.AbstractEventLoop,
         done: Callable[[BaseException | None, bool], None],
     ) -> None:
-        """Call `done` after each checkpoint with its error, if any, and whether it blocked
-        commits.
-        """
+        """Call `done` with each checkpoint's error, if any, and whether it blocked commits."""
         self._path = path
         self._thread = DiskThread(loop)
         self._done = done

@@ -78,7 +78,7 @@ _SHARD_NOT_STORED = "a shard was not stored"
 
 
 class CommitStage(Enum):
-    """What the metadata commit pipeline is waiting for. The module docstring has the diagram."""
+    """The stage of the metadata commit pipeline. The module docstring has the diagram."""
 
     IDLE = auto()
     SCHEDULED = auto()
@@ -93,7 +93,7 @@ _IDLE = CommitStage.IDLE  # enum member lookups are slow
 
 
 class GroupCommit:
-    """Commits queued transactions to the metadata file in batches. Use it on one event loop only."""
+    """Commits queued transactions to the metadata file in batches, on one event loop."""
 
     def __init__(self, database: OwnedDatabase, leases: Leases) -> None:
         self._loop = asyncio.get_running_loop()

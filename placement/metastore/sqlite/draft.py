@@ -32,13 +32,9 @@ KeyChange = tuple[bytes, bytes | None]
 """A key and its new value. The value is None if the key is deleted."""
 
 _ROWS_PER_INSERT = 50
-"""The number of rows per INSERT statement. The overhead of a statement equals the cost of two
-rows.
-"""
+"""The number of rows per INSERT statement. Each statement costs as much as two rows."""
 _SUFFIXES = ("-wal", "-shm", "")
-"""The files of a database. The WAL comes first, because SQLite would apply a leftover WAL to a new
-file.
-"""
+"""The files of a database. The WAL comes first, or SQLite could apply it to a new file."""
 
 
 class MetadataDraft:
@@ -96,9 +92,7 @@ class MetadataDraft:
         return SqliteReader(self._connection).get(key)
 
     def keep_log(self, place: TermId, records: Sequence[LogRecord]) -> None:
-        """Record that the store has a log on its drives, and that `records` were applied up to the
-        term `place`.
-        """
+        """Record that the drives' log was applied up to `records` and the term `place`."""
         log_state = LogState(self._connection)
         log_state.set_term(place)
         log_state.write_term()
@@ -106,9 +100,7 @@ class MetadataDraft:
             log_state.add_to_backlog(record)
 
     def finish(self, old_path: str) -> None:
-        """Replace the current metadata file with the draft. The current file, if any, is renamed to
-        `old_path`.
-        """
+        """Replace the metadata file with the draft, moving any existing file to `old_path`."""
         try:
             header = read_header(self._connection)
             assert header is not None

@@ -1,6 +1,4 @@
-"""Low-level access to the metadata file for its owner: the lock, the connection and the disk
-thread.
-"""
+"""The lock, connection and disk thread through which the owner accesses the metadata file."""
 
 import asyncio
 import fcntl
@@ -20,14 +18,10 @@ _logger = logging.getLogger("ostraka.metadata")
 
 
 class TxnPromise(Protocol):
-    """Receives the outcome of one transaction, exactly once. An asyncio future satisfies this
-    protocol.
-    """
+    """Receives the outcome of one transaction, exactly once. An asyncio future qualifies."""
 
     def done(self) -> bool:
-        """Return whether the caller has stopped waiting. If so, a transaction that is still queued
-        is skipped.
-        """
+        """Return whether the caller has stopped waiting, so that queued work can be skipped."""
         ...
 
     def set_result(self, result: TxnResult, /) -> None:
@@ -63,9 +57,7 @@ def measure_space(path: str, in_use_bytes: int, *, full: bool) -> SpaceUsage:
 
 
 class DiskThread:
-    """A thread that runs blocking disk calls in order and reports their results to the event
-    loop.
-    """
+    """A thread that runs blocking disk calls in order and reports to the event loop."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -127,9 +119,7 @@ def connect(path: str) -> sqlite3.Connection:
 
 
 def prepare(connection: sqlite3.Connection, path: str) -> None:
-    """Configure a connection as the file's only writer. Raises MetastoreUnavailable and
-    sqlite3.Error.
-    """
+    """Configure the writer's connection. Raises MetastoreUnavailable and sqlite3.Error."""
     os.chmod(path, 0o600)
     load_schema(connection)
     mode = connection.execute("PRAGMA journal_mode=WAL").fetchone()[0]
@@ -162,9 +152,7 @@ def repair_wal_after_crash(path: str) -> bool:
 
 
 def take_lock(path: str) -> int:
-    """Take an exclusive lock on `path` and return its descriptor. Raises MetastoreUnavailable if it
-    is already locked.
-    """
+    """Lock `path` and return its descriptor. Raises MetastoreUnavailable if already locked."""
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)

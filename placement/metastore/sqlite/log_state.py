@@ -59,9 +59,7 @@ _COUNT_COVERED, _DROP_COVERED = f"SELECT count(*) {_COVERED}", f"DELETE {_COVERE
 
 
 class LogPosition(NamedTuple):
-    """The revision and log term of a closed metadata file. `place` is None if the store has no
-    log.
-    """
+    """The revision and log term of a closed metadata file. `place` is None without a log."""
 
     revision: int
     place: TermId | None
@@ -91,7 +89,7 @@ def read_position(path: str) -> LogPosition | None:
 
 
 class FileState(NamedTuple):
-    """A file's position, the revision up to which the drives have confirmed its log, and the value of one key."""
+    """A metadata file's position, the last revision known to be logged, and one key's value."""
 
     revision: int
     place: TermId
@@ -104,8 +102,8 @@ def read_file_state(
 ) -> FileState | None:
     """Read a file that nobody has open, without changing it or its write-ahead log.
 
-    Returns None if the file has no log on the drives or belongs to another store. `verifies` checks all rows first,
-    which takes long. Raises sqlite3.Error, OSError and MetastoreUnavailable.
+    Returns None if the file has no log on the drives or belongs to another store. `verifies`
+    checks all rows first, which is slow. Raises sqlite3.Error, OSError and MetastoreUnavailable.
     """
     mode = "mode=ro"
     if not Path(f"{path}-wal").exists():
@@ -181,15 +179,11 @@ class LogState:
         self._connection = connection
         self.place = _NO_TERM
         self.leases: list[tuple[int, int]] = []
-        """The leases that the open transaction granted, as (id, seconds), or revoked, as (id,
-        0).
-        """
+        """The open transaction's lease changes, as (id, TTL). A TTL of 0 is a revocation."""
         self._leases_before: list[tuple[int, int]] = []
         self._is_term_unwritten = self._is_first = False
         self._follows = self._last = 0
-        """The term that the current term continues from, and the term of the last committed
-        record.
-        """
+        """The term that the current one continues from, and that of the last committed record."""
         self._is_startup_term = False
         tables = connection.execute("SELECT 1 FROM sqlite_master WHERE name = 'log_place'")
         self.has_log = tables.fetchone() is not None
@@ -317,9 +311,7 @@ class LogState:
         return int(count)
 
     def drop_covered(self, revision: int) -> None:
-        """Delete the backlog records that end at or before `revision`, within the open
-        transaction.
-        """
+        """Delete backlog records that end at or before `revision`, in the open transaction."""
         self._connection.execute(_DROP_COVERED, (revision,))
 
     def add_initial_record(self, revision: int) -> None:

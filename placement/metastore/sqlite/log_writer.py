@@ -31,7 +31,7 @@ TOO_FEW_DRIVES = (
 
 
 class LogMode(Enum):
-    """What makes a metadata commit durable."""
+    """Whether the drives or SQLite make a metadata commit durable."""
 
     DETACHED = auto()
     """The drives are not open, or the store has no log. SQLite flushes each commit."""

@@ -22,12 +22,7 @@ from placement.metastore.interface import (
     RangeResult,
 )
 from placement.metastore.sqlite.damage import note_damage
-from placement.metastore.sqlite.rows import (
-    decode_rows,
-    digest,
-    row_damaged_error,
-    verify_rows,
-)
+from placement.metastore.sqlite.rows import decode_rows, digest, row_damaged_error, verify_rows
 from placement.metastore.sqlite.tables import (
     SELECT_GUARDED,
     SELECT_KEYS,
@@ -42,14 +37,10 @@ from placement.metastore.transactions import read_present, read_range
 
 
 class CommittedReader:
-    """Reads committed metadata through one read-only connection. SQLite errors raise
-    MetastoreUnavailable.
-    """
+    """Reads committed metadata, read-only. SQLite errors raise MetastoreUnavailable."""
 
     def __init__(self, path: str) -> None:
-        """Open the file. Raises MetastoreUnavailable if it is missing, empty or in an unknown
-        format.
-        """
+        """Open the file. Raises MetastoreUnavailable if it is missing, empty or too new."""
         self._path = path
         self._open()
 
@@ -144,9 +135,7 @@ class CommittedReader:
     def read(
         self, requests: Sequence[Range], history: History | None = None
     ) -> tuple[RangeResult, ...]:
-        """Read several ranges from one snapshot. Reads at an older revision need the owner's
-        `history`.
-        """
+        """Read several ranges from one snapshot. Older revisions need the owner's `history`."""
         if len(requests) > OPERATIONS_MAX:
             raise RequestTooLarge(f"{len(requests)} ranges exceed the limit of {OPERATIONS_MAX}")
         if not all(request.key for request in requests):

@@ -24,9 +24,7 @@ PLENTY_SIZE_BYTES = 32 << 20
 MEASURE_SECONDS = 1.0
 """The minimum interval between free space checks on a full disk. Writes trigger the checks."""
 PROBE_INTERVAL_SECONDS = 5.0
-"""The extra delay before the next check if the disk reports free space but a test allocation
-fails.
-"""
+"""The extra delay before the next check if a disk with free space fails a test allocation."""
 
 
 class SpaceReserve:
@@ -77,9 +75,7 @@ class SpaceReserve:
             )
 
     def make(self, room_bytes: int = PLENTY_SIZE_BYTES) -> None:
-        """Create the reserve file if `room_bytes` are free. A failure is logged and otherwise
-        ignored.
-        """
+        """Create the reserve file if `room_bytes` are free. A failure is only logged."""
         try:
             if self.is_held or self.free_bytes() < room_bytes:
                 return
@@ -95,9 +91,7 @@ class SpaceReserve:
 
 
 def may_free_space(txn: Txn) -> bool:
-    """Return whether a transaction may delete keys. Such a transaction is assumed to free space
-    overall.
-    """
+    """Return whether a transaction may delete keys, which is assumed to free space overall."""
     return any(
         isinstance(operation, DeleteRange)
         or (isinstance(operation, Txn) and may_free_space(operation))
@@ -111,9 +105,7 @@ class SpaceMonitor:
     """
 
     def __init__(self, reserve: SpaceReserve, make_reserve: Callable[[], None]) -> None:
-        """Measure the disk. `make_reserve` is called whenever space becomes available again. Raises
-        OSError.
-        """
+        """Measure the disk. `make_reserve` is called when space returns. Raises OSError."""
         self.reserve = reserve
         self._make_reserve = make_reserve
         self._now = asyncio.get_running_loop().time

@@ -76,13 +76,7 @@ def encode_row(kv: KeyValue) -> Row:
 
 
 def decode_row(
-    key: bytes,
-    value: bytes,
-    created: int,
-    modified: int,
-    version: int,
-    lease: int,
-    checksum: bytes,
+    key: bytes, value: bytes, created: int, modified: int, version: int, lease: int, checksum: bytes
 ) -> KeyValue:
     """Verify a row selected with `COLUMNS` and return it as a KeyValue. Raises RowDamaged."""
     try:
@@ -118,9 +112,7 @@ def row_damaged_error(key: object) -> RowDamaged:
 
 
 def checksum_fields(*data: bytes, numbers: Sequence[int] = ()) -> bytes:
-    """Return the checksum for a row of a table other than `kv`. Raises RowDamaged if a field has
-    the wrong type.
-    """
+    """Return the checksum for a row outside `kv`. Raises RowDamaged for a mistyped field."""
     try:
         return digest(b" ".join([*[b"%d" % number for number in numbers], *data]))
     except TypeError as error:

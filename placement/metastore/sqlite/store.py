@@ -39,9 +39,7 @@ CARGO_SIZE_BYTES_MAX = 128 << 20
 
 
 class SqliteOwner(GroupCommit):
-    """Implements `Metastore` as the only writer of an SQLite file. Use it on one event loop
-    only.
-    """
+    """Implements `Metastore` as the only writer of an SQLite file, on one event loop."""
 
     def __init__(
         self,
@@ -85,9 +83,7 @@ class SqliteOwner(GroupCommit):
         return await self.submit(txn)
 
     def submit(self, txn: Txn) -> "asyncio.Future[TxnResult]":
-        """Queue a transaction and return a future for its result. Rejections are also delivered
-        through the future.
-        """
+        """Queue a transaction and return a future for its result or rejection."""
         future: asyncio.Future[TxnResult] = self._loop.create_future()
         self.submit_to(txn, future)
         return future
@@ -103,8 +99,8 @@ class SqliteOwner(GroupCommit):
         """Queue a transaction and deliver its result or rejection to `promise`.
 
         `cargo` is allowed if `takes_cargo` is true, and is flushed with the transaction. If it is
-        not stored, the promise gets AttachedShardsLost. `is_background` means that no client waits for the
-        result, so batches do not wait for a follow-up.
+        not stored, the promise gets AttachedShardsLost. `is_background` means that no client waits
+        for the result, so batches do not wait for a follow-up.
         """
         try:
             check_txn(txn)

@@ -64,9 +64,7 @@ CREATE TABLE IF NOT EXISTS unlogged(
     before INTEGER PRIMARY KEY, record BLOB NOT NULL, checksum BLOB
 );
 """
-"""The tables of a store whose log is on its drives: the current term, and the records that too few
-drives hold.
-"""
+"""The tables for the log on the drives: its term, and the records that too few drives hold."""
 
 DELETE_ROW = "DELETE FROM kv WHERE key = ?"
 
@@ -119,9 +117,7 @@ _SELECT_HEADER = (
 
 
 class StoreHeader(NamedTuple):
-    """The single row of the `meta` table. `sums` holds the encoded checksum sums of `kv` (see
-    `RowSums`).
-    """
+    """The single row of the `meta` table. `sums` encodes the checksum sums of `kv`."""
 
     format_version: int
     min_reader_version: int
@@ -228,9 +224,7 @@ def delete_lease(connection: sqlite3.Connection, lease: int) -> None:
 
 
 class SqliteReader:
-    """Reads and verifies keys through one connection. Each call sees one snapshot. Reads raise
-    RowDamaged.
-    """
+    """Reads and verifies keys, from one snapshot per call. Reads raise RowDamaged."""
 
     def __init__(self, connection: sqlite3.Connection) -> None:
         self._execute = connection.execute

@@ -28,9 +28,7 @@ HEADER_SIZE_BYTES, FRAME_HEAD_SIZE_BYTES = 32, 24
 _HEADER = struct.Struct(">8I")
 _FRAME_HEAD = struct.Struct(">6I")
 _MAGIC, _VERSION = 0x377F0682, 3_007_000
-"""The WAL's magic number and format version. If the magic's lowest bit is set, checksum words are
-big-endian.
-"""
+"""The WAL's magic number and version. An odd magic number means big-endian checksum words."""
 _PAGE_SIZES = frozenset(1 << power for power in range(9, 17))
 _FRAMES_PER_READ = 512
 REPAIRS_MAX = 100
@@ -51,9 +49,7 @@ class WalRepairResult(NamedTuple):
 
 
 class _Weights(NamedTuple):
-    """The coefficients with which each word of a message, and the previous sums, contribute to the
-    two WAL sums.
-    """
+    """The coefficients of each message word, and of the previous sums, in the two WAL sums."""
 
     words: Words
     start: tuple[WalSums, WalSums]
@@ -98,9 +94,7 @@ class _WalHeader:
 
 
 def repair_wal(database: str) -> WalRepairResult:
-    """Check the WAL of a database that is not being written, and repair it in place. Raises
-    OSError.
-    """
+    """Repair the WAL of a database that is not being written, in place. Raises OSError."""
     path = database + "-wal"
     try:
         fd = os.open(path, os.O_RDWR | os.O_CLOEXEC)
@@ -237,9 +231,7 @@ def _nearest_commit_size(fd: int, header: _WalHeader, offset: int, step: int) ->
 
 
 def _is_likely_head(frame: bytes, sizes: Sequence[int]) -> bool:
-    """Return whether a frame's page number and database size are consistent with the surrounding
-    commits.
-    """
+    """Return whether a frame's page number and database size fit the surrounding commits."""
     number, pages = int.from_bytes(frame[:4]), _database_pages(frame)
     commit_sizes = [size for size in sizes if size]
     if not commit_sizes:
@@ -259,9 +251,7 @@ class _PageCopy(NamedTuple):
 def _find_page_copies(
     fd: int, database: str, header: _WalHeader, offset: int
 ) -> Iterator[_PageCopy]:
-    """Yield the copies of a frame's page from the nearest earlier frame, the nearest later frame
-    and the database.
-    """
+    """Yield a frame's page from the nearest earlier and later frames, and from the database."""
     size = header.frame_size_bytes
     number = os.pread(fd, 4, offset)
     for step in (-size, size):
@@ -281,9 +271,7 @@ def _find_page_copies(
 
 
 def _is_likely_fix(frame: bytes, fix: bytes, copies: Sequence[bytes]) -> bool:
-    """Return whether the byte that `fix` changes differs from that byte in all other copies of the
-    page.
-    """
+    """Return whether the byte that `fix` replaces appears in no other copy of the page."""
     at = next(at for at, (is_, was) in enumerate(zip(frame, fix, strict=True)) if is_ != was)
     inside = at - FRAME_HEAD_SIZE_BYTES
     return inside >= 0 and not any(

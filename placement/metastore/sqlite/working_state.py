@@ -72,7 +72,7 @@ class WorkingState:
         return AppliedTxn(txn, result, bool(changes))
 
     def write(self, batch: Batch) -> None:
-        """Write a batch's rows within the SQLite transaction, at most once. Raises sqlite3.Error."""
+        """Write a batch's rows to SQLite, at most once. Raises sqlite3.Error."""
         if not batch.needs_write:
             return
         batch.needs_write = False
