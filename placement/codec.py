@@ -14,8 +14,9 @@ from functools import lru_cache
 import xxhash
 from pyeclib.ec_iface import ECDriver, ECDriverError
 
+from placement.buffer import Buffer
 from placement.errors import CodingError
-from placement.galois import Buffer, CauchyCoder, bundled_library
+from placement.galois import CauchyCoder, bundled_library
 
 __all__ = [
     "CHECKSUM_SIZE_BYTES",

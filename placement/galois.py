@@ -13,6 +13,8 @@ from typing import Any
 import cffi
 import pyeclib_c
 
+from placement.buffer import Buffer
+
 _DECLARATIONS = """
 void gf_gen_cauchy1_matrix(unsigned char *a, int m, int k);
 int gf_invert_matrix(unsigned char *in, unsigned char *out, const int n);
@@ -25,8 +27,6 @@ _TABLE_SIZE_BYTES = 32
 """ISA-L expands every coefficient to a table of this size."""
 _PATTERNS_MAX = 256
 """Number of loss patterns for which a codec caches decoding tables of a few kilobytes each."""
-
-Buffer = bytes | bytearray | memoryview
 
 
 class IsalLibrary:

@@ -16,9 +16,8 @@ from typing import Final, NotRequired, Protocol, TypedDict
 
 import msgspec
 
+from placement.buffer import Buffer
 from placement.ids import BlobId, DriveId
-
-Buffer = bytes | bytearray | memoryview
 
 CHECKSUM_SIZE_BYTES = 8
 SNAPSHOT_ID_SUFFIX = b"metadata"

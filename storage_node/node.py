@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 
 import xxhash
 
+from placement.buffer import Buffer
 from placement.ids import BlobId, DriveId, Slot
 from placement.runtime.background_throttle import BackgroundThrottle
 from placement.runtime.clock import Clock, Randomness
@@ -44,7 +45,6 @@ from storage_node.index.index import IndexDamaged, IndexEntry, decode_entry
 from storage_node.index.shard_location import ShardMismatch
 from storage_node.interface import (
     SEGMENT_SHARD_SIZE_BYTES_MAX,
-    Buffer,
     CommitShard,
     DriveReport,
     GetShard,

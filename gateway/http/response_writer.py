@@ -10,7 +10,8 @@ from collections.abc import Sequence
 from gateway.http.error_responses import INTERNAL_ERROR
 from gateway.http.message import HttpRequest
 from gateway.s3.errors import ClientDisconnected, ErrorCode
-from gateway.s3.message import ENDLESS, UNSIZED, Buffer, DataUnreadable, ResponseStream
+from gateway.s3.message import ENDLESS, UNSIZED, DataUnreadable, ResponseStream
+from placement.buffer import Buffer
 
 logger = logging.getLogger("ostraka.http")
 

@@ -20,7 +20,7 @@ from urllib.parse import SplitResult, urlsplit
 import httptools
 
 from gateway.s3.headers import is_header_name, is_header_value
-from gateway.s3.message import Buffer
+from placement.buffer import Buffer
 from placement.runtime.tls import TlsFiles, client_context
 
 USER_AGENT: Final = "Ostraka"

@@ -20,9 +20,9 @@ from gateway.http_client.client import (
     connect,
 )
 from gateway.s3.headers import is_header_name, is_header_value
-from gateway.s3.message import Buffer
 from gateway.s3.signature import UNSIGNED_PAYLOAD
 from gateway.s3.signing import SigningCredentials, authorization_header, presign_target
+from placement.buffer import Buffer
 from placement.runtime.clock import Clock
 
 CONNECT_SECONDS: Final = 10.0

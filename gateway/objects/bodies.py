@@ -3,7 +3,8 @@
 from collections.abc import Sequence
 
 from gateway.s3.errors import ErrorCode, S3Error
-from gateway.s3.message import Buffer, DecodedBody, ResponseStream
+from gateway.s3.message import DecodedBody, ResponseStream
+from placement.buffer import Buffer
 
 
 class StreamBody:

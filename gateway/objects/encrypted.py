@@ -29,7 +29,8 @@ from gateway.objects.hashing import Hashing, NoHashing, hash_whole
 from gateway.objects.interface import Objects, StagedWrite
 from gateway.objects.reader import BlobStream
 from gateway.objects.staging import MEMORY_SIZE_BYTES_MAX
-from gateway.s3.message import Buffer, DecodedBody, ResponseStream
+from gateway.s3.message import DecodedBody, ResponseStream
+from placement.buffer import Buffer
 from placement.ids import GroupId
 from placement.schemes import Scheme
 

@@ -22,10 +22,11 @@ from gateway.objects.hashing import Hashing
 from gateway.objects.staging import StagedFiles, geometry_of
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import DecodedBody
+from placement.buffer import Buffer
 from placement.codec import Codec, checksum_bytes, codec_for
 from placement.errors import NO_SPACE_ERRNOS
 from placement.fragment_binding import shard_seed, stripe_seed
-from storage_node.interface import Buffer, Outcome, StagedShard
+from storage_node.interface import Outcome, StagedShard
 from storage_node.io.shard_file import BLOCK_SIZE_BYTES, ShardFile
 
 AppendToShard = Callable[[int, Sequence[Buffer]], Awaitable[bool]]

@@ -5,10 +5,11 @@ from typing import Protocol, runtime_checkable
 
 from gateway.metadata.records import BlobRef
 from gateway.objects.topology import Topology
+from placement.buffer import Buffer
 from placement.cluster_map import MapDrive
 from placement.codec import verify_fragment
 from placement.ids import BlobId, DriveId
-from storage_node.interface import CHECKSUM_SIZE_BYTES, Buffer, GetShard, NodeInterface, ShardId
+from storage_node.interface import CHECKSUM_SIZE_BYTES, GetShard, NodeInterface, ShardId
 
 READ_NOW_SIZE_BYTES_MAX = 256 << 10
 

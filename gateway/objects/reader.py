@@ -22,12 +22,13 @@ from gateway.objects.errors import BlobDamaged, BlobUnavailable
 from gateway.objects.read_latency import ReadLatency
 from gateway.objects.staging import geometry_of
 from gateway.objects.topology import Topology
+from placement.buffer import Buffer
 from placement.codec import codec_for
 from placement.errors import PeerUnavailable
 from placement.fragment_binding import matches_checksum, shard_seed
 from placement.ids import BlobId
 from placement.rpc.frames import ResponseTimeout
-from storage_node.interface import Buffer, GetShard, NodeInterface, Outcome, ShardId
+from storage_node.interface import GetShard, NodeInterface, Outcome, ShardId
 
 STEP_SIZE_BYTES = 2 << 20
 DEADLINE_SECONDS = 30.0

@@ -6,17 +6,12 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from gateway.domain.storage.write_plan import replacement_drives
 from gateway.objects.staging import StagedBytes
 from gateway.objects.topology import Topology
+from placement.buffer import Buffer
 from placement.cluster_map import MapDrive
 from placement.codec import checksum_bytes, codec_for
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId, DriveId
-from storage_node.interface import (
-    CHECKSUM_SIZE_BYTES,
-    Buffer,
-    NodeInterface,
-    Outcome,
-    PutShard,
-)
+from storage_node.interface import CHECKSUM_SIZE_BYTES, NodeInterface, Outcome, PutShard
 
 ROUNDS_MAX = 4
 """Maximum number of rounds in which shards of failed drives are sent to other drives."""

@@ -11,16 +11,10 @@ from gateway.objects.large_blobs import LargeWriter, WriterThreads
 from gateway.objects.staging import StagedFiles, geometry_of
 from gateway.objects.topology import Topology
 from gateway.s3.message import DecodedBody
+from placement.buffer import Buffer
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId
-from storage_node.interface import (
-    Buffer,
-    CommitShard,
-    NodeInterface,
-    Outcome,
-    ShardId,
-    StagedShard,
-)
+from storage_node.interface import CommitShard, NodeInterface, Outcome, ShardId, StagedShard
 
 
 class FileWrites:

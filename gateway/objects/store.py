@@ -38,6 +38,7 @@ from gateway.objects.staging import (
 )
 from gateway.objects.topology import MARK, Topology
 from gateway.s3.message import DecodedBody, ResponseStream
+from placement.buffer import Buffer
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId, DriveId, GroupId
 from placement.metastore.interface import Compare, Put, exists
@@ -48,7 +49,6 @@ from storage_node.interface import (
     CHECKSUM_SIZE_BYTES,
     SEGMENT_SHARD_SIZE_BYTES_MAX,
     SNAPSHOT_ID_SUFFIX,
-    Buffer,
     NodeInterface,
     ShardId,
 )

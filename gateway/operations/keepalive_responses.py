@@ -11,8 +11,9 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from gateway.context import Context
 from gateway.s3.errors import ErrorCode, S3Error
-from gateway.s3.message import UNSIZED, Buffer, S3Response
+from gateway.s3.message import UNSIZED, S3Response
 from gateway.s3.xml import DECLARATION, XML_HEADERS
+from placement.buffer import Buffer
 
 KEEPALIVE_SECONDS: Final = 1.0
 """How long to wait before sending the response headers, and between runs of spaces."""

@@ -5,7 +5,8 @@ from typing import Any, Final, NamedTuple, Protocol
 
 import msgspec
 
-Buffer = bytes | bytearray | memoryview
+from placement.buffer import Buffer
+
 BUCKET_REGION: Final = "x-amz-bucket-region"
 """The response header that gives a bucket's region. It is also sent with errors."""
 

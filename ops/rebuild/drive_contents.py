@@ -9,6 +9,7 @@ from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, RecordError, decode
 from gateway.metadata.snapshots import SnapshotPart, digest_of
 from gateway.objects.reader import decode_step, has_valid_checksums
+from placement.buffer import Buffer
 from placement.errors import PeerUnavailable
 from placement.fragment_binding import shard_seed
 from placement.ids import BlobId, DriveId
@@ -17,7 +18,6 @@ from storage_node.index.blob_lookup import LOOKUP_BLOBS_MAX
 from storage_node.interface import (
     LOST,
     SNAPSHOT_ID_SUFFIX,
-    Buffer,
     GetShard,
     NodeInterface,
     Outcome,

@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from placement.buffer import Buffer
 from placement.errors import (
     Compacted,
     DuplicateKey,
@@ -34,7 +35,7 @@ from placement.metastore.interface import (
     TxnResult,
     WatchBatch,
 )
-from placement.rpc.frames import Buffer, RemoteError
+from placement.rpc.frames import RemoteError
 
 FORMAT_VERSION = 1
 

@@ -8,12 +8,12 @@ from contextlib import suppress
 
 import msgspec
 
+from placement.buffer import Buffer
 from placement.errors import PeerUnavailable, ProtocolError
 from placement.rpc.frame_streams import FramedProtocol
 from placement.rpc.frames import (
     BACKGROUND,
     JOB,
-    Buffer,
     FrameKind,
     Hello,
     NotSent,

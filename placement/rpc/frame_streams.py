@@ -7,6 +7,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import cast
 
+from placement.buffer import Buffer
 from placement.errors import ProtocolError
 from placement.rpc.frames import (
     BACKGROUND,
@@ -14,7 +15,6 @@ from placement.rpc.frames import (
     FRAME_HEADER_SIZE_BYTES,
     FRAME_SIZE_BYTES_MAX,
     HANDSHAKE_FRAME_SIZE_BYTES_MAX,
-    Buffer,
     FrameKind,
     Hello,
 )

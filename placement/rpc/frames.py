@@ -12,14 +12,10 @@ comes its proof (`handshake`). Frames until then are short.
 
 import struct
 from enum import IntEnum
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
+from placement.buffer import Buffer
 from placement.errors import PeerUnavailable, PlacementError, ProtocolError
-
-Buffer: TypeAlias = bytes | bytearray | memoryview
-"""Data that can be sent. A memoryview must have format "B", and a buffer must not change until it
-has been sent.
-"""
 
 FRAME_HEADER = struct.Struct("<IQHBBII")
 FRAME_HEADER_SIZE_BYTES = FRAME_HEADER.size

@@ -12,15 +12,9 @@ import ssl
 from dataclasses import dataclass, field
 from enum import Enum
 
+from placement.buffer import Buffer
 from placement.errors import ProtocolError
-from placement.rpc.frames import (
-    AUTHENTICATES,
-    NONCE_SIZE_BYTES,
-    Buffer,
-    Hello,
-    decode_hello,
-    encode_hello,
-)
+from placement.rpc.frames import AUTHENTICATES, NONCE_SIZE_BYTES, Hello, decode_hello, encode_hello
 from placement.runtime.clock import Randomness, SystemRandomness
 
 KEY_SIZE_BYTES = 32

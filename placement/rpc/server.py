@@ -13,12 +13,12 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
+from placement.buffer import Buffer
 from placement.errors import ProtocolError
 from placement.rpc.frame_streams import HANDSHAKE_SECONDS, FramedProtocol
 from placement.rpc.frames import (
     BACKGROUND,
     JOB,
-    Buffer,
     ErrorCode,
     FrameKind,
     Hello,

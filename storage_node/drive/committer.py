@@ -20,6 +20,7 @@ from typing import Protocol
 
 import msgspec
 
+from placement.buffer import Buffer
 from placement.runtime.batch_delay import BatchDelay
 from placement.runtime.cpu_pressure import CpuPressure, no_cpu_pressure
 from storage_node.drive.counters import DriveCounters
@@ -27,7 +28,7 @@ from storage_node.drive.health import DriveHealth
 from storage_node.drive.probe import DriveProbe
 from storage_node.drive.segments import SegmentLog
 from storage_node.formats.segment_record import PADDING, RecordKind, encode_head
-from storage_node.interface import Buffer, Outcome
+from storage_node.interface import Outcome
 from storage_node.io.flush import Flusher
 from storage_node.io.flush_deadlines import FlushWatchdog
 

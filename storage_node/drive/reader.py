@@ -4,13 +4,14 @@ import os
 from collections.abc import Callable
 from typing import TypeVar
 
+from placement.buffer import Buffer
 from storage_node.drive.counters import DriveCounters
 from storage_node.drive.health import DriveHealth
 from storage_node.drive.segments import segment_path
 from storage_node.formats.layout import file_path
 from storage_node.index.index import IndexEntry
 from storage_node.index.shard_location import Pread, locate_span, read_envelope
-from storage_node.interface import Buffer, ShardId
+from storage_node.interface import ShardId
 from storage_node.io.blocking_calls import BlockingCalls
 from storage_node.io.fd_cache import FdCache
 from storage_node.io.files import FileLayer

@@ -12,11 +12,11 @@ import logging
 import os
 from collections.abc import Callable, Sequence
 
+from placement.buffer import Buffer
 from placement.errors import NO_SPACE_ERRNOS
 from placement.ids import DriveId
 from storage_node.formats.layout import SEGMENTS
 from storage_node.formats.segment_record import SEGMENT_HEADER_SIZE_BYTES, encode_segment_header
-from storage_node.interface import Buffer
 from storage_node.io.files import FileLayer, fsync_directory
 from storage_node.io.offload import Offload
 

@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 
 import xxhash
 
+from placement.buffer import Buffer
 from storage_node.drive.committer import Committer, PendingRecord, make_awaitable_ticket
 from storage_node.drive.drive import Drive, NodeRun
 from storage_node.drive.segment_replay import read_file_entry
@@ -27,7 +28,7 @@ from storage_node.formats.segment_record import (
     shard_key,
 )
 from storage_node.formats.shard import encode_footer
-from storage_node.interface import Buffer, Outcome, ShardId
+from storage_node.interface import Outcome, ShardId
 from storage_node.io.direct_writes import DirectWriter
 from storage_node.io.files import FileLayer
 from storage_node.io.flush import Flusher

@@ -18,10 +18,11 @@ from typing import NamedTuple
 
 import xxhash
 
+from placement.buffer import Buffer
 from placement.ids import BlobId, DriveId
 from storage_node.formats.bad_sectors import pread_skipping_bad_blocks
 from storage_node.formats.shard import ENVELOPE_SIZE_BYTES_MAX
-from storage_node.interface import SEGMENT_SHARD_SIZE_BYTES_MAX, Buffer, ShardId
+from storage_node.interface import SEGMENT_SHARD_SIZE_BYTES_MAX, ShardId
 from storage_node.io.files import FileLayer
 
 MAGIC = b"\xa7OsR"

@@ -12,8 +12,9 @@ from typing import NamedTuple
 import msgspec
 import xxhash
 
+from placement.buffer import Buffer
 from placement.fragment_binding import matches_checksum, shard_seed
-from storage_node.interface import CHECKSUM_SIZE_BYTES, Buffer, ShardId
+from storage_node.interface import CHECKSUM_SIZE_BYTES, ShardId
 
 ENVELOPE_VERSION = 1
 ENVELOPE_SIZE_BYTES_MAX = 256 << 10

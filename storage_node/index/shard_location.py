@@ -8,6 +8,7 @@ record header or the file footer names the shard.
 from collections.abc import Callable
 from typing import NamedTuple
 
+from placement.buffer import Buffer
 from storage_node.formats.segment_record import (
     HEADER_SIZE_BYTES,
     encode_record_prefix,
@@ -16,7 +17,7 @@ from storage_node.formats.segment_record import (
 )
 from storage_node.formats.shard import FOOTER_SIZE_BYTES, decode_footer, encode_footer_prefix
 from storage_node.index.index import IndexEntry
-from storage_node.interface import Buffer, ShardId
+from storage_node.interface import ShardId
 
 Pread = Callable[[int, int], Buffer | None]
 """A function that reads (length, offset) from a file, or returns None if the read would block."""

@@ -8,7 +8,7 @@ import mmap
 import os
 from collections import deque
 
-from storage_node.interface import Buffer
+from placement.buffer import Buffer
 from storage_node.io.files import FileLayer
 from storage_node.io.shard_file import BLOCK_SIZE_BYTES, O_DIRECT
 

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from storage_node.interface import Buffer
+from placement.buffer import Buffer
 from storage_node.io.uninitialized_memory import allocate_buffer
 
 JOIN_SIZE_BYTES_MAX = 64 << 10

@@ -9,7 +9,7 @@ import errno
 import fcntl
 import os
 
-from storage_node.interface import Buffer
+from placement.buffer import Buffer
 from storage_node.io.writeback import begin_writeback
 
 BLOCK_SIZE_BYTES = 4096

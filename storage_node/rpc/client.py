@@ -2,12 +2,12 @@
 
 from collections.abc import Sequence
 
+from placement.buffer import Buffer
 from placement.errors import CodedError, PeerUnavailable, ProtocolError
 from placement.ids import BlobId, DriveId
 from placement.rpc.client import Reply, RpcClient
 from placement.rpc.frames import ErrorCode, RemoteError
 from storage_node.interface import (
-    Buffer,
     CommitShard,
     DriveReport,
     GetShard,

@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from placement.buffer import Buffer
 from placement.ids import DriveId
 from placement.rpc.client import RpcClient
 from storage_node.drive.segments import segment_path
@@ -32,15 +33,7 @@ from storage_node.index.index import (
     open_reader,
 )
 from storage_node.index.shard_location import ShardMismatch, ShardSpan, locate_span
-from storage_node.interface import (
-    READABLE,
-    Buffer,
-    DriveReport,
-    GetShard,
-    Outcome,
-    ShardId,
-    StagedShard,
-)
+from storage_node.interface import READABLE, DriveReport, GetShard, Outcome, ShardId, StagedShard
 from storage_node.io.blocking_calls import BlockingCalls
 from storage_node.io.fd_cache import FdCache
 from storage_node.io.files import RealFiles

@@ -9,11 +9,12 @@ import asyncio
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 
+from placement.buffer import Buffer
 from placement.errors import PeerUnavailable
 from placement.membership.records import NodeRecord
 from placement.membership.view import MembershipView
 from placement.rpc.client import Reply
-from storage_node.interface import Buffer, NodeInterface
+from storage_node.interface import NodeInterface
 from storage_node.rpc.client import NodeClient
 from storage_node.rpc.wire import NodeVerb
 

@@ -13,13 +13,14 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from placement.buffer import Buffer
 from placement.errors import ProtocolError
 from placement.metastore.interface import Compare, Operation, Txn, TxnResult
 from placement.metastore.remote import txn_failure
 from placement.metastore.wire import unpack_txn_result
 from placement.rpc.client import Reply, RpcClient
 from placement.rpc.frames import NotSent, RemoteError, ResponseLost
-from storage_node.interface import Buffer, Outcome, PutShard
+from storage_node.interface import Outcome, PutShard
 from storage_node.rpc import wire
 from storage_node.rpc.wire import MessageDecoder, NodeVerb
 

@@ -11,10 +11,10 @@ from typing import Any, Generic, TypeVar
 
 import msgspec
 
+from placement.buffer import Buffer
 from placement.errors import ProtocolError
 from placement.ids import BlobId, DriveId
 from storage_node.interface import (
-    Buffer,
     DriveCondition,
     DriveReport,
     Outcome,

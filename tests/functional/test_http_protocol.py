@@ -23,7 +23,8 @@ from gateway.http.message import FinishedCallback, HttpRequest
 from gateway.http.server import serve_http
 from gateway.http.settings import HttpSettings
 from gateway.s3.errors import ClientDisconnected
-from gateway.s3.message import Buffer, S3Response
+from gateway.s3.message import S3Response
+from placement.buffer import Buffer
 from placement.runtime.clock import SystemClock, SystemRandomness
 
 Application = Callable[[HttpRequest], Awaitable[S3Response]]

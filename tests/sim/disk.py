@@ -20,8 +20,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from types import FrameType
 
+from placement.buffer import Buffer
 from storage_node.formats.layout import CLEAN_MARKER_NAME, INDEX_NAME
-from storage_node.interface import Buffer
 from storage_node.io.files import DiskSpace
 
 SECTOR_SIZE_BYTES = 512

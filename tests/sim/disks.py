@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TypeVar
 
-from storage_node.interface import Buffer
+from placement.buffer import Buffer
 from storage_node.io.files import DiskSpace
 from storage_node.io.flush import FlushGroup
 from storage_node.io.offload import InlineOffload

@@ -10,10 +10,10 @@ import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any
 
+from placement.buffer import Buffer
 from placement.errors import PeerUnavailable
 from placement.rpc.client import Reply
 from placement.rpc.frames import RemoteError
-from storage_node.interface import Buffer
 from tests.sim.loop import Process, VirtualLoop
 
 log = logging.getLogger("sim.network")

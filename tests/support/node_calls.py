@@ -3,7 +3,8 @@
 import asyncio
 from collections.abc import Sequence
 
-from storage_node.interface import Buffer, Outcome, PutShard
+from placement.buffer import Buffer
+from storage_node.interface import Outcome, PutShard
 from storage_node.node import Node
 
 

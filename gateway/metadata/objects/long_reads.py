@@ -16,7 +16,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 
 from gateway.metadata import keys
 from gateway.metadata.records import ObjectRecord
-from gateway.s3.message import Buffer, ResponseStream
+from gateway.s3.message import ResponseStream
+from placement.buffer import Buffer
 from placement.errors import LeaseNotFound, MetastoreUnavailable
 from placement.metastore.interface import DeleteRange, Metastore, Operation, Put, Txn
 from placement.runtime.clock import Clock

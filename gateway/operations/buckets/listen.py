@@ -25,7 +25,8 @@ from gateway.metadata.records import BucketRecord, decode
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, get_principal
 from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
 from gateway.s3.headers import format_iso8601, parse_digits
-from gateway.s3.message import ENDLESS, Buffer, Principal, S3Request, S3Response
+from gateway.s3.message import ENDLESS, Principal, S3Request, S3Response
+from placement.buffer import Buffer
 from placement.errors import PlacementError
 from placement.ids import BucketId
 from placement.metastore.interface import Range, prefix_end

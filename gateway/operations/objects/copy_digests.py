@@ -11,7 +11,7 @@ from gateway.operations.objects.encryption import has_md5_etag
 from gateway.operations.objects.put_object import OBJECT_SIZE_BYTES_MAX, checksum_record
 from gateway.operations.objects.ranges import stream_range
 from gateway.s3.checksums import ChecksumAlgorithm, ChecksumType, Digests
-from gateway.s3.message import Buffer
+from placement.buffer import Buffer
 
 
 class CopyDigests(NamedTuple):

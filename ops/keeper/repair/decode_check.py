@@ -7,11 +7,12 @@ from enum import Enum
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, ObjectRecord, PartRecord, RecordError, decode
 from ops.keeper.repair.shard_rebuild import Source, geometry_of, verified_fragments
+from placement.buffer import Buffer
 from placement.codec import codec_for
 from placement.ids import BlobId
 from placement.runtime.clock import Randomness
 from storage_node.formats.shard import ShardEnvelope
-from storage_node.interface import Buffer, GetShard, Outcome, ShardId
+from storage_node.interface import GetShard, Outcome, ShardId
 
 STRIPES_PER_STEP = 4
 

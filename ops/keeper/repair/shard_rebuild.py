@@ -5,12 +5,12 @@ from dataclasses import dataclass
 
 from gateway.domain.storage.ranges import CHECKSUM_SIZE_BYTES, StripeGeometry
 from gateway.metadata.records import BlobRef
+from placement.buffer import Buffer
 from placement.codec import checksum_bytes, codec_for
 from placement.fragment_binding import matches_checksum, shard_seed, stripe_seed
 from placement.ids import BlobId, DriveId
 from storage_node.interface import (
     SEGMENT_SHARD_SIZE_BYTES_MAX,
-    Buffer,
     CommitShard,
     GetShard,
     NodeInterface,

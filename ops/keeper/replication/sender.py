@@ -21,8 +21,8 @@ from gateway.operations.objects.lock_headers import BYPASS
 from gateway.operations.objects.ranges import stream_range
 from gateway.s3.elements import name_of, parse_document
 from gateway.s3.errors import S3Error
-from gateway.s3.message import Buffer
 from ops.keeper.replication import requests as says
+from placement.buffer import Buffer
 
 _TRY_AGAIN: Final = frozenset({401, 407, 408, 425, 429})
 _OF_EVERY_VERSION: Final = frozenset(

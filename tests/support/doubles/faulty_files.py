@@ -6,7 +6,7 @@ import threading
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from storage_node.interface import Buffer
+from placement.buffer import Buffer
 from storage_node.io.files import DiskSpace, RealFiles
 
 

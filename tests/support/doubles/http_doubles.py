@@ -8,7 +8,8 @@ from gateway.http.message import HttpRequest
 from gateway.http.protocol import HttpProtocol
 from gateway.http.settings import HttpSettings
 from gateway.http.worker_state import WorkerState
-from gateway.s3.message import Buffer, S3Response
+from gateway.s3.message import S3Response
+from placement.buffer import Buffer
 
 
 class FakeClock:

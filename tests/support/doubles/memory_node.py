@@ -6,10 +6,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from placement.buffer import Buffer
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId, DriveId
 from storage_node.interface import (
-    Buffer,
     CommitShard,
     DriveCondition,
     DriveReport,

@@ -19,8 +19,8 @@ from gateway.http_client.s3_client import RemoteRequestError, RemoteResponse
 from gateway.metadata import keys
 from gateway.metadata.buckets.replication import BackfillRecord, pack_replication
 from gateway.metadata.records import BucketRecord, ObjectRecord, encode
-from gateway.s3.message import Buffer
 from ops.keeper.replication.replicator import Headway, Replications
+from placement.buffer import Buffer
 from placement.metastore.interface import Put, Range, Txn, prefix_end
 from tests.support.doubles.metadata_doubles import OWNER, Rig, stored
 

@@ -11,14 +11,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from placement.codec import (
-    Buffer,
-    Codec,
-    checksum,
-    checksum_bytes,
-    codec_for,
-    fragment_size_bytes,
-)
+from placement.buffer import Buffer
+from placement.codec import Codec, checksum, checksum_bytes, codec_for, fragment_size_bytes
 from placement.errors import CodingError
 
 SCHEMES = [(2, 1), (3, 2), (2, 2), (4, 2), (8, 3)]

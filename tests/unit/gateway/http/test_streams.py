@@ -6,7 +6,8 @@ from collections.abc import AsyncIterator, Sequence
 import pytest
 
 from gateway.http.message import HttpRequest
-from gateway.s3.message import ENDLESS, UNSIZED, Buffer, DataUnreadable, S3Response
+from gateway.s3.message import ENDLESS, UNSIZED, DataUnreadable, S3Response
+from placement.buffer import Buffer
 from tests.support.doubles.http_doubles import Application, Connection, run, settle
 
 GET = b"GET /b/g HTTP/1.1\r\nHost: h\r\n\r\n"

@@ -25,7 +25,8 @@ from gateway.objects.encrypted import (
 from gateway.objects.errors import BlobDamaged
 from gateway.objects.reader import BlobStream
 from gateway.s3.checksums import Digests
-from gateway.s3.message import Buffer, ResponseStream
+from gateway.s3.message import ResponseStream
+from placement.buffer import Buffer
 
 P, S = BLOCK_PLAIN_SIZE_BYTES, BLOCK_STORED_SIZE_BYTES
 EDGES = [0, 1, P - 1, P, P + 1, 2 * P, 16 * P - 1, 16 * P, 16 * P + 1, 33 * P + 5]

@@ -24,12 +24,13 @@ from gateway.objects.large_blobs import LargeWriter, WriterThreads
 from gateway.objects.staging import StagedFiles
 from gateway.s3.checksums import Digests
 from gateway.s3.errors import ErrorCode, S3Error
+from placement.buffer import Buffer
 from placement.codec import checksum_bytes, codec_for
 from placement.fragment_binding import shard_seed, stripe_seed
 from placement.ids import BlobId, DriveId, GroupId
 from placement.metastore.interface import Compare
 from placement.schemes import Scheme
-from storage_node.interface import Buffer, Outcome, ShardId, StagedShard
+from storage_node.interface import Outcome, ShardId, StagedShard
 from storage_node.io.shard_file import ShardFile
 from tests.support.open_files import open_files
 

@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 
+from placement.buffer import Buffer
 from placement.errors import MetastoreFull, MetastoreUnavailable
 from placement.metastore.interface import DeleteRange, Put, Txn
 from placement.metastore.sqlite.reserve import RESERVE_SIZE_BYTES, SpaceReserve
@@ -24,7 +25,7 @@ from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.runtime.sqlite_errors import is_out_of_space
 from storage_node.drive.disk_reserve import RESERVE_NAME
 from storage_node.index.index import IndexDamaged, IndexFull, ShardIndex
-from storage_node.interface import Buffer, DriveCondition, GetShard, Outcome, ShardId
+from storage_node.interface import DriveCondition, GetShard, Outcome, ShardId
 from storage_node.io.files import RealFiles
 from storage_node.node import Node
 from tests.support.storage.faulty_nodes import put

@@ -10,6 +10,7 @@ from typing import cast
 
 import pytest
 
+from placement.buffer import Buffer
 from placement.ids import BlobId, DriveId
 from placement.rpc.client import RpcClient
 from storage_node.drive.segments import segment_name
@@ -21,14 +22,7 @@ from storage_node.formats.segment_record import (
     shard_key,
 )
 from storage_node.index.index import IndexEntry, ShardIndex, encode_entry
-from storage_node.interface import (
-    Buffer,
-    DriveCondition,
-    DriveReport,
-    GetShard,
-    Outcome,
-    ShardId,
-)
+from storage_node.interface import DriveCondition, DriveReport, GetShard, Outcome, ShardId
 from storage_node.io.blocking_calls import BlockingCalls
 from storage_node.io.files import RealFiles
 from storage_node.io.offload import ThreadOffload

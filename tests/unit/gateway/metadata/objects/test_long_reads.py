@@ -9,8 +9,9 @@ from gateway.metadata import keys
 from gateway.metadata.objects.long_reads import READ_SECONDS_MAX, REGISTER_AFTER_SECONDS, LongReads
 from gateway.metadata.transactions.blob_groups import garbage_write
 from gateway.objects.reader import BlobStream
-from gateway.s3.message import Buffer, ResponseStream
+from gateway.s3.message import ResponseStream
 from ops.keeper.gc.garbage import GRACE_SECONDS
+from placement.buffer import Buffer
 from placement.metastore.interface import Range, Txn, prefix_end
 from tests.unit.ops.keeper.gc.test_write_windows import GROUP, RECORD_KEY, Scene, a_record
 

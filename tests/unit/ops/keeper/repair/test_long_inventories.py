@@ -9,10 +9,11 @@ from gateway.metadata import keys
 from gateway.metadata.records import BlobRef
 from ops.keeper.repair import repair
 from ops.keeper.repair import shard_scan as inventory
+from placement.buffer import Buffer
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId, DriveId
 from placement.metastore.interface import DeleteRange, Txn
-from storage_node.interface import Buffer, Outcome, PutShard, ShardHolder, ShardId
+from storage_node.interface import Outcome, PutShard, ShardHolder, ShardId
 from tests.support.doubles.memory_node import MemoryNode
 from tests.support.doubles.repair_cluster import DRIVES, Cluster, run
 

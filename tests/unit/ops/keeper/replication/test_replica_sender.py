@@ -14,8 +14,8 @@ from gateway.domain.replication import ReplicationRule
 from gateway.http_client.s3_client import RemoteResponse
 from gateway.metadata.entries import ObjectEntry
 from gateway.metadata.records import BlobRef, Checksum, ObjectRecord, PartRef
-from gateway.s3.message import Buffer
 from ops.keeper.replication.sender import Refused, ReplicaSender
+from placement.buffer import Buffer
 from tests.support.doubles.metadata_doubles import Rig
 
 BEGUN = b"<InitiateMultipartUploadResult><UploadId>u</UploadId></InitiateMultipartUploadResult>"
