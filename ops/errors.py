@@ -3,7 +3,7 @@
 from placement.errors import CodedError
 
 
-class Refused(CodedError):
+class OperationFailed(CodedError):
     """An operation cannot proceed. The message is for the operator, and is shown without a
     traceback.
     """

@@ -10,7 +10,7 @@ from gateway.metadata.sealing import SealingKey
 from gateway.metadata.store import Metadata
 from ops.config.credentials import Credentials
 from ops.config.process_settings import ClusterSettings
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.keeper.repair.drive_last_seen import NAME as SIGHTINGS
 from ops.store.clients import Clients
 from ops.store.cluster_settings import open_cluster
@@ -44,18 +44,18 @@ async def init(
     try:
         metastore, _ = await open_cluster(settings, clock, randomness)
     except (MembershipError, MetastoreUnavailable) as error:
-        raise Refused(str(error)) from error
+        raise OperationFailed(str(error)) from error
     try:
         maps = MapStore(metastore)
         if (await maps.current())[0] is not None:
-            raise Refused("the cluster has a map already")
+            raise OperationFailed("the cluster has a map already")
         view = MembershipView(metastore, clock)
         try:
             async with asyncio.timeout(wait_seconds):
                 while await view.load() and len(view.drives) < max(drives, 1):  # noqa: ASYNC110
                     await asyncio.sleep(0.2)
         except TimeoutError:
-            raise Refused(_missed(view, drives, wait_seconds)) from None
+            raise OperationFailed(_missed(view, drives, wait_seconds)) from None
         if not discard_data:
             _refuse_lost_map(view)
         new = first_map(list(view.drives.values()), scheme, partition_count)
@@ -68,9 +68,9 @@ async def init(
         try:
             await metadata.accounts.ensure_root(credentials.access_key, credentials.secret_key)
         except MetadataError as error:
-            raise Refused(str(error)) from error
+            raise OperationFailed(str(error)) from error
         if not await maps.replace(new, 0):
-            raise Refused("the cluster has a map already")
+            raise OperationFailed("the cluster has a map already")
         return new
     finally:
         await metastore.close()
@@ -81,7 +81,7 @@ def _refuse_lost_map(view: MembershipView) -> None:
     if holding:
         places = ", ".join(f"{drive.node} {drive.path}" for drive in holding[:3])
         more = f" and {len(holding) - 3} more" if len(holding) > 3 else ""
-        raise Refused(
+        raise OperationFailed(
             f"{len(holding)} drives hold data of a cluster whose metadata is gone ({places}{more}): bring back"
             " its etcd, or rebuild the metadata with `ostraka admin rebuild cluster`; with --discard-data"
             " a new map is made, and what they hold is deleted"

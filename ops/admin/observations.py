@@ -14,7 +14,7 @@ from ops.build import EARLIER_RELEASE
 from ops.health.inputs import EmptyDirectory, Etcd, EtcdMember, LastSeen
 from ops.health.system_rules import CLOCK_SKEW_SECONDS_MAX
 from ops.keeper.repair.drive_last_seen import Sightings
-from ops.runtime.process_metrics import MetadataFacts
+from ops.runtime.process_metrics import MetadataStats
 from ops.store.clients import Clients
 from ops.store.drive_reports import REPORT_TIMEOUT_SECONDS
 from ops.store.empty_directories import EmptyPath
@@ -63,13 +63,13 @@ def lost_key_file(directory: str, cluster_key: bytes) -> str:
     return "" if is_intact else str(path)
 
 
-def etcd_space(statuses: Sequence[MemberStatus]) -> MetadataFacts | None:
+def etcd_space(statuses: Sequence[MemberStatus]) -> MetadataStats | None:
     """Return the sizes of the largest member, or None if no member reported any."""
     reported = [status for status in statuses if not status.error]
     if not reported:
         return None
     largest = max(reported, key=lambda status: status.size_bytes)
-    return MetadataFacts(
+    return MetadataStats(
         largest.size_bytes, largest.in_use_bytes, largest.quota_bytes, _is_full(statuses)
     )
 

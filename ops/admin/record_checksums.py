@@ -8,7 +8,7 @@ from gateway.metadata.snapshots import is_included
 from ops.admin.observations import NodeSurveyor
 from ops.build import EARLIER_RELEASE
 from ops.config.process_settings import ClusterSettings
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.store.session import cluster_session
 from placement.membership.records import CLUSTER
 from placement.metastore.etcd import EtcdMetastore, headroom_bytes
@@ -28,7 +28,7 @@ async def upgrade_cluster(settings: ClusterSettings, report: Callable[[int], Non
     async with cluster_session(settings) as clients:
         versions = (await NodeSurveyor(clients).survey()).versions
         if outdated := sorted(name for name in versions if versions[name] == EARLIER_RELEASE):
-            raise Refused(
+            raise OperationFailed(
                 f"an earlier release, which cannot read checksums, still runs on: {', '.join(outdated)}."
                 " Upgrade these first"
             )
@@ -60,7 +60,7 @@ async def _rewrite_all(etcd: EtcdMetastore, report: Callable[[int], None]) -> in
         report(rewritten)
         headroom = headroom_bytes(await etcd.maintenance.statuses())
         if rewritten and headroom is not None and headroom < HEADROOM_BYTES_MIN:
-            raise Refused(
+            raise OperationFailed(
                 f"stopped after {rewritten} records, because etcd is nearly full. Run the command"
                 " again in ten minutes, when etcd's history has been compacted"
             )

@@ -8,7 +8,7 @@ import msgspec
 from ops.admin.shared_disks import disk_of
 from ops.health.inputs import NODE_AWAY, Etcd, HealthInputs
 from ops.health.result import Health
-from ops.runtime.process_metrics import MetadataFacts
+from ops.runtime.process_metrics import MetadataStats
 from placement.cluster_map import DriveState
 from storage_node.interface import LOST, DriveReport
 
@@ -20,7 +20,7 @@ class Status:
     inputs: HealthInputs
     health: Health
     duties: dict[str, dict[str, Any]] = field(default_factory=dict)
-    metadata_space: MetadataFacts | None = None
+    metadata_space: MetadataStats | None = None
 
 
 def status_document(status: Status) -> dict[str, Any]:

@@ -10,7 +10,7 @@ from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import BucketBusy, NoSuchBucket
 from gateway.metadata.records import BucketRecord
 from ops.admin.errors import AdminError, no_such_bucket, unavailable
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.store.clients import Clients
 from ops.store.map_store import MapStore
 from placement.cluster_map import ClusterMap
@@ -110,7 +110,7 @@ class StorageSchemes:
             await self._clients.topology.refresh()
         except MapChangeError as error:
             raise AdminError.from_coded(409, "SchemeRefused", error, "scheme_rejected") from error
-        except (Refused, MetastoreUnavailable) as error:
+        except (OperationFailed, MetastoreUnavailable) as error:
             raise unavailable(error) from error
         return new
 

@@ -26,7 +26,7 @@ from ops.canary.bucket import BUCKET, OWNER, CanaryObjects, CanaryTransactions, 
 from ops.canary.result import CanaryResult, Step, StepResult
 from ops.config.environment import CANARY_SECONDS
 from ops.config.process_settings import NO_ENCRYPTION, NODE, EncryptionSettings
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.store.clients import Clients
 from placement.errors import PlacementError
 from placement.metastore.interface import Range, prefix_end
@@ -60,7 +60,7 @@ def canary_interval(environ: Mapping[str, str]) -> float:
         seconds = float(text)
         if seconds == 0 or INTERVAL_SECONDS_MIN <= seconds <= INTERVAL_SECONDS_MAX:
             return seconds
-    raise Refused(
+    raise OperationFailed(
         f"{CANARY_SECONDS} is {text!r}. Set it to a number of seconds from {INTERVAL_SECONDS_MIN:g}"
         f" to {INTERVAL_SECONDS_MAX:g}, or to 0 to turn the canary off."
     )

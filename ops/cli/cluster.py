@@ -27,7 +27,7 @@ from ops.config.port_options import (
 from ops.processes.output import configure_logging, print_error
 
 
-def refuse(reason: Exception | str, *, status: int = 2) -> typer.Exit:
+def exit_with_error(reason: Exception | str, *, status: int = 2) -> typer.Exit:
     """Print an error, and return the exception that the caller raises to exit.
 
     The status is 2 for invalid usage, and 1 for an operation that failed.
@@ -114,7 +114,7 @@ def node(
             else open_port(bind, admin_port, "--admin-port"),
         )
     except (ConfigError, ValueError) as error:
-        raise refuse(error) from None
+        raise exit_with_error(error) from None
     raise typer.Exit(run_cluster_process("node", partial(run_node, options)))
 
 
@@ -140,7 +140,7 @@ def gateway(
     try:
         settings, config = cluster.settings(), s3.to_config(bind, port, admin_port)
     except (ConfigError, ValueError) as error:
-        raise refuse(error) from None
+        raise exit_with_error(error) from None
     raise typer.Exit(run_gateway(settings, config, min(max(leave_wait, 0.0), 300.0)))
 
 
@@ -186,5 +186,5 @@ def keeper(
     try:
         options = keeper_options(cluster.settings(), s3, bind, admin_port, grace)
     except (ConfigError, ValueError) as error:
-        raise refuse(error) from None
+        raise exit_with_error(error) from None
     raise typer.Exit(run_cluster_process("keeper", partial(run_cluster_keeper, options)))

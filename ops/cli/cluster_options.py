@@ -57,13 +57,13 @@ class ClusterOptions:
     @classmethod
     def from_environment(cls) -> "ClusterOptions":
         """Read the options from their environment variables."""
-        told = os.environ
+        environment = os.environ
         ca, cert, key, file = (
-            Path(told[name]) if told.get(name) else None
+            Path(environment[name]) if environment.get(name) else None
             for name in (ETCD_CA, ETCD_CERT, ETCD_KEY, CLUSTER_KEY_FILE)
         )
         return cls(
-            etcd=told.get(ETCD, "").split(),
+            etcd=environment.get(ETCD, "").split(),
             etcd_ca=ca,
             etcd_cert=cert,
             etcd_key=key,
@@ -75,12 +75,12 @@ class ClusterOptions:
 
         Without options, use the cluster that this machine joined with `ostraka up`.
         """
-        from ops.machine.directory import DIRECTORY_DEFAULT, MachineFolder
+        from ops.machine.directory import DIRECTORY_DEFAULT, MachineDirectory
         from ops.store.cluster_settings import cluster_settings
         from ops.store.running_store import find_running_stores
 
         if not self.etcd and self.cluster_key_file is None:
-            machine = MachineFolder(Path(os.environ.get(DIRECTORY) or DIRECTORY_DEFAULT))
+            machine = MachineDirectory(Path(os.environ.get(DIRECTORY) or DIRECTORY_DEFAULT))
             if machine.settings() is not None:
                 return machine.cluster_settings()
             if find_running_stores():

@@ -5,10 +5,10 @@ from typing import Annotated
 
 import typer
 
-from ops.cli.cluster import refuse
+from ops.cli.cluster import exit_with_error
 from ops.cli.option_groups import with_option_groups
 from ops.config.errors import ConfigError
-from ops.config.gateway import check_address, require_key_pair
+from ops.config.gateway import check_base_url, require_key_pair
 from ops.config.log_options import LogOptions
 from ops.config.port_options import Region, SignInFile, TlsCert, TlsKey
 from ops.processes.output import configure_logging
@@ -49,23 +49,23 @@ def console(
     """Run the web console, in the foreground."""
     from ops.config.sign_in_file import read_sign_in_file
     from ops.console.store import Place
-    from ops.processes.console_command import ConsoleConfig, run  # slow to import
+    from ops.processes.console_command import ConsoleConfig, run_console_command  # slow to import
 
     configure_logging(logs, "console")
     try:
         if not endpoint:
             raise ConfigError("--endpoint must be the URL of the store's S3 port")
-        check_address("--endpoint", endpoint)
-        check_address("--admin-url", admin_url)
-        check_address("--public-endpoint", public_endpoint)
+        check_base_url("--endpoint", endpoint)
+        check_base_url("--admin-url", admin_url)
+        check_base_url("--public-endpoint", public_endpoint)
         require_key_pair(tls_cert, tls_key)
         provider = read_sign_in_file(sign_in)
     except ConfigError as error:
-        raise refuse(error) from None
+        raise exit_with_error(error) from None
     place = Place(endpoint, admin_url, region, public_endpoint=public_endpoint)
     certificate = (str(tls_cert or ""), str(tls_key or ""))
     config = ConsoleConfig(place, bind, port, *certificate, session_key_file, provider)
     try:
-        run(config)
+        run_console_command(config)
     except ConfigError as error:
-        raise refuse(error) from None
+        raise exit_with_error(error) from None

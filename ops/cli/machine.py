@@ -12,22 +12,22 @@ from typing import Annotated
 import msgspec
 import typer
 
-from ops.cli.cluster import refuse
+from ops.cli.cluster import exit_with_error
 from ops.cli.option_groups import with_option_groups
-from ops.config.credentials import credentials_from
+from ops.config.credentials import credentials_from_environment
 from ops.config.environment import DIRECTORY
 from ops.config.errors import ConfigError
 from ops.config.log_options import LogOptions
 from ops.config.port_options import S3Options
-from ops.errors import Refused
-from ops.machine.directory import DIRECTORY_DEFAULT, MachineFolder, MachineSettings
+from ops.errors import OperationFailed
+from ops.machine.directory import DIRECTORY_DEFAULT, MachineDirectory, MachineSettings
 from ops.machine.options import (
     MachineOptions,
     SettingChanges,
     StartOptions,
     given_s3_options,
 )
-from ops.machine.start import Start, start_of
+from ops.machine.start import StartPlan, plan_start
 from ops.processes.output import configure_logging, print_error, print_status
 
 MACHINES_DEFAULT = 3
@@ -68,22 +68,22 @@ def up(
     from ops.machine import service
     from ops.machine.etcd.program import find_etcd
     from ops.machine.file_repair import repair_files
-    from ops.machine.preflight import check_restart, demand_fit
-    from ops.machine.tokens import TokenRefused
-    from ops.processes.forks import call_itself
+    from ops.machine.preflight import check_new_machine, check_restart
+    from ops.machine.tokens import TokenRejected
+    from ops.processes.forks import set_process_title
     from ops.processes.node.process import absolute_drives
 
     configure_logging(logs, "up")
     if how.join is not None:
-        call_itself("ostraka up")  # hides the token from process lists
+        set_process_title("ostraka up")  # hides the token from process lists
     try:
-        repair_files(MachineFolder(directory), print_error)
+        repair_files(MachineDirectory(directory), print_error)
         changes = SettingChanges(
             machine, absolute_drives(drive) if drive else (), given_s3_options(context, s3)
         )
-        start = start_of(MachineFolder(directory), how, changes)
+        start = plan_start(MachineDirectory(directory), how, changes)
         if start.known is None:
-            demand_fit(start)
+            check_new_machine(start)
         else:
             check_restart(start, start.known)
         program = find_etcd(
@@ -91,49 +91,51 @@ def up(
             accept_faulty=how.accept_faulty_etcd or start.known is not None,
         )
         start = start.with_etcd(program)
-        if not how.foreground and service.is_possible():
+        if not how.foreground and service.can_install():
             _run_service(start, logs)
         else:
             _run(start)
-    except (ConfigError, TokenRefused, ValueError) as error:
-        raise refuse(error) from None
-    except (Refused, OSError) as error:
-        raise refuse(error, status=1) from None
+    except (ConfigError, TokenRejected, ValueError) as error:
+        raise exit_with_error(error) from None
+    except (OperationFailed, OSError) as error:
+        raise exit_with_error(error, status=1) from None
 
 
-def _run(start: Start) -> None:
+def _run(start: StartPlan) -> None:
     """Set the machine up if it is new, and run it in the foreground."""
     from ops.machine.children import Machine
     from ops.processes.systemd import READY, notify
     from ops.store.file_owner import act_as_owner
 
-    act_as_owner(start.folder.path)
-    start.folder.make()
-    lock = start.folder.lock()
+    act_as_owner(start.directory.path)
+    start.directory.create()
+    lock = start.directory.lock()
     try:
         settings = _set_up(start)
         notify(READY)
-        Machine(start.folder, settings).run()
+        Machine(start.directory, settings).run()
     finally:
         os.close(lock)
 
 
-def _run_service(start: Start, logs: LogOptions) -> None:
+def _run_service(start: StartPlan, logs: LogOptions) -> None:
     """Set the machine up if it is new, and start its service."""
     from ops.machine import service
 
-    folder, settings = start.folder, start.settings
-    text = service.unit(folder, settings, service.own_program(), logs.to_argv())
-    folder.make()
-    if start.known is None or start.how.alone:
-        lock = folder.lock()  # otherwise the running service holds the lock
+    machine_directory, settings = start.directory, start.settings
+    text = service.render_unit(
+        machine_directory, settings, service.find_own_program(), logs.to_argv()
+    )
+    machine_directory.create()
+    if start.known is None or start.options.alone:
+        lock = machine_directory.lock()  # otherwise the running service holds the lock
         try:
             settings = _set_up(start)
         finally:
             os.close(lock)
     else:
-        _learn(start)
-    service.start_service(folder, settings, text)
+        _update_known_machine(start)
+    service.start_service(machine_directory, settings, text)
     print_status(
         f"started the service {service.NAME}. To follow its log, run: journalctl -fu {service.NAME}"
     )
@@ -165,93 +167,95 @@ def _await_ready(settings: MachineSettings) -> None:
     print_status(f"ready {url}")
 
 
-def _set_up(start: Start) -> MachineSettings:
+def _set_up(start: StartPlan) -> MachineSettings:
     """Prepare the machine's directory for its processes, and return its settings.
 
     Raises ConfigError, TokenRefused or Refused.
     """
     from ops.machine.agent import renew_certificate
+    from ops.machine.conversion import convert_store
     from ops.machine.moving import prepare_move
-    from ops.machine.restoring import go_on_alone, restore_machine
-    from ops.machine.set_up import found_cluster, join_cluster, own_address
-    from ops.machine.taking_over import take_over_store
-    from ops.machine.tokens import Token
+    from ops.machine.restoring import continue_alone, restore_machine
+    from ops.machine.set_up import create_cluster, detect_own_address, join_cluster
+    from ops.machine.tokens import JoinToken
     from placement.runtime.clock import SystemClock
 
-    folder, settings = start.folder, start.settings
+    machine_directory, settings = start.directory, start.settings
     if start.known is not None:
-        _learn(start)
+        _update_known_machine(start)
         if settings.former_addresses:
-            prepare_move(folder, settings)
-        if start.how.alone or folder.state().goes_on_alone:
-            go_on_alone(folder, settings, print_status)
-        renew_certificate(folder, settings, SystemClock().now_ns())
-        _introduce(folder, settings)
+            prepare_move(machine_directory, settings)
+        if start.options.alone or machine_directory.state().goes_on_alone:
+            continue_alone(machine_directory, settings, print_status)
+        renew_certificate(machine_directory, settings, SystemClock().now_ns())
+        _print_machine(machine_directory, settings)
         return settings
-    if start.takes_over:
-        settings = take_over_store(folder, settings, print_status)
-        _introduce(folder, settings)
-        _show_invitations(folder, settings)
-    elif start.how.restore is not None:
-        settings = restore_machine(folder, settings, start.how.restore, print_status)
-        _introduce(folder, settings)
-        _show_invitations(folder, settings)
-    elif (join := start.how.join) is not None:
-        token = Token.parse(_read_token(join))
-        settings = join_cluster(folder, settings, token, print_status)
-        _introduce(folder, settings)
+    if start.converts_store:
+        settings = convert_store(machine_directory, settings, print_status)
+        _print_machine(machine_directory, settings)
+        _show_invitations(machine_directory, settings)
+    elif start.options.restore is not None:
+        settings = restore_machine(machine_directory, settings, start.options.restore, print_status)
+        _print_machine(machine_directory, settings)
+        _show_invitations(machine_directory, settings)
+    elif (join := start.options.join) is not None:
+        token = JoinToken.parse(_read_token(join))
+        settings = join_cluster(machine_directory, settings, token, print_status)
+        _print_machine(machine_directory, settings)
         print_status("`ostraka root-keys` prints root's keys")
     else:
         settings = msgspec.structs.replace(
             settings,
-            address=settings.address or own_address(),
+            address=settings.address or detect_own_address(),
             machines=settings.machines or MACHINES_DEFAULT,
         )
-        found_cluster(folder, settings, credentials_from(os.environ))
-        _introduce(folder, settings)
-        _show_keys(folder)
-        _show_invitations(folder, settings)
+        create_cluster(machine_directory, settings, credentials_from_environment(os.environ))
+        _print_machine(machine_directory, settings)
+        _show_keys(machine_directory)
+        _show_invitations(machine_directory, settings)
     return settings
 
 
-def _learn(start: Start) -> None:
+def _update_known_machine(start: StartPlan) -> None:
     """Store the new settings and etcd addresses of a machine that is already set up."""
     from ops.machine.moving import parse_peers
-    from ops.machine.set_up import ask_for_members
+    from ops.machine.set_up import refresh_members
 
-    if start.how.peer:
-        start.folder.add_endpoints(parse_peers(start.settings, start.how.peer))
+    if start.options.peer:
+        start.directory.add_endpoints(parse_peers(start.settings, start.options.peer))
     if start.settings != start.known:
-        start.folder.write_settings(start.settings)
-    if start.how.join is not None:
-        ask_for_members(start.folder, start.settings, _read_token(start.how.join), print_status)
+        start.directory.write_settings(start.settings)
+    if start.options.join is not None:
+        refresh_members(
+            start.directory, start.settings, _read_token(start.options.join), print_status
+        )
 
 
 def _read_token(join: str) -> str:
     return sys.stdin.readline() if join == "-" else join
 
 
-def _introduce(folder: MachineFolder, settings: MachineSettings) -> None:
+def _print_machine(machine_directory: MachineDirectory, settings: MachineSettings) -> None:
     print_status(
         f"machine {settings.name} at {settings.address}, with its settings and keys in "
-        f"{folder.path}"
+        f"{machine_directory.path}"
     )
 
 
-def _show_keys(folder: MachineFolder) -> None:
+def _show_keys(machine_directory: MachineDirectory) -> None:
     """Print root's keys on a terminal. Elsewhere print only their file, because the output may be
     logged.
     """
     if not sys.stdout.isatty():
-        print_status(f"root's keys are in {folder.credentials}")
+        print_status(f"root's keys are in {machine_directory.credentials}")
         return
-    shown = msgspec.json.decode(folder.credentials.read_bytes())
+    keys = msgspec.json.decode(machine_directory.credentials.read_bytes())
     print_status(
-        f"root's access key  {shown['access_key']}\nroot's secret key  {shown['secret_key']}"
+        f"root's access key  {keys['access_key']}\nroot's secret key  {keys['secret_key']}"
     )
 
 
-def _show_invitations(folder: MachineFolder, settings: MachineSettings) -> None:
+def _show_invitations(machine_directory: MachineDirectory, settings: MachineSettings) -> None:
     """Print a join command for each expected machine, but only on a terminal, because tokens are
     secrets.
     """
@@ -262,12 +266,12 @@ def _show_invitations(folder: MachineFolder, settings: MachineSettings) -> None:
         return
     print_status("on each of the other machines run one of these lines, within an hour:")
     for _ in range(settings.machines - 1):
-        print_status(f"  ostraka up --join {new_token(folder, settings)} --drive …")
+        print_status(f"  ostraka up --join {new_token(machine_directory, settings)} --drive …")
 
 
-def _machine(
+def _load_machine(
     directory: Path, *, may_have_left: bool = False
-) -> tuple[MachineFolder, MachineSettings]:
+) -> tuple[MachineDirectory, MachineSettings]:
     """Return the directory and settings of the machine that is set up there, or exit with an
     error.
     """
@@ -275,16 +279,16 @@ def _machine(
 
     try:
         act_as_owner(directory)
-        folder = MachineFolder(directory)
-        settings = folder.settings()
-        if settings is None or (folder.has_left() and not may_have_left):
+        machine_directory = MachineDirectory(directory)
+        settings = machine_directory.settings()
+        if settings is None or (machine_directory.has_left() and not may_have_left):
             raise ConfigError(
                 f"{directory} holds no machine of a cluster. Set --dir to the directory that "
                 "`ostraka up` uses"
             )
     except (ConfigError, OSError) as error:
-        raise refuse(error) from None
-    return folder, settings
+        raise exit_with_error(error) from None
+    return machine_directory, settings
 
 
 def invite(directory: Dir = DIRECTORY_DEFAULT) -> None:
@@ -293,11 +297,11 @@ def invite(directory: Dir = DIRECTORY_DEFAULT) -> None:
     """
     from ops.machine.set_up import new_token
 
-    folder, settings = _machine(directory)
+    machine_directory, settings = _load_machine(directory)
     try:
-        token = new_token(folder, settings)
+        token = new_token(machine_directory, settings)
     except OSError as error:
-        raise refuse(error, status=1) from None
+        raise exit_with_error(error, status=1) from None
     print_status(f"ostraka up --join {token} --drive …")
 
 
@@ -305,11 +309,11 @@ def root_keys(directory: Dir = DIRECTORY_DEFAULT) -> None:
     """Print root's access key and secret key as JSON. Works on every machine of a running cluster."""
     from ops.cli.admin.cluster_gateway import root_of
 
-    _machine(directory)
+    _load_machine(directory)
     try:
         root = root_of(directory)
     except ConfigError as error:
-        raise refuse(error, status=1) from None
+        raise exit_with_error(error, status=1) from None
     print_status(json.dumps({"access_key": root.access_key, "secret_key": str(root.secret_key)}))
 
 
@@ -323,8 +327,10 @@ def leave(directory: Dir = DIRECTORY_DEFAULT) -> None:
     from placement.errors import PlacementError
     from placement.map_changes import MapChangeError
 
-    folder, settings = _machine(directory, may_have_left=True)  # the last step may be unfinished
+    machine_directory, settings = _load_machine(
+        directory, may_have_left=True
+    )  # the last step may be unfinished
     try:
-        asyncio.run(leave_cluster(folder, settings, print_status))
-    except (Refused, MapChangeError, ConfigError, PlacementError) as error:
-        raise refuse(error, status=1) from None
+        asyncio.run(leave_cluster(machine_directory, settings, print_status))
+    except (OperationFailed, MapChangeError, ConfigError, PlacementError) as error:
+        raise exit_with_error(error, status=1) from None

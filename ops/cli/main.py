@@ -14,8 +14,8 @@ from ops.cli import cluster as cluster_cli
 from ops.cli import console as console_cli
 from ops.cli import machine as machine_cli
 from ops.cli.option_groups import with_option_groups
-from ops.cli.usage_errors import UsageError, sentence_of
-from ops.config.credentials import credentials_from
+from ops.cli.usage_errors import UsageError, format_usage_error
+from ops.config.credentials import credentials_from_environment
 from ops.config.errors import ConfigError
 from ops.config.log_options import LogOptions
 from ops.config.port_options import AdminPort, Bind, Port, S3Options, SignInFile
@@ -107,10 +107,10 @@ def serve(
 
     configure_logging(logs, "serve")
     try:
-        credentials = credentials_from(os.environ)
+        credentials = credentials_from_environment(os.environ)
         config = ServeConfig(
-            directory=_folder(directory),
-            drives=drive_settings(_folder(directory), drives, tuple(drive or ())),
+            directory=_parse_directory(directory),
+            drives=drive_settings(_parse_directory(directory), drives, tuple(drive or ())),
             scheme=Scheme.parse(scheme) if scheme else None,
             less_redundancy=less_redundancy,
             console_port=console_port,
@@ -120,7 +120,7 @@ def serve(
             gateway=s3.to_config(bind, port, admin_port),
         )
     except (ConfigError, ValueError) as error:
-        raise cluster_cli.refuse(error) from None
+        raise cluster_cli.exit_with_error(error) from None
     raise typer.Exit(run(config, credentials))
 
 
@@ -134,7 +134,7 @@ app.command("keeper")(cluster_cli.keeper)
 app.command("console")(console_cli.console)
 
 
-def _folder(directory: str) -> Path:
+def _parse_directory(directory: str) -> Path:
     if not directory or "\0" in directory:
         raise ConfigError("DIR must name a directory")
     if "://" in directory:
@@ -181,17 +181,19 @@ def parser(*, with_admin: bool) -> Any:
     return typer.main.get_command(app)
 
 
-def run(words: Sequence[str]) -> int:
+def run(argv: Sequence[str]) -> int:
     """Run a command line and return its exit status."""
     try:
-        status = parser(with_admin="admin" in words[:1])(
-            words, prog_name="ostraka", standalone_mode=False
+        status = parser(with_admin="admin" in argv[:1])(
+            argv, prog_name="ostraka", standalone_mode=False
         )
     except UsageError as error:
         if type(error).__name__ == "NoArgsIsHelpError":
             typer.echo(str(error), err=True)
         else:
-            typer.echo(f"ostraka: {sentence_of(error, _elsewhere(words))}", err=True)
+            typer.echo(
+                f"ostraka: {format_usage_error(error, _command_suggestions(argv))}", err=True
+            )
         return 2
     except typer.Abort:
         typer.echo("ostraka: stopped", err=True)
@@ -202,9 +204,11 @@ def run(words: Sequence[str]) -> int:
     return status if isinstance(status, int) else 0
 
 
-def _elsewhere(words: Sequence[str]) -> dict[str, str]:
+def _command_suggestions(argv: Sequence[str]) -> dict[str, str]:
     """Return full commands to suggest, by the name that a user may type without `admin` or `up`."""
-    if "admin" in words[:1]:
+    if "admin" in argv[:1]:
         return {}
-    found = parser(with_admin=True).commands["admin"].commands
-    return {name: f"ostraka admin {name}" for name in found} | {"join": "ostraka up --join TOKEN"}
+    commands = parser(with_admin=True).commands["admin"].commands
+    return {name: f"ostraka admin {name}" for name in commands} | {
+        "join": "ostraka up --join TOKEN"
+    }

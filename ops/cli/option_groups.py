@@ -32,17 +32,17 @@ def with_option_groups(command: Callable[..., T]) -> Callable[..., T]:
         ]
         for name, group in groups.items()
     }
-    shown = [*own, *(option for members in options.values() for option in members)]
+    expanded = [*own, *(option for members in options.values() for option in members)]
 
     @functools.wraps(command)
-    def called(**given: Any) -> T:
+    def wrapper(**given: Any) -> T:
         for name, group in groups.items():
             given[name] = group(**{option.name: given.pop(option.name) for option in options[name]})
         return command(**given)
 
-    called.__signature__ = inspect.Signature(shown)  # type: ignore[attr-defined]
-    called.__annotations__ = {p.name: p.annotation for p in shown}
-    return called
+    wrapper.__signature__ = inspect.Signature(expanded)  # type: ignore[attr-defined]
+    wrapper.__annotations__ = {p.name: p.annotation for p in expanded}
+    return wrapper
 
 
 def _default_of(default: object) -> object:

@@ -15,8 +15,8 @@ UsageError: Final[type[Exception]] = next(
 _KINDS: Final = {"integer": "a whole number", "number": "a number", "float": "a number"}
 
 
-def sentence_of(error: Any, elsewhere: dict[str, str]) -> str:
-    """Return a one-line message for a UsageError. `elsewhere` maps mistaken command names to full
+def format_usage_error(error: Any, suggestions: dict[str, str]) -> str:
+    """Return a one-line message for a UsageError. `suggestions` maps mistaken command names to full
     commands.
     """
     context = error.ctx
@@ -27,20 +27,20 @@ def sentence_of(error: Any, elsewhere: dict[str, str]) -> str:
         near = difflib.get_close_matches(error.option_name, error.possibilities or (), n=1)
         if commands:
             more = f"options go after the command; {more}"
-        return f"{path} has no option {error.option_name}{_meant(near, more)}"
+        return f"{path} has no option {error.option_name}{_suggestion(near, more)}"
     if hasattr(error, "param_type"):  # a required parameter is missing
         names = error.param.get_error_hint().strip("'[]") if error.param else "more"
         return f"{path} needs {names}: {more}"
     if hasattr(error, "param") and error.param is not None:
         name = (error.param.opts or ["a word"])[0]
         name = name if name.startswith("-") else error.param.metavar or name.upper()
-        return f"{name}: {_plain(error.message)} ({more})"
+        return f"{name}: {_simplify_message(error.message)} ({more})"
     if commands and error.message.startswith("No such command"):
         typed = error.message.split("'")[1] if "'" in error.message else ""
-        if typed in elsewhere:
-            return f"{path} has no command {typed!r}: did you mean `{elsewhere[typed]}`?"
+        if typed in suggestions:
+            return f"{path} has no command {typed!r}: did you mean `{suggestions[typed]}`?"
         near = difflib.get_close_matches(typed, commands, n=1)
-        return f"{path} has no command {typed!r}{_meant(near, more)}"
+        return f"{path} has no command {typed!r}{_suggestion(near, more)}"
     if error.message.startswith("Got unexpected extra"):
         extra = error.message.rpartition("(")[2].rstrip(")")
         if path.endswith((" up", " serve", " node")) and any(map(os.path.isdir, extra.split())):
@@ -50,16 +50,16 @@ def sentence_of(error: Any, elsewhere: dict[str, str]) -> str:
         return (
             f"{path} got the unexpected argument {extra!r}. Quote names that contain spaces; {more}"
         )
-    return f"{_plain(error.message)} ({more})"
+    return f"{_simplify_message(error.message)} ({more})"
 
 
-def _meant(near: Sequence[str], more: str) -> str:
+def _suggestion(near: Sequence[str], more: str) -> str:
     return f": did you mean {near[0]}?" if near else f": {more}"
 
 
-def _plain(message: str) -> str:
+def _simplify_message(message: str) -> str:
     message = " ".join(message.split()).rstrip(".")
-    for kind, words in _KINDS.items():
+    for kind, description in _KINDS.items():
         if f"a valid {kind}" in message:
-            return f"must be {words}"
+            return f"must be {description}"
     return message

@@ -31,7 +31,7 @@ class Credentials:
     secret_key: Secret
 
 
-def credentials_from(environ: Mapping[str, str]) -> Credentials | None:
+def credentials_from_environment(environ: Mapping[str, str]) -> Credentials | None:
     """Return root's credentials from the environment, or None if they are not set.
 
     Raises ConfigError if they are invalid, or if there is an unknown `OSTRAKA_` variable.
@@ -42,10 +42,10 @@ def credentials_from(environ: Mapping[str, str]) -> Credentials | None:
         return None
     if access_key is None or secret_key is None:
         raise ConfigError(f"{ROOT_ACCESS_KEY} and {ROOT_SECRET_KEY} must be set together")
-    return checked_credentials(access_key, secret_key)
+    return validate_credentials(access_key, secret_key)
 
 
-def checked_credentials(access_key: object, secret_key: object) -> Credentials:
+def validate_credentials(access_key: object, secret_key: object) -> Credentials:
     """Validate root's key pair. Raises ConfigError if requests could not be signed with it."""
     if not isinstance(access_key, str) or not isinstance(secret_key, str):
         raise ConfigError("the access key and the secret key must be strings")

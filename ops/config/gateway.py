@@ -110,15 +110,15 @@ def own_url(bind: str, port: int, *, secure: bool) -> str:
     return f"{'https' if secure else 'http'}://{format_address(host, port)}"
 
 
-def check_address(option: str, url: str) -> None:
+def check_base_url(option: str, url: str) -> None:
     """Raise ConfigError unless `url` is empty, or an HTTP(S) URL without a path or credentials."""
     try:
         parts = urlsplit(url)
-        is_one = parts.scheme in ("http", "https") and bool(parts.hostname) and parts.port != 0
-        is_one = is_one and "@" not in parts.netloc
+        is_valid = parts.scheme in ("http", "https") and bool(parts.hostname) and parts.port != 0
+        is_valid = is_valid and "@" not in parts.netloc
     except ValueError:  # the port is invalid
-        is_one = False
-    if url and (not is_one or f"{parts.scheme}://{parts.netloc}" != url.rstrip("/")):
+        is_valid = False
+    if url and (not is_valid or f"{parts.scheme}://{parts.netloc}" != url.rstrip("/")):
         raise ConfigError(f"{option} must be like https://s3.example.com, not {url!r}")
 
 
@@ -134,18 +134,18 @@ def _check_certificate(certificate: Path | None, key: Path | None) -> None:
         raise ConfigError(f"{certificate} and {key} cannot be used for TLS: {reason}") from None
 
 
-def is_webhook(place: str) -> bool:
+def is_webhook(destination: str) -> bool:
     """Return whether an `--audit-log` value is a URL rather than a file."""
-    return place.startswith(("http://", "https://"))
+    return destination.startswith(("http://", "https://"))
 
 
 def _check_webhook(url: str) -> None:
     try:
         parts = urlsplit(url)
-        is_one = bool(parts.hostname) and parts.port != 0 and "@" not in parts.netloc
+        is_valid = bool(parts.hostname) and parts.port != 0 and "@" not in parts.netloc
     except ValueError:  # the port is invalid
-        is_one = False
-    if not is_one or not url.isascii() or not url.isprintable() or " " in url:
+        is_valid = False
+    if not is_valid or not url.isascii() or not url.isprintable() or " " in url:
         raise ConfigError(
             "--audit-log must be a file, or a URL like https://logs.example.com/ostraka"
         )

@@ -12,7 +12,7 @@ from ops.runtime.mounts import is_mount_point, unescape
 
 ENTRIES_MAX = 10_000
 """The maximum number of directory entries to search for a similar name."""
-FILESYSTEMS = Path("/etc/fstab")
+FSTAB = Path("/etc/fstab")
 _RANGE = re.compile(r"\{(\d{1,6})\.{2,3}(\d{1,6})\}")
 _NO_RANGE = re.compile(r"\{[^{}]*\.\.[^{}]*\}")
 
@@ -44,50 +44,50 @@ def expand_ranges(path: str, count_max: int) -> list[str]:
     ]
 
 
-def is_slip(typed: str, meant: str) -> bool:
+def is_typo(typed: str, intended: str) -> bool:
     """Return whether the names differ only in case, by one missing or extra letter, or by two
     swapped letters.
 
     A difference in digits is not a typo: `store1` and `store2` are two stores.
     """
-    if typed == meant:
+    if typed == intended:
         return False
-    if typed.lower() == meant.lower():
+    if typed.lower() == intended.lower():
         return True
-    shorter, longer = sorted((typed, meant), key=len)
+    shorter, longer = sorted((typed, intended), key=len)
     if len(longer) - len(shorter) == 1:
         return any(
             shorter == longer[:at] + longer[at + 1 :] and longer[at].isalpha()
             for at in range(len(longer))
         )
     return len(longer) == len(shorter) and any(
-        typed == meant[:at] + meant[at + 1] + meant[at] + meant[at + 2 :]
-        and meant[at : at + 2].isalpha()
-        for at in range(len(meant) - 1)
+        typed == intended[:at] + intended[at + 1] + intended[at] + intended[at + 2 :]
+        and intended[at : at + 2].isalpha()
+        for at in range(len(intended) - 1)
     )
 
 
-def neighbour_meant(path: Path, marker: str) -> Path | None:
+def find_similar_directory(path: Path, marker: str) -> Path | None:
     """If `path` does not exist, return a directory that contains `marker` and differs from it by
     one typo.
     """
-    there = next((parent for parent in path.parents if parent.is_dir()), None)
-    if there is None or path.exists():
+    ancestor = next((parent for parent in path.parents if parent.is_dir()), None)
+    if ancestor is None or path.exists():
         return None
-    missing, *rest = path.relative_to(there).parts
+    missing, *rest = path.relative_to(ancestor).parts
     try:
-        with os.scandir(there) as entries:
+        with os.scandir(ancestor) as entries:
             names = [entry.name for entry in itertools.islice(entries, ENTRIES_MAX)]
     except OSError:
         return None
     for name in sorted(names):
-        meant = there.joinpath(name, *rest)
-        if is_slip(missing, name) and (meant / marker).is_file():
-            return meant
+        intended = ancestor.joinpath(name, *rest)
+        if is_typo(missing, name) and (intended / marker).is_file():
+            return intended
     return None
 
 
-def missing_mount(path: Path, filesystems: Path = FILESYSTEMS) -> str | None:
+def find_missing_mount(path: Path, filesystems: Path = FSTAB) -> str | None:
     """Return a mount point at or above `path` that is listed in fstab but not mounted, or None."""
     wanted = Path(os.path.realpath(path))
     for point in _mount_points(filesystems):

@@ -126,7 +126,7 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
         """Return the path of the RPC socket on which a worker reports its metrics."""
         return f"{self.run}/worker-{number}.sock"
 
-    def door_socket(self, number: int) -> str:
+    def handoff_socket(self, number: int) -> str:
         """Return the path of the socket on which a worker receives connections from other
         workers.
         """

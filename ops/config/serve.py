@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from ops.config.errors import ConfigError
-from ops.config.gateway import GatewayConfig, check_address, check_ports
+from ops.config.gateway import GatewayConfig, check_base_url, check_ports
 from ops.config.mistyped_paths import expand_ranges
 from ops.config.sign_in_settings import SignInSettings
 from placement.schemes import Scheme, default_scheme
@@ -32,7 +32,7 @@ class DriveSetting:
     slot: int = field(default=-1, compare=False)
 
 
-def numbered(drives: Iterable[DriveSetting], first: int = 0) -> tuple[DriveSetting, ...]:
+def assign_slots(drives: Iterable[DriveSetting], first: int = 0) -> tuple[DriveSetting, ...]:
     """Return the drives with consecutive slots, starting at `first`."""
     return tuple(replace(drive, slot=slot) for slot, drive in enumerate(drives, first))
 
@@ -65,18 +65,20 @@ class ServeConfig:
             check_ports(self.gateway.ports | {"--console-port": self.console_port})
         elif self.sign_in is not None:
             raise ConfigError("--sign-in needs the web console. Enable it with --console-port")
-        check_address("--public-endpoint", self.public_endpoint)
+        check_base_url("--public-endpoint", self.public_endpoint)
 
 
-def scheme_for(asked: Scheme | None, drives: int) -> Scheme:
+def choose_scheme(requested: Scheme | None, drives: int) -> Scheme:
     """Return the requested scheme, or the default for this many drives. Raises ConfigError if it is
     too wide.
     """
-    if asked is None:
+    if requested is None:
         return default_scheme(drives)
-    if asked.width > drives:
-        raise ConfigError(f"scheme {asked} needs {asked.width} drives, but there are only {drives}")
-    return asked
+    if requested.width > drives:
+        raise ConfigError(
+            f"scheme {requested} needs {requested.width} drives, but there are only {drives}"
+        )
+    return requested
 
 
 def drive_settings(
@@ -99,10 +101,10 @@ def drive_settings(
         return ()
     if not 1 <= count <= DRIVES_MAX:
         raise ConfigError(f"--drives must be between 1 and {DRIVES_MAX}, not {count}")
-    return own_folders(directory, count)
+    return default_drives(directory, count)
 
 
-def own_folders(directory: Path, count: int) -> tuple[DriveSetting, ...]:
+def default_drives(directory: Path, count: int) -> tuple[DriveSetting, ...]:
     """Return the drives DIR/drive1 to DIR/driveN, which are initialized again if they are found
     empty.
     """

@@ -18,7 +18,7 @@ import msgspec
 from gateway.domain.identity.iam import PROVIDER_URL, role_in_arn
 from gateway.http_client.client import is_loopback_http
 from ops.config.errors import ConfigError
-from ops.config.gateway import check_address
+from ops.config.gateway import check_base_url
 from ops.config.sign_in_settings import DEFAULT_SCOPES, SignInSettings
 
 _SCOPE: Final = re.compile(r"[!#-\[\]-~]+")
@@ -41,42 +41,44 @@ def read_sign_in_file(path: Path | None) -> SignInSettings | None:
         return None
     option = f"--sign-in {path}"
     try:
-        found = msgspec.json.decode(path.read_bytes(), type=_SignInFile)
+        content = msgspec.json.decode(path.read_bytes(), type=_SignInFile)
     except (OSError, msgspec.MsgspecError) as error:
         raise ConfigError(f"{option}: {error}") from error
-    check_address(f"{option}: console_url", found.console_url)
-    if not PROVIDER_URL.fullmatch(found.issuer):
+    check_base_url(f"{option}: console_url", content.console_url)
+    if not PROVIDER_URL.fullmatch(content.issuer):
         raise ConfigError(f"{option}: issuer must be like https://login.example.com/realms/main")
-    for name, url in (("issuer", found.issuer), ("console_url", found.console_url)):
+    for name, url in (("issuer", content.issuer), ("console_url", content.console_url)):
         parts = urlsplit(url)
         if parts.scheme != "https" and not is_loopback_http(parts):
             raise ConfigError(
                 f"{option}: {name} must begin with https, unless its host is this machine"
             )
-    if not found.client_id or not found.client_id.isprintable():
+    if not content.client_id or not content.client_id.isprintable():
         raise ConfigError(
             f"{option}: client_id must be the ID under which the console is registered at the "
             "provider"
         )
-    for role in found.roles:
+    for role in content.roles:
         if role_in_arn(role) is None:
             raise ConfigError(f"{option}: {role!r} is not the ARN of a role")
-    if not found.roles:
+    if not content.roles:
         raise ConfigError(f"{option}: roles must list at least one role that trusts the provider")
-    if "openid" not in found.scopes or not all(map(_SCOPE.fullmatch, found.scopes)):
+    if "openid" not in content.scopes or not all(map(_SCOPE.fullmatch, content.scopes)):
         raise ConfigError(
             f'{option}: scopes must include "openid" and have one scope in each string.'
             ' Example: ["openid", "profile", "email", "groups"]'
         )
-    secret = path.absolute().parent / found.client_secret_file if found.client_secret_file else None
+    secret = (
+        path.absolute().parent / content.client_secret_file if content.client_secret_file else None
+    )
     if secret is not None and not secret.is_file():
         raise ConfigError(f"{option}: {secret} is not a file")
     return SignInSettings(
-        found.name or urlsplit(found.issuer).hostname or "",
-        found.issuer,
-        found.client_id,
-        found.console_url.rstrip("/"),
-        found.roles,
+        content.name or urlsplit(content.issuer).hostname or "",
+        content.issuer,
+        content.client_id,
+        content.console_url.rstrip("/"),
+        content.roles,
         str(secret or ""),
-        found.scopes,
+        content.scopes,
     )

@@ -28,33 +28,36 @@ def read_vault_file(path: Path | None) -> VaultSettings | None:
     if path is None:
         return None
     try:
-        found = msgspec.json.decode(path.read_bytes(), type=_VaultFile)
+        content = msgspec.json.decode(path.read_bytes(), type=_VaultFile)
     except (OSError, msgspec.MsgspecError) as error:
         raise ConfigError(f"--vault {path}: {error}") from error
     try:
-        parts = urlsplit(found.url)
+        parts = urlsplit(content.url)
         host = parts.hostname or ""
     except ValueError as error:
         raise ConfigError(f"--vault {path}: {error}") from error
     if parts.scheme not in ("http", "https") or not host:
-        raise ConfigError(f"--vault {path}: {found.url!r} is not an http or https address")
+        raise ConfigError(f"--vault {path}: {content.url!r} is not an http or https address")
     if parts.scheme == "http" and not is_loopback_http(parts):
         raise ConfigError(
             f"--vault {path}: url must use https unless Vault runs on this machine, because it "
             "carries data keys"
         )
-    if not found.mount.strip("/"):
+    if not content.mount.strip("/"):
         raise ConfigError(f"--vault {path}: mount must not be empty")
-    folder = path.absolute().parent
-    token, ca = folder / found.token_file, folder / found.ca_file if found.ca_file else None
+    directory = path.absolute().parent
+    token, ca = (
+        directory / content.token_file,
+        directory / content.ca_file if content.ca_file else None,
+    )
     for file in (token, ca):
         if file is not None and not file.is_file():
             raise ConfigError(f"--vault {path}: {file} is not a file")
     return VaultSettings(
-        found.url,
+        content.url,
         str(token),
-        found.mount,
-        found.namespace,
+        content.mount,
+        content.namespace,
         str(ca or ""),
-        found.default_key,
+        content.default_key,
     )

@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-_ALWAYS: Final = (
+_CA_VALIDITY: Final = (
     datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC),
     datetime.datetime(9999, 12, 31, 23, 59, 59, tzinfo=datetime.UTC),
 )
@@ -23,9 +23,9 @@ _ALWAYS: Final = (
 wrong.
 """
 LIFETIME_SECONDS = 90 * 86_400.0
-RENEWED_SHARE = 1 / 3
+RENEWAL_FRACTION = 1 / 3
 """A certificate is renewed after this fraction of its lifetime."""
-_EARLIER_SECONDS = 3600.0
+_BACKDATE_SECONDS = 3600.0
 """Certificates are backdated by this much, because another machine's clock may be behind."""
 _PEM = serialization.Encoding.PEM
 
@@ -37,10 +37,10 @@ def new_key() -> bytes:
     )
 
 
-def new_authority(key: bytes) -> bytes:
+def new_ca(key: bytes) -> bytes:
     """Create a self-signed CA certificate for `key`, in PEM format."""
-    private = _private(key)
-    name = _named("Ostraka cluster")
+    private = _load_private_key(key)
+    name = _common_name("Ostraka cluster")
     usage = x509.KeyUsage(
         digital_signature=False,
         content_commitment=False,
@@ -52,18 +52,18 @@ def new_authority(key: bytes) -> bytes:
         encipher_only=False,
         decipher_only=False,
     )
-    made = (
-        _builder(name, name, private, _ALWAYS)
+    certificate = (
+        _builder(name, name, private, _CA_VALIDITY)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(usage, critical=True)
         .sign(private, hashes.SHA256())
     )
-    return made.public_bytes(_PEM)
+    return certificate.public_bytes(_PEM)
 
 
 def new_certificate(
-    authority: bytes,
-    authority_key: bytes,
+    ca_certificate: bytes,
+    ca_key: bytes,
     key: bytes,
     name: str,
     address: str,
@@ -74,41 +74,41 @@ def new_certificate(
     """Issue a machine's certificate in PEM format. It is valid for both TLS servers and TLS
     clients.
     """
-    signer, private = x509.load_pem_x509_certificate(authority), _private(key)
+    signer, private = x509.load_pem_x509_certificate(ca_certificate), _load_private_key(key)
     hosts = ("127.0.0.1", address, name) if for_loopback else (address, name)
     names = [_general_name(text) for text in dict.fromkeys(hosts)]
     usage = x509.ExtendedKeyUsage(
         [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
     )
     issuer = x509.AuthorityKeyIdentifier.from_issuer_public_key(
-        _private(authority_key).public_key()
+        _load_private_key(ca_key).public_key()
     )
     now = datetime.datetime.fromtimestamp(now_ns / 1e9, datetime.UTC)
     valid = (
-        now - datetime.timedelta(seconds=_EARLIER_SECONDS),
+        now - datetime.timedelta(seconds=_BACKDATE_SECONDS),
         now + datetime.timedelta(seconds=LIFETIME_SECONDS),
     )
-    made = (
-        _builder(_named(name), signer.subject, private, valid)
+    certificate = (
+        _builder(_common_name(name), signer.subject, private, valid)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(issuer, critical=False)
         .add_extension(x509.SubjectAlternativeName(names), critical=False)
         .add_extension(usage, critical=False)
-        .sign(_private(authority_key), hashes.SHA256())
+        .sign(_load_private_key(ca_key), hashes.SHA256())
     )
-    return made.public_bytes(_PEM)
+    return certificate.public_bytes(_PEM)
 
 
-def fingerprint(authority: bytes) -> bytes:
+def fingerprint(ca_certificate: bytes) -> bytes:
     """Return the SHA-256 fingerprint of a PEM certificate. Raises ValueError if it is malformed."""
-    return x509.load_pem_x509_certificate(authority).fingerprint(hashes.SHA256())
+    return x509.load_pem_x509_certificate(ca_certificate).fingerprint(hashes.SHA256())
 
 
-def verify_issuer(certificate: bytes, authority: bytes) -> None:
+def verify_issuer(certificate: bytes, ca_certificate: bytes) -> None:
     """Raise ValueError unless the certificate is intact and signed by the CA."""
     der = _decode_pem(certificate, b"CERTIFICATE")
     try:
-        signer = x509.load_pem_x509_certificate(authority)
+        signer = x509.load_pem_x509_certificate(ca_certificate)
         loaded = x509.load_der_x509_certificate(der)
         loaded.verify_directly_issued_by(signer)
         _verify_bit_string(der, loaded.signature)
@@ -148,18 +148,18 @@ def _verify_bit_string(der: bytes, content: bytes) -> None:
         raise ValueError("a bit string is damaged")
 
 
-def is_due(certificate: bytes, now_ns: int) -> bool:
+def needs_renewal(certificate: bytes, now_ns: int) -> bool:
     """Return whether the certificate should be renewed.
 
     This includes a certificate that is not valid yet, because it was issued while the clock was
     ahead.
     """
-    found = x509.load_pem_x509_certificate(certificate)
-    life = (found.not_valid_after_utc - found.not_valid_before_utc).total_seconds()
-    life -= _EARLIER_SECONDS
-    left = found.not_valid_after_utc.timestamp() - now_ns / 1e9
-    is_of_future = found.not_valid_before_utc.timestamp() > now_ns / 1e9
-    return is_of_future or left < life * (1 - RENEWED_SHARE)
+    parsed = x509.load_pem_x509_certificate(certificate)
+    life = (parsed.not_valid_after_utc - parsed.not_valid_before_utc).total_seconds()
+    life -= _BACKDATE_SECONDS
+    left = parsed.not_valid_after_utc.timestamp() - now_ns / 1e9
+    is_not_yet_valid = parsed.not_valid_before_utc.timestamp() > now_ns / 1e9
+    return is_not_yet_valid or left < life * (1 - RENEWAL_FRACTION)
 
 
 def is_for_address(certificate: bytes, address: str) -> bool:
@@ -196,11 +196,11 @@ def _builder(
     )
 
 
-def _named(name: str) -> x509.Name:
+def _common_name(name: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name[:64])])
 
 
-def _private(key: bytes) -> ec.EllipticCurvePrivateKey:
+def _load_private_key(key: bytes) -> ec.EllipticCurvePrivateKey:
     private = serialization.load_pem_private_key(key, None)
     assert isinstance(private, ec.EllipticCurvePrivateKey)
     return private

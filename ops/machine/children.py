@@ -19,10 +19,10 @@ from urllib.parse import urlsplit
 from ops.config.environment import ROOT_ACCESS_KEY, ROOT_SECRET_KEY
 from ops.config.errors import ConfigError
 from ops.machine.agent import run_agent
-from ops.machine.directory import MachineFolder, MachineSettings, MachineState
+from ops.machine.directory import MachineDirectory, MachineSettings, MachineState
 from ops.machine.etcd.runner import run_member
 from ops.machine.file_repair import FileWatch
-from ops.machine.peers import NOT_FOUND
+from ops.machine.peers import ETCD_UNREACHABLE_MESSAGE
 from ops.processes.gateway_command import run_gateway
 from ops.processes.node.process import NodeOptions, absolute_drives, run_node, server_tls
 from ops.processes.output import print_error
@@ -43,16 +43,16 @@ _Program = Callable[[SupervisorLink], int]
 class Machine:
     """Runs the processes that one machine of a cluster needs, under a supervisor."""
 
-    def __init__(self, folder: MachineFolder, settings: MachineSettings) -> None:
-        self._folder = folder
+    def __init__(self, directory: MachineDirectory, settings: MachineSettings) -> None:
+        self._directory = directory
         self._settings = settings
         self._supervisor = Supervisor((), print_error)
         self._stderr_fd = 2
         """The descriptor that the children get as their standard error."""
-        self._state = folder.state()
-        self._state_seen: object = None
-        self._files = FileWatch(folder, print_error)
-        self._tells_at = time.monotonic() + _ETCD_WARNING_SECONDS
+        self._state = directory.state()
+        self._state_stamp: object = None
+        self._files = FileWatch(directory, print_error)
+        self._warn_at = time.monotonic() + _ETCD_WARNING_SECONDS
         """The time at which to warn that no etcd member accepts connections."""
         self._advice = ""
         """The last message that was printed about missing etcd data."""
@@ -67,27 +67,29 @@ class Machine:
         if sys.stderr.isatty():
             # A terminal shows only the important messages. A service's journal gets everything.
             self._stderr_fd = os.open(
-                self._folder.log, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600
+                self._directory.log, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600
             )
         try:
-            while not supervisor.is_stopping and not self._folder.has_left():
-                supervisor.set_children([self._child(*entry) for entry in self._wanted().items()])
+            while not supervisor.is_stopping and not self._directory.has_left():
+                supervisor.set_children(
+                    [self._child(*entry) for entry in self._wanted_programs().items()]
+                )
                 supervisor.check_children()
                 supervisor.wait(POLL_SECONDS)
         finally:
             notify(STOPPING)
             supervisor.stop()
 
-    def _wanted(self) -> dict[str, _Program]:
+    def _wanted_programs(self) -> dict[str, _Program]:
         """Return the programs that should be running now, by name and in start order."""
-        folder, settings, state = self._folder, self._settings, self._newest_state()
+        directory, settings, state = self._directory, self._settings, self._newest_state()
         wanted: dict[str, _Program] = {}
         if self._has_member(state):
-            wanted["etcd"] = lambda _: run_member(folder, settings, state)
+            wanted["etcd"] = lambda _: run_member(directory, settings, state)
         if not self._supervisor.has_child("node") and not self._etcd_listens():
-            if time.monotonic() > self._tells_at:
-                self._tells_at = math.inf
-                print_error(NOT_FOUND)
+            if time.monotonic() > self._warn_at:
+                self._warn_at = math.inf
+                print_error(ETCD_UNREACHABLE_MESSAGE)
             return wanted  # the other processes would only log that they are waiting for etcd
         wanted |= {"agent": self._run_agent, "node": self._run_node}
         if state.mapped:
@@ -118,25 +120,25 @@ class Machine:
         )
 
     def _run_agent(self, link: SupervisorLink) -> int:
-        return run_cluster_process("agent", partial(run_agent, self._folder), link.heartbeat)
+        return run_cluster_process("agent", partial(run_agent, self._directory), link.heartbeat)
 
     def _run_node(self, link: SupervisorLink) -> int:
-        folder, settings = self._folder, self._settings
+        directory, settings = self._directory, self._settings
         _discard_stdout()
         try:
             drives = absolute_drives(settings.drives)
         except ValueError as error:
             raise ConfigError(str(error)) from error
-        health_port = settings.inner_port("node health")
+        health_port = settings.internal_port("node health")
         options = NodeOptions(
-            cluster=folder.cluster_settings(),
+            cluster=directory.cluster_settings(),
             drives=drives,
             listen_host=settings.bind,
-            listen_port=settings.inner_port("node"),
+            listen_port=settings.internal_port("node"),
             advertise_host=settings.address,
             host=settings.name,
             zone=settings.zone,
-            tls=server_tls(folder.certificate, folder.key),
+            tls=server_tls(directory.certificate, directory.key),
             admin_listener=open_port(settings.bind, health_port, "--cluster-port"),
         )
         return run_cluster_process("node", partial(run_node, options), link.heartbeat)
@@ -147,25 +149,25 @@ class Machine:
         if "-" not in (s3.access_log, s3.audit_log):
             _discard_stdout()
         config = s3.to_config(settings.bind, settings.port, settings.admin_port)
-        return run_gateway(self._folder.cluster_settings(), config)
+        return run_gateway(self._directory.cluster_settings(), config)
 
     def _run_keeper(self, link: SupervisorLink) -> int:
         # Imported in the child, so that the other processes do not load the background jobs.
         from ops.processes.keeper_command import keeper_options, run_cluster_keeper
 
-        settings, cluster = self._settings, self._folder.cluster_settings()
+        settings, cluster = self._settings, self._directory.cluster_settings()
         if settings.s3.audit_log != "-":
             _discard_stdout()
-        port = settings.inner_port("keeper")
+        port = settings.internal_port("keeper")
         options = keeper_options(cluster, settings.s3, settings.bind, port, settings.grace)
         return run_cluster_process("keeper", partial(run_cluster_keeper, options), link.heartbeat)
 
     def _newest_state(self) -> MachineState:
-        seen = self._folder.state_stamp()
-        self._files.check(now=seen != self._state_seen)
-        if seen != self._state_seen:
+        stamp = self._directory.state_stamp()
+        self._files.check(now=stamp != self._state_stamp)
+        if stamp != self._state_stamp:
             with contextlib.suppress(ConfigError):  # damaged; the next check repairs or reports it
-                self._state, self._state_seen = self._folder.state(), seen
+                self._state, self._state_stamp = self._directory.state(), stamp
         return self._state
 
     def _has_member(self, state: MachineState) -> bool:
@@ -174,7 +176,7 @@ class Machine:
         A member that has lost its data is not started. If it is still running it may continue,
         because it still has the data open and the other members may need its vote.
         """
-        if state.etcd is None or self._folder.has_member(state):
+        if state.etcd is None or self._directory.has_member(state):
             self._advice = ""
             return state.etcd is not None
         runs = self._supervisor.is_running("etcd")
@@ -184,30 +186,30 @@ class Machine:
         return runs
 
     def _advice_without_data(self, *, runs: bool) -> str:
-        folder = self._folder
-        is_alone = folder.endpoints.read_text().split() == [self._settings.etcd_url()]
+        directory = self._directory
+        is_alone = directory.endpoints.read_text().split() == [self._settings.etcd_url()]
         if is_alone:
-            self._tells_at = math.inf  # there is no other member to wait for
-        if advice := folder.unmounted_etcd():
+            self._warn_at = math.inf  # there is no other member to wait for
+        if advice := directory.etcd_mount_error():
             return advice
-        gone = f"etcd's data is missing from {folder.etcd_data}"
+        problem = f"etcd's data is missing from {directory.etcd_data}"
         if not is_alone:
-            return f"{gone}; copying it from the other members"
+            return f"{problem}; copying it from the other members"
         if runs:
             return (
-                f"{gone}, and no other machine has a copy. It can be saved only while etcd is "
+                f"{problem}, and no other machine has a copy. It can be saved only while etcd is "
                 "running: run `ostraka admin backup create FILE` now, before you stop this "
                 "machine"
             )
         return (
-            f"{gone}, and no other machine has a copy. Put it back or mount its disk, and the "
-            f"machine continues. Otherwise stop this machine, move {folder.path} away and run "
+            f"{problem}, and no other machine has a copy. Put it back or mount its disk, and the "
+            f"machine continues. Otherwise stop this machine, move {directory.path} away and run "
             "`ostraka up --restore FILE --drive …` with the same drives. FILE is a backup, or "
-            f"the {folder.cluster_key.name} that was in {folder.path}"
+            f"the {directory.cluster_key.name} that was in {directory.path}"
         )
 
     def _etcd_listens(self) -> bool:
-        for url in self._folder.endpoints.read_text().split():
+        for url in self._directory.endpoints.read_text().split():
             where = urlsplit(url)
             with contextlib.suppress(OSError):
                 socket.create_connection((where.hostname or "", where.port or 0), 0.2).close()

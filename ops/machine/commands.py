@@ -4,12 +4,12 @@ import contextlib
 from ipaddress import ip_address
 from pathlib import Path
 
-from ops.machine.directory import MachineFolder, MachineSettings, MachineState
+from ops.machine.directory import MachineDirectory, MachineSettings, MachineState
 from placement.rpc.handshake import format_address
 
 
 def etcd_command(
-    folder: MachineFolder,
+    directory: MachineDirectory,
     settings: MachineSettings,
     state: MachineState,
     *,
@@ -21,7 +21,7 @@ def etcd_command(
     assert state.etcd is not None
     options = {
         "name": settings.name,
-        "data-dir": folder.etcd_data,
+        "data-dir": directory.etcd_data,
         "advertise-client-urls": settings.etcd_url(),
         "initial-advertise-peer-urls": settings.etcd_url("etcd peers"),
         "listen-client-urls": _listen_url(settings, "etcd"),
@@ -34,16 +34,16 @@ def etcd_command(
     for prefix in ("", "peer-"):
         options |= {
             f"{prefix}client-cert-auth": "true",
-            f"{prefix}trusted-ca-file": folder.authority,
-            f"{prefix}cert-file": folder.certificate,
-            f"{prefix}key-file": folder.key,
+            f"{prefix}trusted-ca-file": directory.ca_certificate,
+            f"{prefix}cert-file": directory.certificate,
+            f"{prefix}key-file": directory.key,
         }
-    options["cert-file"] = client_port_certificate or folder.certificate
+    options["cert-file"] = client_port_certificate or directory.certificate
     return [settings.etcd_program, *(f"--{name}={value}" for name, value in options.items())]
 
 
 def _listen_url(settings: MachineSettings, purpose: str) -> str:
-    return f"https://{format_address(etcd_host(settings), settings.inner_port(purpose))}"
+    return f"https://{format_address(etcd_host(settings), settings.internal_port(purpose))}"
 
 
 def etcd_host(settings: MachineSettings) -> str:

@@ -27,7 +27,7 @@ import msgspec
 
 from ops.config.cluster_ports import PORTS
 from ops.config.errors import ConfigError
-from ops.config.mistyped_paths import FILESYSTEMS, missing_mount
+from ops.config.mistyped_paths import FSTAB, find_missing_mount
 from ops.config.port_options import S3Options
 from ops.config.process_settings import ClusterSettings
 from ops.machine.checked_json import decode_checked, encode_checked
@@ -71,16 +71,16 @@ class MachineSettings(msgspec.Struct, frozen=True, kw_only=True):
         scheme = "https" if self.s3.tls_cert else "http"
         return f"{scheme}://{format_address(host, self.port)}"
 
-    def inner_port(self, purpose: str) -> int:
+    def internal_port(self, purpose: str) -> int:
         """Return the number of the cluster-internal port for `purpose`, which is one of `PORTS`."""
         return self.cluster_port + PORTS.index(purpose)
 
     def etcd_url(self, purpose: str = "etcd") -> str:
         """Return the client URL of this machine's etcd member, or its peer URL for "etcd peers"."""
-        return f"https://{format_address(self.address, self.inner_port(purpose))}"
+        return f"https://{format_address(self.address, self.internal_port(purpose))}"
 
 
-class EtcdStart(msgspec.Struct, frozen=True, kw_only=True):
+class EtcdBootstrap(msgspec.Struct, frozen=True, kw_only=True):
     """The `--initial-cluster-state` and `--initial-cluster` values for an etcd member's first
     start.
     """
@@ -96,7 +96,7 @@ class MachineState(msgspec.Struct, frozen=True, kw_only=True):
     member.
     """
 
-    etcd: EtcdStart | None = None
+    etcd: EtcdBootstrap | None = None
     mapped: bool = False
     """Whether the cluster has a map, which the gateway and the keeper need."""
     placed: list[str] = []
@@ -118,13 +118,13 @@ class EndpointsCopy(msgspec.Struct, frozen=True, kw_only=True):
     previous: list[str] = []
 
 
-class MachineFolder:
+class MachineDirectory:
     """Reads and writes the files in the `--dir` directory of `ostraka up`."""
 
     def __init__(self, path: Path) -> None:
         self.path = path.absolute()
-        self.authority = self.path / "tls" / "ca.crt"
-        self.authority_key = self.path / "tls" / "ca.key"
+        self.ca_certificate = self.path / "tls" / "ca.crt"
+        self.ca_key = self.path / "tls" / "ca.key"
         self.certificate = self.path / "tls" / "tls.crt"
         self.key = self.path / "tls" / "tls.key"
         self.cluster_key = self.path / "cluster.key"
@@ -141,14 +141,14 @@ class MachineFolder:
         self.state_file = self.path / "state.json"
         self.left_mark = self.path / "left"
 
-    def make(self) -> None:
+    def create(self) -> None:
         """Create the directory. Its subdirectories are accessible only to the owner. Raises
         ConfigError.
         """
         try:
             self.path.mkdir(parents=True, exist_ok=True)
-            for folder in (self.authority.parent, self.etcd_data, self.invitations):
-                folder.mkdir(mode=0o700, exist_ok=True)
+            for subdirectory in (self.ca_certificate.parent, self.etcd_data, self.invitations):
+                subdirectory.mkdir(mode=0o700, exist_ok=True)
         except OSError as error:
             raise ConfigError(
                 f"{self.path} cannot be used: {error.strerror}. Choose another directory with --dir"
@@ -183,7 +183,7 @@ class MachineFolder:
         """
         return _read_settings(self.settings_file)
 
-    def planned(self) -> MachineSettings | None:
+    def planned_settings(self) -> MachineSettings | None:
         """Read the settings of an unfinished conversion from `serve`, or return None. Raises
         ConfigError.
         """
@@ -199,20 +199,20 @@ class MachineFolder:
         if settings is not None and settings.address == address:
             self.write_settings(msgspec.structs.replace(settings, former_addresses=[]))
 
-    def plan(self, settings: MachineSettings) -> None:
+    def plan_conversion(self, settings: MachineSettings) -> None:
         """Record durably that the `serve` store in this directory is to become a machine with these
         settings.
         """
         write_durably(self._planned, encode_checked(settings))
 
-    def carry_out(self) -> None:
+    def finish_conversion(self) -> None:
         """Complete the conversion from `serve` by making the planned settings the machine's
         settings.
         """
         self._planned.rename(self.settings_file)
         flush_directory(self.path)
 
-    def drop_plan(self) -> None:
+    def cancel_conversion(self) -> None:
         """Cancel the conversion, so that the directory remains a `serve` store."""
         self._planned.unlink()
         flush_directory(self.path)
@@ -238,30 +238,30 @@ class MachineFolder:
         """
         return state.etcd is not None and (not state.etcd.has_run or self.has_etcd_data())
 
-    def put_etcd_aside(self, now_ns: int) -> None:
+    def archive_etcd_data(self, now_ns: int) -> None:
         """Move the member's data aside, so that the next member starts empty. It is kept as a last
         resort.
         """
         with contextlib.suppress(FileNotFoundError):
             self._member_data.rename(self.etcd_data / f"removed-{now_ns // 10**9}")
 
-    def drop_former_etcd(self) -> None:
+    def delete_archived_etcd_data(self) -> None:
         """Delete the etcd data that was moved aside."""
         beside = self.path.glob("etcd.removed-*")  # the location in earlier releases
         for former in (*self.etcd_data.glob("removed-*"), *beside):
             shutil.rmtree(former, ignore_errors=True)
 
-    def unmounted_etcd(self) -> str:
+    def etcd_mount_error(self) -> str:
         """Return an error message if the disk for etcd's data is not mounted, or "" if it is."""
-        point = missing_mount(self.etcd_data)
+        point = find_missing_mount(self.etcd_data)
         if point is None:
             return ""
         return (
             f"{point} is not mounted, but it holds etcd's data. Run `mount {point}`, or remove it "
-            f"from {FILESYSTEMS} if that disk is permanently lost"
+            f"from {FSTAB} if that disk is permanently lost"
         )
 
-    def drop_etcd_data(self) -> None:
+    def delete_etcd_data(self) -> None:
         """Delete the etcd member's data permanently. Raises OSError."""
         if self._member_data.exists():
             shutil.rmtree(self._member_data)
@@ -280,16 +280,16 @@ class MachineFolder:
     def state_stamp(self) -> tuple[int, int] | None:
         """Return a value that changes whenever state.json is written."""
         try:
-            found = self.state_file.stat()
+            stat = self.state_file.stat()
         except OSError:
             return None
-        return found.st_ino, found.st_mtime_ns
+        return stat.st_ino, stat.st_mtime_ns
 
     def has_left(self) -> bool:
         """Return whether the machine has left its cluster, after which it never starts again."""
         return self.left_mark.exists()
 
-    def leave(self) -> None:
+    def mark_left(self) -> None:
         """Record that this machine has left its cluster."""
         write_durably(self.left_mark, b"")
 
@@ -328,9 +328,13 @@ class MachineFolder:
         from ops.store.cluster_settings import cluster_settings
 
         settings = cluster_settings(
-            [f"@{self.endpoints}"], self.authority, self.certificate, self.key, self.cluster_key
+            [f"@{self.endpoints}"],
+            self.ca_certificate,
+            self.certificate,
+            self.key,
+            self.cluster_key,
         )
-        return msgspec.structs.replace(settings, node_ca=str(self.authority))
+        return msgspec.structs.replace(settings, node_ca=str(self.ca_certificate))
 
 
 def decode_settings(data: bytes) -> MachineSettings:

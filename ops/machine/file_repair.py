@@ -22,8 +22,8 @@ from ops.machine.agent import renew_certificate
 from ops.machine.checked_json import decode_checked, encode_checked
 from ops.machine.directory import (
     EndpointsCopy,
-    EtcdStart,
-    MachineFolder,
+    EtcdBootstrap,
+    MachineDirectory,
     MachineSettings,
     MachineState,
     decode_settings,
@@ -56,24 +56,24 @@ class _RootKeys(msgspec.Struct, frozen=True):
     secret_key: str
 
 
-def repair_files(folder: MachineFolder, report: Report) -> None:
+def repair_files(directory: MachineDirectory, report: Report) -> None:
     """Repair what is damaged or missing, and update the spare copies. Do nothing where no machine is set up.
 
     Raises ConfigError for damage that cannot be repaired, and OSError.
     """
-    if folder.has_left() or not (folder.settings_file.exists() or folder.spare.exists()):
+    if directory.has_left() or not (directory.settings_file.exists() or directory.spare.exists()):
         return
     try:
-        _Repair(folder, report).run()
+        _Repair(directory, report).run()
     finally:
-        _give_to_owner(folder)
+        _chown_root_files(directory)
 
 
 class FileWatch:
     """Runs `repair_files` whenever one of the files has changed."""
 
-    def __init__(self, folder: MachineFolder, report: Report) -> None:
-        self._folder = folder
+    def __init__(self, directory: MachineDirectory, report: Report) -> None:
+        self._directory = directory
         self._report = report
         self._clock = SystemClock()
         self._check_at = 0.0
@@ -86,9 +86,9 @@ class FileWatch:
             return
         self._check_at = self._clock.monotonic() + CHECK_SECONDS
         try:
-            contents = [_read(path) for path in _files_of(self._folder)]
+            contents = [_read(path) for path in _watched_files(self._directory)]
             if contents != self._verified:
-                repair_files(self._folder, self._report)
+                repair_files(self._directory, self._report)
                 self._verified, self._problem = contents, ""
         except (ConfigError, OSError) as error:
             self._verified = []
@@ -100,49 +100,51 @@ class FileWatch:
 class _Repair:
     """Verifies and repairs each file once, in the order in which they depend on each other."""
 
-    def __init__(self, folder: MachineFolder, report: Report) -> None:
-        self._folder = folder
+    def __init__(self, directory: MachineDirectory, report: Report) -> None:
+        self._directory = directory
         self._report = report
         self._spares: dict[str, bytes] = {}
         with contextlib.suppress(ValueError):  # a damaged spare.json is rewritten below
-            self._spares = decode_checked(_read(folder.spare) or b"", _Spare).files
+            self._spares = decode_checked(_read(directory.spare) or b"", _Spare).files
         self._intact: dict[str, bytes] = {}
 
     def run(self) -> None:
-        folder = self._folder
+        directory = self._directory
         rejoin = (
-            f"Restore it from a backup. Otherwise move {folder.path} away and run `ostraka up --join TOKEN` with this"
+            f"Restore it from a backup. Otherwise move {directory.path} away and run `ostraka up --join TOKEN` with this"
             " machine's drives, or `ostraka up --restore FILE` if it is the only machine"
         )
-        settings = decode_settings(self._require(folder.settings_file, decode_settings, rejoin))
+        settings = decode_settings(self._require(directory.settings_file, decode_settings, rejoin))
         state = self._repair_state(settings)
         self._require(
-            folder.cluster_key,
+            directory.cluster_key,
             lambda key: _verify_cluster_key(key, state),
-            f"{_COPY_FROM_PEER} with `ostraka admin backup restore FILE {folder.path}`",
+            f"{_COPY_FROM_PEER} with `ostraka admin backup restore FILE {directory.path}`",
         )
-        authority = self._require(
-            folder.authority, lambda pem: certificates.verify_issuer(pem, pem), _COPY_FROM_PEER
-        )
-        self._require(
-            folder.authority_key,
-            lambda key: certificates.verify_key(key, authority),
+        ca_certificate = self._require(
+            directory.ca_certificate,
+            lambda pem: certificates.verify_issuer(pem, pem),
             _COPY_FROM_PEER,
         )
-        self._repair_certificate(settings, authority)
+        self._require(
+            directory.ca_key,
+            lambda key: certificates.verify_key(key, ca_certificate),
+            _COPY_FROM_PEER,
+        )
+        self._repair_certificate(settings, ca_certificate)
         self._repair_endpoints(settings, state)
         self._repair_credentials()
-        self._write_if_changed(folder.spare, encode_checked(_Spare(self._intact)))
+        self._write_if_changed(directory.spare, encode_checked(_Spare(self._intact)))
 
     def _recover(self, path: Path, verify: Verify) -> bytes | None:
         """Return the file's intact content, after restoring it if necessary. Return None if no copy is intact."""
-        name = str(path.relative_to(self._folder.path))
+        name = str(path.relative_to(self._directory.path))
         content = _read(path)
         if not _passes(verify, content):
             content = self._spares.get(name)
             if content is None or not _passes(verify, content):
                 return None
-            self._report(f"{_describe(path)}: restoring it from {self._folder.spare.name}")
+            self._report(f"{_describe(path)}: restoring it from {self._directory.spare.name}")
             path.parent.mkdir(mode=0o700, exist_ok=True)
             write_durably(path, content)
         assert content is not None
@@ -156,55 +158,55 @@ class _Repair:
         content = self._recover(path, verify)
         if content is None:
             raise ConfigError(
-                f"{_describe(path)}, and {self._folder.spare.name} has no intact copy. {remedy}"
+                f"{_describe(path)}, and {self._directory.spare.name} has no intact copy. {remedy}"
             )
         return content
 
     def _repair_state(self, settings: MachineSettings) -> MachineState:
-        folder = self._folder
+        directory = self._directory
         if (
-            self._recover(folder.state_file, lambda data: decode_checked(data, MachineState))
+            self._recover(directory.state_file, lambda data: decode_checked(data, MachineState))
             is None
         ):
-            self._report(f"{_describe(folder.state_file)}: reading it from the cluster again")
+            self._report(f"{_describe(directory.state_file)}: reading it from the cluster again")
             members = f"{settings.name}={settings.etcd_url('etcd peers')}"
-            member = EtcdStart(state="existing", members=members, has_run=True)
-            folder.write_state(MachineState(etcd=member if folder.has_etcd_data() else None))
-        return folder.state()
+            member = EtcdBootstrap(state="existing", members=members, has_run=True)
+            directory.write_state(MachineState(etcd=member if directory.has_etcd_data() else None))
+        return directory.state()
 
-    def _repair_certificate(self, settings: MachineSettings, authority: bytes) -> None:
-        folder = self._folder
-        certificate, key = _read(folder.certificate) or b"", _read(folder.key) or b""
+    def _repair_certificate(self, settings: MachineSettings, ca_certificate: bytes) -> None:
+        directory = self._directory
+        certificate, key = _read(directory.certificate) or b"", _read(directory.key) or b""
         try:
-            certificates.verify_issuer(certificate, authority)
+            certificates.verify_issuer(certificate, ca_certificate)
             certificates.verify_key(key, certificate)
         except ValueError:
             self._report(
-                f"{folder.certificate} or {folder.key.name} is damaged or missing: issuing a new certificate"
+                f"{directory.certificate} or {directory.key.name} is damaged or missing: issuing a new certificate"
             )
-            write_durably(folder.key, certificates.new_key())
-            folder.certificate.unlink(missing_ok=True)
-            renew_certificate(folder, settings, SystemClock().now_ns())
+            write_durably(directory.key, certificates.new_key())
+            directory.certificate.unlink(missing_ok=True)
+            renew_certificate(directory, settings, SystemClock().now_ns())
 
     def _repair_endpoints(self, settings: MachineSettings, state: MachineState) -> None:
-        folder = self._folder
-        lines = (_read(folder.endpoints) or b"").split()
+        directory = self._directory
+        lines = (_read(directory.endpoints) or b"").split()
         is_list = bool(lines) and all(map(_URL.fullmatch, lines))
         listed = [line.decode() for line in lines] if is_list else []
         try:
-            copy = decode_checked(_read(folder.endpoints_copy) or b"", EndpointsCopy)
+            copy = decode_checked(_read(directory.endpoints_copy) or b"", EndpointsCopy)
         except ValueError:
             copy = EndpointsCopy(urls=listed or _all_endpoints(settings, state))
-            self._write_if_changed(folder.endpoints_copy, encode_checked(copy))
+            self._write_if_changed(directory.endpoints_copy, encode_checked(copy))
         if not listed or listed not in (copy.urls, copy.previous):
-            self._report(f"{_describe(folder.endpoints)}: writing it again")
-            folder.write_endpoints(copy.urls)
+            self._report(f"{_describe(directory.endpoints)}: writing it again")
+            directory.write_endpoints(copy.urls)
 
     def _repair_credentials(self) -> None:
         """Restore credentials.json if it is damaged. A missing file is fine: the operator may
         delete it.
         """
-        path = self._folder.credentials
+        path = self._directory.credentials
         if (
             path.exists()
             and self._recover(path, lambda data: decode_checked(data, _RootKeys)) is None
@@ -257,18 +259,18 @@ def _read(path: Path) -> bytes | None:
         return None
 
 
-def _files_of(folder: MachineFolder) -> list[Path]:
-    files = [folder.settings_file, folder.state_file, folder.spare, folder.cluster_key]
-    files += [folder.authority, folder.authority_key, folder.certificate, folder.key]
-    return [*files, folder.endpoints, folder.endpoints_copy, folder.credentials]
+def _watched_files(directory: MachineDirectory) -> list[Path]:
+    files = [directory.settings_file, directory.state_file, directory.spare, directory.cluster_key]
+    files += [directory.ca_certificate, directory.ca_key, directory.certificate, directory.key]
+    return [*files, directory.endpoints, directory.endpoints_copy, directory.credentials]
 
 
-def _give_to_owner(folder: MachineFolder) -> None:
+def _chown_root_files(directory: MachineDirectory) -> None:
     """Keep the files that root has rewritten readable for the service's user."""
     if os.geteuid() != 0:
         return
-    owner = folder.path.stat()
-    for path in (folder.authority.parent, *_files_of(folder)):
+    owner = directory.path.stat()
+    for path in (directory.ca_certificate.parent, *_watched_files(directory)):
         with contextlib.suppress(FileNotFoundError):
             if owner.st_uid and not path.lstat().st_uid:
                 os.lchown(path, owner.st_uid, owner.st_gid)

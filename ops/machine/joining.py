@@ -18,9 +18,9 @@ from typing import Final
 import msgspec
 
 from ops.machine.certificates import fingerprint
-from ops.machine.directory import MachineFolder
+from ops.machine.directory import MachineDirectory
 from ops.machine.etcd.program import describe_mismatch
-from ops.machine.tokens import Token, TokenRefused, admit, invited
+from ops.machine.tokens import JoinToken, TokenRejected, check_token, redeem_token
 from placement.rpc.handshake import format_address
 from placement.runtime.clock import Clock, SystemClock
 from placement.runtime.tls import server_context
@@ -33,7 +33,7 @@ _CLOCK_SKEW_MINUTES_MAX: Final = 15
 _log = logging.getLogger("ostraka.machine")
 
 
-class Ask(msgspec.Struct, frozen=True, omit_defaults=True):
+class JoinRequest(msgspec.Struct, frozen=True, omit_defaults=True):
     """A machine's request to join. Without a secret, it requests only the CA certificate."""
 
     secret: bytes = b""
@@ -47,7 +47,7 @@ class Ask(msgspec.Struct, frozen=True, omit_defaults=True):
     """The version of the machine's etcd program. Earlier releases do not send it."""
 
 
-class Answer(msgspec.Struct, frozen=True, omit_defaults=True):
+class JoinResponse(msgspec.Struct, frozen=True, omit_defaults=True):
     """The response to a join request. `refused` is a permanent error, and `wait` is a reason to
     retry.
     """
@@ -67,7 +67,7 @@ class Answer(msgspec.Struct, frozen=True, omit_defaults=True):
     """The cluster's etcd version, if that is the reason for the rejection."""
 
 
-class EtcdMismatch(TokenRefused):
+class EtcdMismatch(TokenRejected):
     """The joining machine's etcd cannot run in this cluster."""
 
     def __init__(self, version: str, cluster_version: str) -> None:
@@ -75,19 +75,19 @@ class EtcdMismatch(TokenRefused):
         self.cluster_version = cluster_version
 
 
-class NotYet(Exception):
+class JoinDeferred(Exception):
     """The cluster cannot admit the machine at the moment. The request should be retried."""
 
 
-Check = Callable[[Ask], Awaitable[None]]
+JoinCheck = Callable[[JoinRequest], Awaitable[None]]
 """A function that checks whether a machine may join. It raises TokenRefused or NotYet if not."""
 
 
-class Door:
+class JoinServer:
     """The server that admits machines with a valid token, and sends them the cluster's keys."""
 
-    def __init__(self, folder: MachineFolder, clock: Clock, check: Check) -> None:
-        self._folder = folder
+    def __init__(self, directory: MachineDirectory, clock: Clock, check: JoinCheck) -> None:
+        self._directory = directory
         self._clock = clock
         self._check = check
         self._server: asyncio.Server | None = None
@@ -95,7 +95,7 @@ class Door:
 
     async def open(self, host: str, port: int) -> None:
         """Start listening for join requests. Raises OSError."""
-        context = server_context(str(self._folder.certificate), str(self._folder.key))
+        context = server_context(str(self._directory.certificate), str(self._directory.key))
         self._server = await asyncio.start_server(
             self._serve,
             host,
@@ -117,8 +117,8 @@ class Door:
                 return
             async with asyncio.timeout(TIMEOUT_SECONDS):
                 line = await reader.readline()
-                answer = await self._answer(msgspec.json.decode(line, type=Ask))
-                writer.write(msgspec.json.encode(answer) + b"\n")
+                response = await self._respond(msgspec.json.decode(line, type=JoinRequest))
+                writer.write(msgspec.json.encode(response) + b"\n")
                 await writer.drain()
         except (OSError, ValueError, TimeoutError):
             return  # the client sent an invalid request or disconnected
@@ -128,35 +128,35 @@ class Door:
             with contextlib.suppress(OSError, ValueError):
                 await writer.wait_closed()
 
-    async def _answer(self, ask: Ask) -> Answer:
-        folder, settings = self._folder, self._folder.settings()
+    async def _respond(self, request: JoinRequest) -> JoinResponse:
+        directory, settings = self._directory, self._directory.settings()
         assert settings is not None
-        authority = folder.authority.read_bytes()
-        if not ask.secret:
-            return Answer(authority=authority, now_ns=self._clock.now_ns())
+        ca_certificate = directory.ca_certificate.read_bytes()
+        if not request.secret:
+            return JoinResponse(authority=ca_certificate, now_ns=self._clock.now_ns())
         try:
-            machine = f"{ask.name} ({ask.address})"
-            invited(folder.invitations, ask.secret, machine, self._clock.now_ns())
-            await self._check(ask)
-            admit(folder.invitations, ask.secret, machine, self._clock.now_ns())
-        except TokenRefused as refused:
-            _log.warning("rejected a machine that tried to join: %s", refused)
-            version = refused.cluster_version if isinstance(refused, EtcdMismatch) else ""
-            return Answer(refused=str(refused), etcd_version=version)
-        except NotYet as why:
-            return Answer(wait=str(why))
-        return Answer(
-            authority=authority,
-            authority_key=folder.authority_key.read_bytes(),
-            cluster_key=folder.cluster_key.read_bytes(),
-            endpoints=folder.endpoints.read_text().split(),
+            machine = f"{request.name} ({request.address})"
+            check_token(directory.invitations, request.secret, machine, self._clock.now_ns())
+            await self._check(request)
+            redeem_token(directory.invitations, request.secret, machine, self._clock.now_ns())
+        except TokenRejected as rejection:
+            _log.warning("rejected a machine that tried to join: %s", rejection)
+            version = rejection.cluster_version if isinstance(rejection, EtcdMismatch) else ""
+            return JoinResponse(refused=str(rejection), etcd_version=version)
+        except JoinDeferred as why:
+            return JoinResponse(wait=str(why))
+        return JoinResponse(
+            authority=ca_certificate,
+            authority_key=directory.ca_key.read_bytes(),
+            cluster_key=directory.cluster_key.read_bytes(),
+            endpoints=directory.endpoints.read_text().split(),
             etcd_members=settings.etcd_members,
             grace=settings.grace,
             etcd_quota=settings.etcd_quota,
         )
 
 
-def own_address_towards(token: Token) -> str:
+def detect_address_toward(token: JoinToken) -> str:
     """Return the local address of a connection to the token's machine. Raises OSError if it is
     unreachable.
     """
@@ -164,70 +164,70 @@ def own_address_towards(token: Token) -> str:
         return str(connection.getsockname()[0])
 
 
-def ask_to_join(token: Token, machine: Ask) -> Answer:
+def request_join(token: JoinToken, machine: JoinRequest) -> JoinResponse:
     """Send a join request to the token's machine, and return the cluster's keys and settings.
 
     Raises TokenRefused, NotYet, or OSError if that machine is unreachable.
     """
-    stranger = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    stranger.check_hostname = False
-    stranger.verify_mode = (
+    unverified = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    unverified.check_hostname = False
+    unverified.verify_mode = (
         ssl.CERT_NONE
     )  # only the CA is requested, and its fingerprint is checked below
-    greeting = _asked(token, stranger, Ask())
-    authority = greeting.authority
+    greeting = _send_request(token, unverified, JoinRequest())
+    ca_certificate = greeting.authority
     try:
-        is_it = hmac.compare_digest(fingerprint(authority), token.fingerprint)
+        matches = hmac.compare_digest(fingerprint(ca_certificate), token.fingerprint)
     except ValueError:
-        is_it = False
-    if not is_it:
+        matches = False
+    if not matches:
         where = format_address(token.host, token.port)
-        raise TokenRefused(
+        raise TokenRejected(
             f"the server at {where} does not belong to this token's cluster. Run `ostraka invite` "
             "on a machine of the cluster, and copy the whole line that it prints"
         )
     if greeting.now_ns:
         _require_same_time(token.host, SystemClock().now_ns() - greeting.now_ns)
-    trusting = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    trusting.load_verify_locations(cadata=authority.decode())
-    answer = _asked(token, trusting, msgspec.structs.replace(machine, secret=token.secret))
-    if answer.refused:
-        raise TokenRefused(
-            describe_mismatch(machine.etcd_version, answer.etcd_version) or answer.refused
+    verified = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    verified.load_verify_locations(cadata=ca_certificate.decode())
+    response = _send_request(token, verified, msgspec.structs.replace(machine, secret=token.secret))
+    if response.refused:
+        raise TokenRejected(
+            describe_mismatch(machine.etcd_version, response.etcd_version) or response.refused
         )
-    if answer.wait:
-        raise NotYet(answer.wait)
-    return answer
+    if response.wait:
+        raise JoinDeferred(response.wait)
+    return response
 
 
 def _require_same_time(host: str, ahead_ns: int) -> None:
     """Raise NotYet while the clocks differ so much that signatures or certificates would be rejected."""
     minutes = round(abs(ahead_ns) / 60e9)
     if minutes >= _CLOCK_SKEW_MINUTES_MAX:
-        raise NotYet(
+        raise JoinDeferred(
             f"this machine's clock is {minutes} minutes {'ahead of' if ahead_ns > 0 else 'behind'} the clock of {host}."
             " Correct the wrong one, for example with `timedatectl set-ntp true`; joining then continues"
         )
 
 
-def _asked(token: Token, context: ssl.SSLContext, ask: Ask) -> Answer:
+def _send_request(token: JoinToken, context: ssl.SSLContext, request: JoinRequest) -> JoinResponse:
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     address = (token.host, token.port)
     with (
         socket.create_connection(address, TIMEOUT_SECONDS) as connection,
         context.wrap_socket(connection, server_hostname=token.host) as secured,
-        secured.makefile("rb") as answers,
+        secured.makefile("rb") as responses,
     ):
-        secured.sendall(msgspec.json.encode(ask) + b"\n")
-        line = answers.readline(LINE_SIZE_BYTES_MAX + 1)
+        secured.sendall(msgspec.json.encode(request) + b"\n")
+        line = responses.readline(LINE_SIZE_BYTES_MAX + 1)
     if not line.endswith(b"\n"):
-        raise NotYet(
+        raise JoinDeferred(
             f"{format_address(*address)} did not send a complete response to the join request"
         )
     try:
-        return msgspec.json.decode(line, type=Answer)
+        return msgspec.json.decode(line, type=JoinResponse)
     except msgspec.MsgspecError as error:
-        raise NotYet(
+        raise JoinDeferred(
             f"{format_address(*address)} sent an unreadable response; it may run another version "
             "of Ostraka"
         ) from error

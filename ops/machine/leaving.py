@@ -14,11 +14,11 @@ from ops.admin.drives.edits import require_empty
 from ops.admin.drives.service import DriveService
 from ops.admin.drives.views import DriveView, cluster_drives
 from ops.config.errors import ConfigError
-from ops.errors import Refused
-from ops.machine.agent import forget_machine, machine_key, machines_of, voters
-from ops.machine.directory import MachineFolder, MachineSettings
+from ops.errors import OperationFailed
+from ops.machine.agent import delete_machine_record, machine_key, read_machines, voter_urls
+from ops.machine.directory import MachineDirectory, MachineSettings
 from ops.machine.etcd.membership import next_removal
-from ops.machine.peers import Absences
+from ops.machine.peers import OfflineMachines
 from ops.store.clients import Clients
 from ops.store.map_store import MapStore
 from ops.store.session import cluster_session
@@ -31,9 +31,9 @@ from placement.metastore.etcd import EtcdMetastore
 from placement.metastore.interface import Put, Txn
 from placement.runtime.clock import Clock
 
-LOOK_SECONDS = 1.0
+POLL_SECONDS = 1.0
 REPORT_SECONDS = 30.0
-_END_SECONDS = 180.0
+_EXIT_SECONDS = 180.0
 
 
 class DrainProgress:
@@ -66,30 +66,32 @@ class DrainProgress:
 
 
 async def leave_cluster(
-    folder: MachineFolder, settings: MachineSettings, say: Callable[[str], None]
+    directory: MachineDirectory, settings: MachineSettings, report: Callable[[str], None]
 ) -> None:
     """Remove this machine from its cluster. An interrupted run can be repeated.
 
     Raises Refused, MapChangeError or MetastoreUnavailable.
     """
-    async with cluster_session(folder.cluster_settings()) as clients:
+    async with cluster_session(directory.cluster_settings()) as clients:
         assert isinstance(clients.metastore, EtcdMetastore)
         metastore = clients.metastore
-        own = (await machines_of(metastore)).get(settings.name)
+        own = (await read_machines(metastore)).get(settings.name)
         # another machine may have taken the name
-        if own is None or (folder.has_left() and not own.leaving):
-            raise Refused(f"the cluster has no machine named {settings.name}")
-        await _empty_drives(clients, settings, say)
+        if own is None or (directory.has_left() and not own.leaving):
+            raise OperationFailed(f"the cluster has no machine named {settings.name}")
+        await _empty_drives(clients, settings, report)
         leaving = msgspec.structs.replace(own, leaving=True)
-        await _mark(metastore, leaving)
-        await _hand_on(clients, metastore, leaving, folder, settings, say)
-        folder.leave()
-        await _ended(folder)
-        await forget_machine(metastore, own.name)
-    say(f"{settings.name} has left the cluster. You can now erase its drives and {folder.path}")
+        await _mark_leaving(metastore, leaving)
+        await _hand_over_member(clients, metastore, leaving, directory, settings, report)
+        directory.mark_left()
+        await _await_exit(directory)
+        await delete_machine_record(metastore, own.name)
+    report(
+        f"{settings.name} has left the cluster. You can now erase its drives and {directory.path}"
+    )
 
 
-async def _mark(metastore: EtcdMetastore, leaving: MachineRecord) -> None:
+async def _mark_leaving(metastore: EtcdMetastore, leaving: MachineRecord) -> None:
     """Store the record that marks this machine as leaving. Restarting the machine clears the
     mark.
     """
@@ -102,83 +104,85 @@ async def _own_drives(clients: Clients, settings: MachineSettings) -> list[Drive
 
 
 async def _empty_drives(
-    clients: Clients, settings: MachineSettings, say: Callable[[str], None]
+    clients: Clients, settings: MachineSettings, report: Callable[[str], None]
 ) -> None:
     maps = MapStore(clients.metastore)
     drives = await _own_drives(clients, settings)
     own = [drive.drive for drive in drives]
     used = [drive.drive for drive in drives if drive.state == DriveState.UP.value]
     if used:
-        await _drain(clients, used, say)
+        await _drain(clients, used, report)
     progress = DrainProgress(clients.clock)
     while drives:
         await clients.topology.refresh()
         drives = await _own_drives(clients, settings)
         left = sum(drive.shards for drive in drives)
         if line := progress.report(left):
-            say(line)
+            report(line)
         if not left and not clients.topology.map.open_epochs:
             for drive in drives:
                 require_empty(drive)
             break
-        await asyncio.sleep(LOOK_SECONDS)
+        await asyncio.sleep(POLL_SECONDS)
     if own:
         await maps.change(lambda now: remove(now, own))
 
 
-async def _drain(clients: Clients, drives: Sequence[DriveId], say: Callable[[str], None]) -> None:
+async def _drain(
+    clients: Clients, drives: Sequence[DriveId], report: Callable[[str], None]
+) -> None:
     """Start draining as soon as no earlier move is in progress. Raises MapChangeError."""
-    said = ""
+    last_reason = ""
     while True:
         await clients.topology.refresh()
         was_moving = bool(clients.topology.map.open_epochs)
         try:
             await DriveService(clients).edit_map(lambda now, *_: drain(now, drives), dry_run=False)
             return
-        except MapChangeError as refused:
+        except MapChangeError as error:
             await clients.topology.refresh()
             if not (was_moving or clients.topology.map.open_epochs):
                 raise
-            why = str(refused)
-        if why != said:
-            said = why
-            say(why)
-        await asyncio.sleep(LOOK_SECONDS)
+            reason = str(error)
+        if reason != last_reason:
+            last_reason = reason
+            report(reason)
+        await asyncio.sleep(POLL_SECONDS)
 
 
-async def _hand_on(
+async def _hand_over_member(
     clients: Clients,
     metastore: EtcdMetastore,
     own: MachineRecord,
-    folder: MachineFolder,
+    directory: MachineDirectory,
     settings: MachineSettings,
-    say: Callable[[str], None],
+    report: Callable[[str], None],
 ) -> None:
     """Remove this machine's etcd member, after another machine has replaced it if that is
     needed.
     """
     assert clients.member is not None
-    absences, said = Absences(clients.clock, settings.grace), False
+    absences, has_reported = OfflineMachines(clients.clock, settings.grace), False
     while True:
         members = await metastore.member_api.all()
         # The agent of a leaving machine no longer updates the list, which may name only its own
         # member.
-        if others := voters([m for m in members if own.etcd_peer_url not in m.peer_urls]):
-            folder.write_endpoints(others)
+        if others := voter_urls([m for m in members if own.etcd_peer_url not in m.peer_urls]):
+            directory.write_endpoints(others)
         if not any(own.etcd_peer_url in member.peer_urls for member in members):
             return
-        machines = await machines_of(metastore)
+        machines = await read_machines(metastore)
         if own.name in machines and not machines[own.name].leaving:
-            await _mark(metastore, own)  # a restart of the agent cleared the mark
+            await _mark_leaving(metastore, own)  # a restart of the agent cleared the mark
             continue
         if all(machine.leaving for machine in machines.values()):
-            raise Refused("this is the cluster's last machine, so it cannot leave")
-        there = {node.host for node in clients.member.view.nodes.values()}
+            raise OperationFailed("this is the cluster's last machine, so it cannot leave")
+        online = {node.host for node in clients.member.view.nodes.values()}
         removed = next_removal(
             own,
             members=members,
             machines=machines.values(),
-            lost=absences.lost(machines, there),
+            lost=absences.find_lost(machines, online),
             members_max=settings.etcd_members,
         )
         if removed:
@@ -186,22 +190,22 @@ async def _hand_on(
             with contextlib.suppress(OutcomeUnknown):
                 await metastore.member_api.remove(removed)
                 continue
-        if not said:
-            said = True
-            say("waiting for another machine to take over this machine's etcd member")
-        await asyncio.sleep(LOOK_SECONDS)
+        if not has_reported:
+            has_reported = True
+            report("waiting for another machine to take over this machine's etcd member")
+        await asyncio.sleep(POLL_SECONDS)
 
 
-async def _ended(folder: MachineFolder) -> None:
+async def _await_exit(directory: MachineDirectory) -> None:
     """Wait until the machine's processes have exited and released the directory. Raises Refused."""
     try:
-        async with asyncio.timeout(_END_SECONDS):
+        async with asyncio.timeout(_EXIT_SECONDS):
             while True:
                 try:
-                    return os.close(folder.lock())
+                    return os.close(directory.lock())
                 except ConfigError:
-                    await asyncio.sleep(LOOK_SECONDS / 4)
+                    await asyncio.sleep(POLL_SECONDS / 4)
     except TimeoutError:
-        raise Refused(
+        raise OperationFailed(
             "the machine's processes did not stop in time. Run `ostraka leave` again"
         ) from None

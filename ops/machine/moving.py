@@ -15,9 +15,9 @@ from urllib.parse import urlsplit
 import msgspec
 
 from ops.config.errors import ConfigError
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.machine.commands import etcd_host
-from ops.machine.directory import MachineFolder, MachineSettings
+from ops.machine.directory import MachineDirectory, MachineSettings
 from ops.machine.etcd.peer_relay import CONNECT_SECONDS, identify_machine
 from placement.metastore.etcd import EtcdMember
 from placement.rpc.handshake import parse_address
@@ -37,7 +37,9 @@ def plan_member_changes(
 ) -> list[MemberChange]:
     """Return the changes that make etcd's member list match this machine's new address."""
     url = settings.etcd_url("etcd peers")
-    former = {_at(settings, old).etcd_url("etcd peers") for old in settings.former_addresses}
+    former = {
+        _with_address(settings, old).etcd_url("etcd peers") for old in settings.former_addresses
+    }
     changes = []
     for member in members:
         is_own = member.name == settings.name if member.name else bool(former & {*member.peer_urls})
@@ -55,7 +57,7 @@ def _change(member: EtcdMember, peer_url: str) -> MemberChange:
     return MemberChange(member.id, "" if member.learner else peer_url)
 
 
-def _at(settings: MachineSettings, address: str) -> MachineSettings:
+def _with_address(settings: MachineSettings, address: str) -> MachineSettings:
     return msgspec.structs.replace(settings, address=address)
 
 
@@ -94,32 +96,35 @@ def require_own_address(settings: MachineSettings) -> None:
     """Raise Refused if the machine no longer has the address that its settings name."""
     if missing := find_foreign_address(settings):
         option = "--address" if missing == settings.address else "--bind"
-        raise Refused(
+        raise OperationFailed(
             f"this machine does not have the address {missing}. If its address has changed, run `ostraka up {option}"
             " NEW_ADDRESS` (`ip address` lists its addresses). Otherwise bring the network interface up"
         )
 
 
-def require_not_cloned(folder: MachineFolder, known: MachineSettings) -> None:
+def require_not_cloned(directory: MachineDirectory, known: MachineSettings) -> None:
     """Raise Refused if the machine still runs at its stored address, so that this directory is a copy."""
     with contextlib.suppress(OSError, ValueError):  # nothing of this cluster listens there
-        if identify_machine(folder, known.address, known.inner_port("join")) == known.name:
-            raise Refused(
-                f"machine {known.name} is still running at {known.address}, so {folder.path} is a copy of its"
+        if identify_machine(directory, known.address, known.internal_port("join")) == known.name:
+            raise OperationFailed(
+                f"machine {known.name} is still running at {known.address}, so {directory.path} is a copy of its"
                 " directory. Stop it there first. To add a machine, use an empty directory and `ostraka up --join`"
             )
 
 
-def require_quorum(folder: MachineFolder, known: MachineSettings) -> None:
+def require_quorum(directory: MachineDirectory, known: MachineSettings) -> None:
     """Raise Refused unless enough etcd members accept connections to commit this machine's new address."""
-    endpoints = folder.endpoints.read_text().split()
-    own = {_at(known, address).etcd_url() for address in (known.address, *known.former_addresses)}
+    endpoints = directory.endpoints.read_text().split()
+    own = {
+        _with_address(known, address).etcd_url()
+        for address in (known.address, *known.former_addresses)
+    }
     others = [url for url in endpoints if url not in own]
     silent = [url for url in others if not _accepts_connections(url)]
-    member_count = len(others) + (folder.state().etcd is not None)
+    member_count = len(others) + (directory.state().etcd is not None)
     if member_count - len(silent) <= member_count // 2:
         hosts = ", ".join(urlsplit(url).netloc for url in silent)
-        raise Refused(
+        raise OperationFailed(
             f"the address was not changed, because etcd has no quorum: no member responds at {hosts}. Start the"
             " other machines first. If their addresses have changed too, add `--peer NEW_ADDRESS` for each of them"
         )
@@ -134,15 +139,17 @@ def _accepts_connections(url: str) -> bool:
     return True
 
 
-def prepare_move(folder: MachineFolder, settings: MachineSettings) -> None:
+def prepare_move(directory: MachineDirectory, settings: MachineSettings) -> None:
     """Make the local etcd member start, and be found, at the new address."""
-    state = folder.state()
+    state = directory.state()
     if state.etcd is None:
         return
-    folder.add_endpoints([settings.etcd_url()])
-    if state.etcd.has_run or folder.has_etcd_data():
+    directory.add_endpoints([settings.etcd_url()])
+    if state.etcd.has_run or directory.has_etcd_data():
         return  # etcd reads the member list from its data
     # A member that never started was announced at the former address. The agent adds a joining one again.
     members = f"{settings.name}={settings.etcd_url('etcd peers')}"
     first = msgspec.structs.replace(state.etcd, members=members)
-    folder.write_state(msgspec.structs.replace(state, etcd=first if first.state == "new" else None))
+    directory.write_state(
+        msgspec.structs.replace(state, etcd=first if first.state == "new" else None)
+    )

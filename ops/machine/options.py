@@ -251,8 +251,8 @@ def apply_changes(settings: MachineSettings, changes: SettingChanges) -> Machine
     return settings
 
 
-def _check_drives(said: Sequence[str]) -> None:
-    for path in said:
+def _check_drives(paths: Sequence[str]) -> None:
+    for path in paths:
         if not Path(path).is_dir():
             raise ConfigError(f"drive {path} is not a directory: mount it first")
 

@@ -6,18 +6,18 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import Final
 
 from ops.config.cluster_ports import PORTS
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from placement.rpc.handshake import parse_address
 from placement.runtime.clock import Clock
 
-NOT_FOUND: Final = (
+ETCD_UNREACHABLE_MESSAGE: Final = (
     "waiting for etcd: too few of the members that this machine knows are responding. If other "
     "machines have replaced them, run `ostraka invite` on one of those, then `ostraka up --join "
     "TOKEN` here. If their addresses have changed, run `ostraka up --peer NEW_ADDRESS`, with one "
     "--peer for each. Also check this machine's clock: certificates are rejected when it is more "
     "than an hour off"
 )
-_ANSWER_SECONDS: Final = 3.0
+_CONNECT_SECONDS: Final = 3.0
 _NAMED_MAX: Final = 5
 _PAUSE_SECONDS_MAX: Final = 15.0
 """A longer gap between two checks means that this process could not observe the machines, as during
@@ -25,7 +25,7 @@ an etcd outage.
 """
 
 
-class Absences:
+class OfflineMachines:
     """Tracks how long each machine has been offline, as observed by this process.
 
     Time without etcd does not count, because machines need a moment to register again after an
@@ -35,52 +35,58 @@ class Absences:
     def __init__(self, clock: Clock, grace_seconds: float) -> None:
         self._clock = clock
         self._grace_seconds = grace_seconds
-        self._seen: dict[str, float] = {}
+        self._online_at: dict[str, float] = {}
         """The time at which each machine was last online, or was first checked."""
-        self._looked = clock.monotonic()
+        self._checked_at = clock.monotonic()
 
-    def lost(self, machines: Iterable[str], there: Collection[str]) -> set[str]:
-        """Return the machines that have been offline for longer than the grace period. `there` are
+    def find_lost(self, machines: Iterable[str], online: Collection[str]) -> set[str]:
+        """Return the machines that have been offline for longer than the grace period. `online` are
         those online now.
         """
         now = self._clock.monotonic()
-        pause, self._looked = now - self._looked, now
+        pause, self._checked_at = now - self._checked_at, now
         if pause > _PAUSE_SECONDS_MAX:
-            self._seen = {name: seen + pause for name, seen in self._seen.items()}
-        self._seen = {
-            name: now if name in there else self._seen.get(name, now) for name in machines
+            self._online_at = {
+                name: online_at + pause for name, online_at in self._online_at.items()
+            }
+        self._online_at = {
+            name: now if name in online else self._online_at.get(name, now) for name in machines
         }
-        return {name for name, seen in self._seen.items() if now - seen > self._grace_seconds}
+        return {
+            name
+            for name, online_at in self._online_at.items()
+            if now - online_at > self._grace_seconds
+        }
 
 
-def demand_gone(machines: Mapping[str, str], advice: str) -> None:
+def require_stopped(machines: Mapping[str, str], advice: str) -> None:
     """Raise Refused, with `advice` appended, if any of the machines still accepts connections.
 
     `machines` maps names to addresses. A machine counts as running even if it serves no clients.
     """
-    if living := asyncio.run(_living(machines)):
-        named = ", ".join(f"{name} ({machines[name]})" for name in living[:_NAMED_MAX])
-        if len(living) > _NAMED_MAX:
-            named += f" and {len(living) - _NAMED_MAX} more"
-        verb = "runs" if len(living) == 1 else "run"
-        raise Refused(f"{named} still {verb}: {advice}")
+    if running := asyncio.run(_find_running(machines)):
+        named = ", ".join(f"{name} ({machines[name]})" for name in running[:_NAMED_MAX])
+        if len(running) > _NAMED_MAX:
+            named += f" and {len(running) - _NAMED_MAX} more"
+        verb = "runs" if len(running) == 1 else "run"
+        raise OperationFailed(f"{named} still {verb}: {advice}")
 
 
-async def _living(machines: Mapping[str, str]) -> list[str]:
+async def _find_running(machines: Mapping[str, str]) -> list[str]:
     """Return the names of the machines that accept connections on any cluster port."""
 
-    async def lives(address: str) -> bool:
+    async def is_running(address: str) -> bool:
         host, first = parse_address(address)
         ports = range(first, first + len(PORTS))
-        return any(await asyncio.gather(*(_accepts(host, port) for port in ports)))
+        return any(await asyncio.gather(*(_accepts_connections(host, port) for port in ports)))
 
-    told = await asyncio.gather(*(lives(address) for address in machines.values()))
-    return [name for name, answers in zip(machines, told, strict=True) if answers]
+    results = await asyncio.gather(*(is_running(address) for address in machines.values()))
+    return [name for name, is_reachable in zip(machines, results, strict=True) if is_reachable]
 
 
-async def _accepts(host: str, port: int) -> bool:
+async def _accepts_connections(host: str, port: int) -> bool:
     with contextlib.suppress(OSError, TimeoutError):
-        async with asyncio.timeout(_ANSWER_SECONDS):
+        async with asyncio.timeout(_CONNECT_SECONDS):
             _, writer = await asyncio.open_connection(host, port)
         writer.close()
         return True

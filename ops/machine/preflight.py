@@ -9,17 +9,17 @@ from typing import Final
 
 from ops.config.cluster_ports import PORTS
 from ops.config.errors import ConfigError, cannot_listen
-from ops.config.mistyped_paths import missing_mount
+from ops.config.mistyped_paths import find_missing_mount
 from ops.machine.commands import etcd_host
-from ops.machine.directory import MachineFolder, MachineSettings
+from ops.machine.directory import MachineDirectory, MachineSettings
 from ops.machine.moving import (
     find_foreign_address,
     require_not_cloned,
     require_own_address,
     require_quorum,
 )
-from ops.machine.start import Start
-from ops.machine.tokens import Token
+from ops.machine.start import StartPlan
+from ops.machine.tokens import JoinToken
 from ops.processes.sockets import listening_socket
 from ops.store.directory import StoreDirectoryError, holds_drive
 from placement.metastore.etcd import write_limit_bytes
@@ -28,47 +28,49 @@ _ETCD_PREALLOCATED_BYTES: Final = 16 << 20
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 
 
-def demand_fit(start: Start) -> None:
+def check_new_machine(start: StartPlan) -> None:
     """Validate the token, name, address, drives and ports of a new machine. Raises ConfigError or
     TokenRefused.
     """
-    how, settings = start.how, start.settings
-    if how.join not in (None, "-"):
-        Token.parse(how.join)
-    _demand_name(settings.name)
+    options, settings = start.options, start.settings
+    if options.join not in (None, "-"):
+        JoinToken.parse(options.join)
+    _require_valid_name(settings.name)
     if settings.address:
-        _demand_address(settings.address)
-    if (point := missing_mount(start.folder.etcd_data)) is not None:
+        _require_resolvable(settings.address)
+    if (point := find_missing_mount(start.directory.etcd_data)) is not None:
         raise ConfigError(f"nothing is mounted at {point}. Run `mount {point}` first")
-    if not start.takes_over:
-        _demand_drives(settings.drives, used=how.join is not None or how.restore is not None)
-    _demand_ports(settings)
+    if not start.converts_store:
+        _require_usable_drives(
+            settings.drives, allow_used=options.join is not None or options.restore is not None
+        )
+    _require_free_ports(settings)
 
 
-def check_restart(start: Start, known: MachineSettings) -> None:
+def check_restart(start: StartPlan, known: MachineSettings) -> None:
     """Validate the address and quota of a machine that was set up before. Raises ConfigError, Refused."""
-    folder, how, settings = start.folder, start.how, start.settings
+    directory, options, settings = start.directory, start.options, start.settings
     if settings.etcd_quota < known.etcd_quota:
-        _require_data_fits(folder, settings.etcd_quota)
+        _require_data_fits(directory, settings.etcd_quota)
     if settings.address == known.address:
         require_own_address(settings)
         return
-    _demand_address(settings.address)
+    _require_resolvable(settings.address)
     if find_foreign_address(settings) == settings.address:
         raise _foreign_address_error(settings.address)
     require_own_address(settings)
-    if not folder.is_running():
-        require_not_cloned(folder, known)
-        _demand_ports(settings)
-    if not (how.peer or how.alone or how.join):
-        require_quorum(folder, known)
+    if not directory.is_running():
+        require_not_cloned(directory, known)
+        _require_free_ports(settings)
+    if not (options.peer or options.alone or options.join):
+        require_quorum(directory, known)
 
 
-def _require_data_fits(folder: MachineFolder, quota_bytes: int) -> None:
+def _require_data_fits(directory: MachineDirectory, quota_bytes: int) -> None:
     """Raise ConfigError if the database exceeds the new quota. One full member stops all writes in
     the cluster.
     """
-    database = folder.etcd_data / "member" / "snap" / "db"
+    database = directory.etcd_data / "member" / "snap" / "db"
     size_bytes = database.stat().st_size if database.exists() else 0
     if size_bytes - _ETCD_PREALLOCATED_BYTES > write_limit_bytes(quota_bytes):
         raise ConfigError(
@@ -82,7 +84,7 @@ def _foreign_address_error(address: str) -> ConfigError:
     )
 
 
-def _demand_name(name: str) -> None:
+def _require_valid_name(name: str) -> None:
     """Raise ConfigError unless the name is valid for a machine and its etcd member."""
     if not _NAME.fullmatch(name):
         raise ConfigError(
@@ -90,7 +92,7 @@ def _demand_name(name: str) -> None:
         )
 
 
-def _demand_address(address: str) -> None:
+def _require_resolvable(address: str) -> None:
     """Raise ConfigError unless the address can be resolved."""
     try:
         socket.getaddrinfo(address, None)
@@ -101,19 +103,19 @@ def _demand_address(address: str) -> None:
         ) from None
 
 
-def _demand_drives(paths: Sequence[str], *, used: bool) -> None:
+def _require_usable_drives(paths: Sequence[str], *, allow_used: bool) -> None:
     """Raise ConfigError unless every path is mounted and is a drive or can become one.
 
-    Drives that already belong to a store are accepted only if `used` is set.
+    Drives that already belong to a store are accepted only if `allow_used` is set.
     """
     for path in paths:
-        if (point := missing_mount(Path(path))) is not None:
+        if (point := find_missing_mount(Path(path))) is not None:
             raise ConfigError(f"drive {path} is not mounted. Run `mount {point}` first")
         try:
             holds = holds_drive(Path(path))
         except StoreDirectoryError as error:
             raise ConfigError(str(error)) from error
-        if holds and not used:
+        if holds and not allow_used:
             raise ConfigError(
                 f"drive {path} already belongs to a store. To turn that store into a cluster, "
                 "give its directory with --dir and omit --drive. To rejoin the drive's cluster, "
@@ -121,7 +123,7 @@ def _demand_drives(paths: Sequence[str], *, used: bool) -> None:
             )
 
 
-def _demand_ports(settings: MachineSettings) -> None:
+def _require_free_ports(settings: MachineSettings) -> None:
     """Raise ConfigError, naming the option to change, if one of the machine's ports cannot be
     opened.
     """
@@ -131,7 +133,7 @@ def _demand_ports(settings: MachineSettings) -> None:
         wanted.append(("--website-port", settings.bind, settings.s3.website_port))
     for purpose in PORTS:
         host = etcd_host(settings) if purpose.startswith("etcd") else settings.bind
-        wanted.append(("--cluster-port", host, settings.inner_port(purpose)))
+        wanted.append(("--cluster-port", host, settings.internal_port(purpose)))
     for option, host, port in wanted:
         try:
             listening_socket(host, port).close()

@@ -10,13 +10,13 @@ from typing import Final
 import msgspec
 
 from ops.config.errors import ConfigError
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.machine.commands import etcd_command
-from ops.machine.directory import MachineFolder, MachineSettings
-from ops.machine.etcd.program import work_with_etcd
-from ops.machine.peers import demand_gone
-from ops.machine.set_up import begin_cluster, cut_off, own_address
-from ops.processes.node.drives import cluster_of
+from ops.machine.directory import MachineDirectory, MachineSettings
+from ops.machine.etcd.program import run_with_temporary_etcd
+from ops.machine.peers import require_stopped
+from ops.machine.set_up import bootstrap_etcd, detect_own_address, replace_ca
+from ops.processes.node.drives import read_cluster_id
 from ops.rebuild.backup_file import CREDENTIALS_NAME, KEY_NAME, BackupFile
 from ops.rebuild.from_backup import restore_cluster
 from ops.rebuild.restore import DELETION_HELD_MESSAGE
@@ -28,7 +28,7 @@ from placement.metastore.interface import DeleteRange, Txn, prefix_end
 from placement.rpc.handshake import KEY_SIZE_BYTES
 from placement.runtime.clock import SystemClock, SystemRandomness
 
-_ANSWER_SECONDS: Final = 60.0
+_ETCD_TIMEOUT_SECONDS: Final = 60.0
 _ADVICE: Final = (
     "run `ostraka up` here without --alone to rejoin the cluster. To continue without the other "
     "machines, stop `ostraka up` on them first"
@@ -37,98 +37,98 @@ _RESTORE_ADVICE: Final = (
     "run `ostraka invite` there to let this machine rejoin. To restore without the other "
     "machines, stop `ostraka up` on them first"
 )
-Say = Callable[[str], None]
+Report = Callable[[str], None]
 
 
 def restore_machine(
-    folder: MachineFolder, settings: MachineSettings, file: Path, say: Say
+    directory: MachineDirectory, settings: MachineSettings, file: Path, report: Report
 ) -> MachineSettings:
     """Set this machine up as the first machine of the cluster that its drives belong to.
 
     `file` is a backup, or only the cluster key. Raises ConfigError or Refused.
     """
-    cluster_id = asyncio.run(cluster_of(settings.drives))
+    cluster_id = asyncio.run(read_cluster_id(settings.drives))
     if not cluster_id:
         raise ConfigError("none of the drives belongs to a cluster, so there is nothing to restore")
-    settings = msgspec.structs.replace(settings, address=settings.address or own_address())
+    settings = msgspec.structs.replace(settings, address=settings.address or detect_own_address())
     if file.stat().st_size == KEY_SIZE_BYTES:
-        write_durably(folder.cluster_key, file.read_bytes())
-        begin_cluster(folder, settings)
-        say("next, let the other machines join, and rebuild the metadata from all drives:")
-        say(f"  ostraka admin rebuild cluster --drive {settings.drives[0]} --drives NUMBER")
+        write_durably(directory.cluster_key, file.read_bytes())
+        bootstrap_etcd(directory, settings)
+        report("next, let the other machines join, and rebuild the metadata from all drives:")
+        report(f"  ostraka admin rebuild cluster --drive {settings.drives[0]} --drives NUMBER")
     else:
         backup = BackupFile(file)
         try:
-            _restore_backup(folder, settings, backup, cluster_id, say)
+            _restore_backup(directory, settings, backup, cluster_id, report)
         finally:
             backup.close()
-    folder.write_settings(settings)
-    say(DELETION_HELD_MESSAGE)
+    directory.write_settings(settings)
+    report(DELETION_HELD_MESSAGE)
     return settings
 
 
 def _restore_backup(
-    folder: MachineFolder,
+    directory: MachineDirectory,
     settings: MachineSettings,
     backup: BackupFile,
     cluster_id: bytes,
-    say: Say,
+    report: Report,
 ) -> None:
     if backup.manifest.cluster_id != cluster_id.hex():
         raise ConfigError(
             "the backup and the drives belong to different clusters. Check --restore and --drive"
         )
-    demand_gone(backup.manifest.machines, _RESTORE_ADVICE)
-    write_durably(folder.cluster_key, backup.read(KEY_NAME))
+    require_stopped(backup.manifest.machines, _RESTORE_ADVICE)
+    write_durably(directory.cluster_key, backup.read(KEY_NAME))
     if CREDENTIALS_NAME in backup.names():
-        write_durably(folder.credentials, backup.read(CREDENTIALS_NAME))
-    begin_cluster(folder, settings)
+        write_durably(directory.credentials, backup.read(CREDENTIALS_NAME))
+    bootstrap_etcd(directory, settings)
 
     def put() -> None:
-        written = asyncio.run(restore_cluster(backup, folder.cluster_settings()))
-        say(f"restored {written:,} metadata keys")
+        written = asyncio.run(restore_cluster(backup, directory.cluster_settings()))
+        report(f"restored {written:,} metadata keys")
 
-    work_with_etcd(etcd_command(folder, settings, folder.state()), put)
+    run_with_temporary_etcd(etcd_command(directory, settings, directory.state()), put)
 
 
-def go_on_alone(folder: MachineFolder, settings: MachineSettings, say: Say) -> None:
+def continue_alone(directory: MachineDirectory, settings: MachineSettings, report: Report) -> None:
     """Make this machine's etcd member the only member, and lock the other machines out.
 
     An interrupted run can be repeated. Raises Refused.
     """
-    state = folder.state()
-    if state.etcd is None or not folder.has_etcd_data():
-        raise Refused(
+    state = directory.state()
+    if state.etcd is None or not directory.has_etcd_data():
+        raise OperationFailed(
             "this machine has no copy of the metadata. Use --alone on a machine that has an etcd "
             "member"
         )
     if not state.goes_on_alone:
-        if folder.endpoints.read_text().split() == [settings.etcd_url()]:
-            say("this machine already has the only copy of the metadata")
+        if directory.endpoints.read_text().split() == [settings.etcd_url()]:
+            report("this machine already has the only copy of the metadata")
             return
-        demand_gone(state.others, _ADVICE)
+        require_stopped(state.others, _ADVICE)
         state = msgspec.structs.replace(state, goes_on_alone=True)
-        folder.write_state(state)
+        directory.write_state(state)
     # etcd keeps its IDs. An old member that could connect would exit, and its machine would rejoin.
-    cut_off(folder, settings)
-    command = [*etcd_command(folder, settings, state), "--force-new-cluster"]
-    work_with_etcd(command, lambda: asyncio.run(_begin_anew(folder)))
-    folder.write_state(msgspec.structs.replace(state, goes_on_alone=False, others={}))
-    say(
+    replace_ca(directory, settings)
+    command = [*etcd_command(directory, settings, state), "--force-new-cluster"]
+    run_with_temporary_etcd(command, lambda: asyncio.run(_reset_cluster_records(directory)))
+    directory.write_state(msgspec.structs.replace(state, goes_on_alone=False, others={}))
+    report(
         "this machine now has the only copy of the metadata. Other machines can join with a token "
         "from `ostraka invite` and an empty --dir"
     )
-    say(DELETION_HELD_MESSAGE)
+    report(DELETION_HELD_MESSAGE)
 
 
-async def _begin_anew(folder: MachineFolder) -> None:
+async def _reset_cluster_records(directory: MachineDirectory) -> None:
     """Delete the machine records, and suspend deletion of shards: the lost members may have had
     newer metadata.
     """
     try:
-        async with asyncio.timeout(_ANSWER_SECONDS):
+        async with asyncio.timeout(_ETCD_TIMEOUT_SECONDS):
             metastore = await open_cluster_store(
-                folder.cluster_settings(), SystemClock(), SystemRandomness()
+                directory.cluster_settings(), SystemClock(), SystemRandomness()
             )
             try:
                 await metastore.txn(Txn((), (DeleteRange(MACHINES, prefix_end(MACHINES)),)))
@@ -136,6 +136,6 @@ async def _begin_anew(folder: MachineFolder) -> None:
             finally:
                 await metastore.close()
     except TimeoutError:
-        raise Refused(
-            f"etcd does not respond. Its data in {folder.etcd_data} may be damaged"
+        raise OperationFailed(
+            f"etcd does not respond. Its data in {directory.etcd_data} may be damaged"
         ) from None

@@ -16,12 +16,12 @@ from typing import Final
 from ops.config.errors import ConfigError
 from ops.config.gateway import is_webhook
 from ops.config.port_options import S3Options
-from ops.machine.directory import MachineFolder, MachineSettings
+from ops.machine.directory import MachineDirectory, MachineSettings
 
 NAME: Final = "ostraka-up"
 USER: Final = "ostraka"
 _UNITS: Final = Path("/etc/systemd/system")
-_RUNS: Final = Path("/run/systemd/system")
+_SYSTEMD_RUNTIME: Final = Path("/run/systemd/system")
 
 _UNIT: Final = """\
 # Written by `ostraka up`, which overwrites any changes.
@@ -68,18 +68,18 @@ WantedBy=multi-user.target
 """
 
 
-def is_possible() -> bool:
+def can_install() -> bool:
     """Return whether this process can install a service, which needs root and a running systemd."""
-    return os.geteuid() == 0 and _RUNS.is_dir()
+    return os.geteuid() == 0 and _SYSTEMD_RUNTIME.is_dir()
 
 
-def own_program() -> str:
+def find_own_program() -> str:
     """Return the path of the running `ostraka` program. Raises ConfigError if other users cannot
     reach it.
     """
     program = Path(sys.argv[0]).absolute()
     for path in (Path(sys.executable).resolve(), program.resolve(), program):
-        closed = [folder for folder in path.parents if not folder.stat().st_mode & 0o001]
+        closed = [directory for directory in path.parents if not directory.stat().st_mode & 0o001]
         if closed:
             raise ConfigError(
                 f"the service's user cannot enter {closed[-1]}, where this program is installed. "
@@ -88,66 +88,69 @@ def own_program() -> str:
     return str(program)
 
 
-def unit(
-    folder: MachineFolder, settings: MachineSettings, program: str, arguments: Sequence[str] = ()
+def render_unit(
+    directory: MachineDirectory,
+    settings: MachineSettings,
+    program: str,
+    arguments: Sequence[str] = (),
 ) -> str:
     """Return the text of the systemd unit. Raises ConfigError for a path that systemd would
     misinterpret.
     """
-    optional = [*settings.drives, *(str(log.parent) for log in _logs(settings))]
-    for path in (program, str(folder.path), *optional):
+    optional = [*settings.drives, *(str(log.parent) for log in _log_files(settings))]
+    for path in (program, str(directory.path), *optional):
         if set(path) & set(" \t\n\"'\\%$"):
             raise ConfigError(
                 f"a systemd service cannot use the path {path!r}, which has special characters. "
                 "Rename it, or use --foreground"
             )
     return _UNIT.format(
-        user=_user_of(folder),
+        user=_service_user(directory),
         program=program,
         arguments="".join(f" {argument}" for argument in arguments),
-        folder=folder.path,
-        left=folder.left_mark,
+        folder=directory.path,
+        left=directory.left_mark,
         optional=" ".join(f"-{path}" for path in optional),
     )
 
 
-def _user_of(folder: MachineFolder) -> str:
+def _service_user(directory: MachineDirectory) -> str:
     """Return the name of the service's user: the directory's owner, or `USER` if that is root."""
     with contextlib.suppress(OSError, KeyError):
-        if owner := folder.path.stat().st_uid:
+        if owner := directory.path.stat().st_uid:
             return pwd.getpwuid(owner).pw_name
     return USER
 
 
-def _logs(settings: MachineSettings) -> list[Path]:
+def _log_files(settings: MachineSettings) -> list[Path]:
     """Return the paths of the access log and the audit log, as far as they are files."""
     given = (settings.s3.access_log, settings.s3.audit_log)
     return [Path(log) for log in given if log not in ("", "-") and not is_webhook(log)]
 
 
-def start_service(folder: MachineFolder, settings: MachineSettings, text: str) -> None:
+def start_service(directory: MachineDirectory, settings: MachineSettings, text: str) -> None:
     """Create the service's user, give it the files, install the unit and (re)start it. Raises
     ConfigError.
     """
-    name = _user_of(folder)
+    name = _service_user(directory)
     try:
         user = pwd.getpwnam(name)
     except KeyError:
-        home = ("--home-dir", str(folder.path), "--shell", "/usr/sbin/nologin")
+        home = ("--home-dir", str(directory.path), "--shell", "/usr/sbin/nologin")
         _run("useradd", "--system", "--user-group", *home, name)
         user = pwd.getpwnam(name)
-    for path in (str(folder.path), *settings.drives):
-        _give(path, user.pw_uid, user.pw_gid)
-    for log in _logs(settings):
+    for path in (str(directory.path), *settings.drives):
+        _chown_root_files(path, user.pw_uid, user.pw_gid)
+    for log in _log_files(settings):
         os.chown(log, user.pw_uid, user.pw_gid)
-    _demand_readable(settings.s3, user)
+    _require_readable(settings.s3, user)
     (_UNITS / f"{NAME}.service").write_text(text)
     _run("systemctl", "daemon-reload")
     _run("systemctl", "enable", "--quiet", NAME)
     _run("systemctl", "restart", NAME)
 
 
-def _demand_readable(s3: S3Options, user: pwd.struct_passwd) -> None:
+def _require_readable(s3: S3Options, user: pwd.struct_passwd) -> None:
     """Raise ConfigError unless the service's user can read every file that the options name."""
     for file in (s3.tls_cert, s3.tls_key, s3.vault, s3.audit_authorization_file):
         if file is None:
@@ -166,22 +169,22 @@ def _demand_readable(s3: S3Options, user: pwd.struct_passwd) -> None:
             )
 
 
-def _give(folder: str, user: int, group: int) -> None:
-    """Give root's files under `folder` to the service's user. Other users' files keep their
+def _chown_root_files(directory: str, user: int, group: int) -> None:
+    """Give root's files under `directory` to the service's user. Other users' files keep their
     owner.
     """
-    for path, folders, files in os.walk(folder):
-        if "lost+found" in folders:
-            folders.remove("lost+found")
-        for name in (path, *(os.path.join(path, name) for name in (*folders, *files))):
+    for path, subdirectories, files in os.walk(directory):
+        if "lost+found" in subdirectories:
+            subdirectories.remove("lost+found")
+        for name in (path, *(os.path.join(path, name) for name in (*subdirectories, *files))):
             if os.lstat(name).st_uid == 0:
                 os.lchown(name, user, group)
 
 
-def _run(*words: str) -> None:
+def _run(*argv: str) -> None:
     try:
-        subprocess.run(words, check=True, capture_output=True, text=True)
+        subprocess.run(argv, check=True, capture_output=True, text=True)
     except subprocess.CalledProcessError as error:
-        raise ConfigError(f"{' '.join(words)} failed: {error.stderr.strip()}") from error
+        raise ConfigError(f"{' '.join(argv)} failed: {error.stderr.strip()}") from error
     except OSError as error:
-        raise ConfigError(f"{words[0]} cannot be run: {error.strerror}") from error
+        raise ConfigError(f"{argv[0]} cannot be run: {error.strerror}") from error

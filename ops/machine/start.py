@@ -9,7 +9,7 @@ from typing import NamedTuple
 import msgspec
 
 from ops.config.errors import ConfigError
-from ops.machine.directory import MachineFolder, MachineSettings
+from ops.machine.directory import MachineDirectory, MachineSettings
 from ops.machine.options import (
     SettingChanges,
     StartOptions,
@@ -20,86 +20,94 @@ from ops.machine.options import (
 )
 
 
-class Start(NamedTuple):
+class StartPlan(NamedTuple):
     """The plan for one start of `ostraka up`: the directory, the options and the resulting
     settings.
     """
 
-    folder: MachineFolder
-    how: StartOptions
+    directory: MachineDirectory
+    options: StartOptions
     known: MachineSettings | None
     """The settings that were stored before this start, or None for a new machine."""
     settings: MachineSettings
-    takes_over: bool = False
+    converts_store: bool = False
     """Whether the directory holds a `serve` store that is to be converted."""
 
-    def with_etcd(self, program: str) -> "Start":
+    def with_etcd(self, program: str) -> "StartPlan":
         """Return a copy that uses this etcd program."""
         return self._replace(settings=msgspec.structs.replace(self.settings, etcd_program=program))
 
 
-def start_of(folder: MachineFolder, how: StartOptions, changes: SettingChanges) -> Start:
+def plan_start(
+    directory: MachineDirectory, options: StartOptions, changes: SettingChanges
+) -> StartPlan:
     """Combine the directory's contents with the options into a plan. Raises ConfigError or
     ValueError.
     """
-    from ops.machine.taking_over import drives_of_store  # slow to import
+    from ops.machine.conversion import read_store_drives  # slow to import
 
-    if folder.has_left():
+    if directory.has_left():
         raise ConfigError(
-            f"this machine has left its cluster. To use it again, empty {folder.path} and its "
+            f"this machine has left its cluster. To use it again, empty {directory.path} and its "
             "drives"
         )
-    known = folder.settings()
+    known = directory.settings()
     if known is not None:
-        if how.restore is not None:
+        if options.restore is not None:
             raise ConfigError(
-                f"{folder.path} already holds a machine. Move the directory away before using "
+                f"{directory.path} already holds a machine. Move the directory away before using "
                 "--restore"
             )
         reject_identity_change(known, changes.machine)
-        return Start(
-            folder, how, known, apply_changes(with_address(known, changes.machine.address), changes)
+        return StartPlan(
+            directory,
+            options,
+            known,
+            apply_changes(with_address(known, changes.machine.address), changes),
         )
-    if how.peer:
+    if options.peer:
         raise ConfigError(
-            f"--peer is for a machine that changes its address, but {folder.path} holds no machine. A new machine"
+            f"--peer is for a machine that changes its address, but {directory.path} holds no machine. A new machine"
             " needs --join TOKEN"
         )
-    if how.alone:
+    if options.alone:
         raise ConfigError(
-            f"--alone needs a machine that is already set up, but {folder.path} holds no machine"
+            f"--alone needs a machine that is already set up, but {directory.path} holds no machine"
         )
-    if stored := drives_of_store(folder):
-        _refuse_for_store(folder, stored, how, changes)
-        planned = folder.planned()
+    if stored := read_store_drives(directory):
+        _check_conversion_options(directory, stored, options, changes)
+        planned = directory.planned_settings()
         if planned is not None:
             reject_identity_change(planned, changes.machine)
             if changes.machine.address not in (None, planned.address):
                 raise ConfigError(
                     "--address cannot be changed while the store's metadata is being copied. Finish that with"
-                    f" `ostraka up --dir {folder.path}`, or cancel it with `ostraka admin migrate {folder.path} --cancel`"
+                    f" `ostraka up --dir {directory.path}`, or cancel it with `ostraka admin migrate {directory.path} --cancel`"
                 )
         settings = apply_changes(planned or new_machine(stored), changes)
-        return Start(folder, how, None, settings, takes_over=True)
+        return StartPlan(directory, options, None, settings, converts_store=True)
     if not changes.drives:
         raise ConfigError("a new machine needs drives: --drive /mnt/d1 --drive /mnt/d2 …")
-    if how.join is not None and how.restore is not None:
+    if options.join is not None and options.restore is not None:
         raise ConfigError(
             "--restore and --join cannot be combined. Use --restore on the first machine and "
             "--join on the others"
         )
-    if how.restore is not None and not how.restore.is_file():
-        raise ConfigError(f"--restore {how.restore} is not a file")
-    return Start(folder, how, None, apply_changes(new_machine(()), changes))
+    if options.restore is not None and not options.restore.is_file():
+        raise ConfigError(f"--restore {options.restore} is not a file")
+    return StartPlan(directory, options, None, apply_changes(new_machine(()), changes))
 
 
-def _refuse_for_store(
-    folder: MachineFolder, stored: Sequence[str], how: StartOptions, changes: SettingChanges
+def _check_conversion_options(
+    directory: MachineDirectory,
+    stored: Sequence[str],
+    options: StartOptions,
+    changes: SettingChanges,
 ) -> None:
     """Raise ConfigError for options that cannot be used when converting a `serve` store."""
-    if how.join is not None or how.restore is not None:
+    if options.join is not None or options.restore is not None:
         raise ConfigError(
-            f"{folder.path} holds a store of `ostraka serve`, which can only become the first "
+            f"{directory.path} holds a store of `ostraka serve`, which can only become the first "
             "machine of a new cluster. For --join or --restore, choose another --dir"
         )
     if changes.machine.scheme is not None:
@@ -111,7 +119,7 @@ def _refuse_for_store(
     left_out = [path for path in stored if os.path.realpath(path) not in given]
     if left_out:
         raise ConfigError(
-            f"{folder.path} holds a store with the drive {left_out[0]}. Give all its drives or "
+            f"{directory.path} holds a store with the drive {left_out[0]}. Give all its drives or "
             "none, or choose another --dir. If the drives have moved, start `ostraka serve` with "
             "their new paths first"
         )

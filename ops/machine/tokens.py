@@ -20,11 +20,11 @@ _SECRET_SIZE_BYTES: Final = 16
 _VERSION: Final = 1
 
 
-class TokenRefused(Exception):
+class TokenRejected(Exception):
     """A machine may not join with this token. The message is for the operator."""
 
 
-class Token(msgspec.Struct, frozen=True, array_like=True):
+class JoinToken(msgspec.Struct, frozen=True, array_like=True):
     """The decoded value of `--join`."""
 
     version: int
@@ -40,19 +40,19 @@ class Token(msgspec.Struct, frozen=True, array_like=True):
         return base64.urlsafe_b64encode(msgspec.msgpack.encode(self)).decode().rstrip("=")
 
     @classmethod
-    def parse(cls, text: str) -> "Token":
+    def parse(cls, text: str) -> "JoinToken":
         """Decode a token as `ostraka invite` prints it. Raises TokenRefused."""
         text = text.strip()
         try:
             data = base64.b64decode(text + "=" * (-len(text) % 4), altchars=b"-_", validate=True)
             token = msgspec.msgpack.decode(data, type=cls)
         except (binascii.Error, ValueError):
-            raise TokenRefused(
+            raise TokenRejected(
                 "the token is incomplete or malformed. Copy the whole line that `ostraka invite` "
                 "prints"
             ) from None
         if token.version != _VERSION:
-            raise TokenRefused(
+            raise TokenRejected(
                 "the token was created by another version of Ostraka. Use the same version on all "
                 "machines"
             )
@@ -64,44 +64,44 @@ class _Invitation(msgspec.Struct):
     machine: str = ""
 
 
-def invite(
-    folder: Path, host: str, port: int, fingerprint: bytes, now_ns: int, randomness: Randomness
-) -> Token:
+def issue_token(
+    directory: Path, host: str, port: int, fingerprint: bytes, now_ns: int, randomness: Randomness
+) -> JoinToken:
     """Create a token, and delete the expired ones. Raises OSError."""
-    for file in folder.iterdir():
+    for file in directory.iterdir():
         if _read(file).until_ns < now_ns:
             file.unlink(missing_ok=True)
-    token = Token(_VERSION, host, port, fingerprint, randomness.token(_SECRET_SIZE_BYTES))
-    _write(_file(folder, token.secret), _Invitation(now_ns + int(LIFETIME_SECONDS * 1e9)))
+    token = JoinToken(_VERSION, host, port, fingerprint, randomness.token(_SECRET_SIZE_BYTES))
+    _write(_file(directory, token.secret), _Invitation(now_ns + int(LIFETIME_SECONDS * 1e9)))
     return token
 
 
-def admit(folder: Path, secret: bytes, machine: str, now_ns: int) -> None:
+def redeem_token(directory: Path, secret: bytes, machine: str, now_ns: int) -> None:
     """Bind the token to `machine`, so that no other machine can use it. Raises TokenRefused."""
-    invitation = invited(folder, secret, machine, now_ns)
+    invitation = check_token(directory, secret, machine, now_ns)
     invitation.machine = machine
-    _write(_file(folder, secret), invitation)
+    _write(_file(directory, secret), invitation)
 
 
-def invited(folder: Path, secret: bytes, machine: str, now_ns: int) -> _Invitation:
+def check_token(directory: Path, secret: bytes, machine: str, now_ns: int) -> _Invitation:
     """Return the invitation for a secret without consuming it. Raises TokenRefused if `machine` may
     not use it.
     """
-    invitation = _read(_file(folder, secret))
+    invitation = _read(_file(directory, secret))
     if invitation.until_ns < now_ns:
-        raise TokenRefused(
+        raise TokenRejected(
             "the token is unknown or older than an hour. Run `ostraka invite` for a new one"
         )
     if invitation.machine not in ("", machine):
-        raise TokenRefused(
+        raise TokenRejected(
             f"the token was already used by {invitation.machine}. Run `ostraka invite` once for "
             "each machine"
         )
     return invitation
 
 
-def _file(folder: Path, secret: bytes) -> Path:
-    return folder / hashlib.sha256(secret).hexdigest()
+def _file(directory: Path, secret: bytes) -> Path:
+    return directory / hashlib.sha256(secret).hexdigest()
 
 
 def _read(file: Path) -> _Invitation:

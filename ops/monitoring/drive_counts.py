@@ -5,7 +5,7 @@ from typing import Any
 
 from ops.monitoring.metrics import CommitCounts, DriveCounts
 from ops.monitoring.process_counters import Growing
-from ops.runtime.process_metrics import CommitFacts
+from ops.runtime.process_metrics import CommitStats
 from storage_node.interface import DriveReport
 
 SHARD_OPERATIONS = {
@@ -63,7 +63,7 @@ class CommitTotals:
         self._grown = Growing()
         self._newest: dict[tuple[str, str], CommitCounts] = {}
 
-    def take(self, process: str, facts: Mapping[str, CommitFacts]) -> None:
+    def take(self, process: str, facts: Mapping[str, CommitStats]) -> None:
         """What a process counted, by kind."""
         for kind, fact in facts.items():
             counted = (fact.commits, fact.members, fact.seconds)

@@ -20,7 +20,7 @@ from ops.canary.result import CanaryResult
 from ops.health.metrics import health_families
 from ops.health.result import Health
 from ops.monitoring.metadata_headroom import OBJECT_SIZE_BYTES, objects_left
-from ops.runtime.process_metrics import MetadataFacts, ProcessCounts
+from ops.runtime.process_metrics import MetadataStats, ProcessCounts
 from storage_node.interface import DriveCondition, DriveReport
 
 LIFECYCLE_OUTCOMES = (
@@ -91,7 +91,7 @@ class StoreCounts:
     data_shards: int = 0
     parity_shards: int = 0
     """k and m of the scheme of new objects."""
-    metadata: MetadataFacts | None = None
+    metadata: MetadataStats | None = None
     """None when the metadata store did not tell."""
     metadata_reads: CommitCounts = field(default_factory=lambda: CommitCounts("reads"))
     """Reads that go to the metadata store by a call, which several may share."""

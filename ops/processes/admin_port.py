@@ -6,7 +6,7 @@ from gateway.http.audit_log import AuditLog
 from ops.admin.api.app import Backend, admin_app
 from ops.admin.api.server import AdminPort, authorizer
 from ops.config.process_settings import ProcessSettings
-from ops.processes.audit import open_audit_log, reopen_at_signal
+from ops.processes.audit import open_audit_log, reopen_on_sighup
 from ops.store.clients import Clients
 
 
@@ -33,7 +33,7 @@ class AdminApiPort(AdminPort):
     def admit(self, clients: Clients) -> None:
         """Open the audit log, then accept signed requests. SIGHUP reopens the log."""
         self._audit_log = open_audit_log(self._settings, clients)
-        reopen_at_signal(self._audit_log)
+        reopen_on_sighup(self._audit_log)
         self._clients = clients
 
     async def stop(self) -> None:

@@ -14,22 +14,22 @@ from ops.store.clients import Clients
 
 def open_audit_log(settings: ProcessSettings, clients: Clients) -> AuditLog | None:
     """Open the configured audit log, or return None if there is none."""
-    place = settings.audit_log
-    if not place:
+    destination = settings.audit_log
+    if not destination:
         return None
 
     def requester_of(access_key: str) -> str:
         identity = clients.metadata.cached_identity(access_key) if access_key else None
         return "" if identity is None else identity.principal.arn
 
-    if is_webhook(place):
-        webhook = Webhook(place, settings.audit_authorization)
+    if is_webhook(destination):
+        webhook = Webhook(destination, settings.audit_authorization)
         return AuditLog(WebhookSink(webhook, clients.clock), clients.clock, requester_of)
-    path = None if place == "-" else Path(place)
+    path = None if destination == "-" else Path(destination)
     return AuditLog(AccessLog(path, clock=clients.clock), clients.clock, requester_of)
 
 
-def reopen_at_signal(*logs: AccessLog | AuditLog | None) -> None:
+def reopen_on_sighup(*logs: AccessLog | AuditLog | None) -> None:
     """Reopen the logs that are files on every SIGHUP, for log rotation."""
     lines = [log.lines if isinstance(log, AuditLog) else log for log in logs]
     files = [one for one in lines if isinstance(one, AccessLog)]

@@ -1,4 +1,4 @@
-"""The console process of `serve`."""
+"""The console process of `serve_console`."""
 
 import asyncio
 import socket
@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from ops.config.process_settings import ProcessSettings
 from ops.console.store import Place
-from ops.processes.console_command import serve
+from ops.processes.console_command import serve_console
 
 
 async def run_console(
@@ -20,7 +20,7 @@ async def run_console(
         public_endpoint=settings.public_endpoint,
         trusted=settings.tls_cert,
     )
-    await serve(
+    await serve_console(
         place,
         settings.cluster_key,  # a stable key, so that sessions survive a restart
         socket.socket(fileno=settings.console_fd),

@@ -1,4 +1,4 @@
-"""Runs the web console, for `ostraka console` and for `serve`."""
+"""Runs the web console, for `ostraka console` and for `serve_console`."""
 
 import asyncio
 import socket
@@ -33,11 +33,11 @@ class ConsoleConfig(NamedTuple):
     sign_in: SignInSettings | None = None
 
 
-def run(config: ConsoleConfig) -> None:
+def run_console_command(config: ConsoleConfig) -> None:
     """Run the console in the foreground until SIGINT or SIGTERM. Raises ConfigError."""
     key = SystemRandomness().token(KEY_SIZE_BYTES)
     if config.session_key_file is not None:
-        key = _read_key(config.session_key_file)
+        key = _read_session_key(config.session_key_file)
     family = socket.AF_INET6 if ":" in config.bind else socket.AF_INET
     try:
         listener = socket.create_server((config.bind, config.port), family=family)
@@ -51,12 +51,14 @@ def run(config: ConsoleConfig) -> None:
             print_status(f"ready {address}")
 
         certificate = (config.tls_cert, config.tls_key)
-        await serve(config.place, key, listener, certificate, stop, announce, config.sign_in)
+        await serve_console(
+            config.place, key, listener, certificate, stop, announce, config.sign_in
+        )
 
     run_process(main, STOP_SIGNALS)
 
 
-async def serve(
+async def serve_console(
     place: Place,
     key: bytes,
     listener: socket.socket,
@@ -81,7 +83,7 @@ async def serve(
     await port.stop()
 
 
-def _read_key(path: Path) -> bytes:
+def _read_session_key(path: Path) -> bytes:
     try:
         key = path.read_bytes()
     except OSError as error:

@@ -8,11 +8,13 @@ from typing import Any
 
 import uvloop
 
-END_SECONDS = 10.0
+EXIT_TIMEOUT_SECONDS = 10.0
 """The time that leftover tasks, threads and the interpreter get to finish after `main` returns."""
 
 
-def run_event_loop(main: Coroutine[Any, Any, None], end_seconds: float = END_SECONDS) -> None:
+def run_event_loop(
+    main: Coroutine[Any, Any, None], end_seconds: float = EXIT_TIMEOUT_SECONDS
+) -> None:
     """Run `main` on a new event loop. The process must exit soon after this function returns.
 
     If the process still exists `end_seconds` after `main` has finished, for example because a

@@ -20,8 +20,8 @@ STOP = signal.SIGUSR2
 to the whole process group.
 """
 _HANDLED = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGCHLD, STOP)
-_LOOK_SECONDS = 0.02
-_OFFERED_SOONER = 100
+_POLL_SECONDS = 0.02
+_OOM_SCORE_INCREASE = 100
 """Added to a child's oom_score_adj. The unit is a thousandth of the available memory."""
 
 
@@ -48,7 +48,7 @@ class Fork:
         while self.poll() is None:
             if time.monotonic() >= deadline:
                 return False
-            time.sleep(_LOOK_SECONDS)
+            time.sleep(_POLL_SECONDS)
         return True
 
     def send_signal(self, number: int) -> None:
@@ -71,13 +71,13 @@ def fork(program: Callable[[], int], name: str, closing: Iterable[int]) -> Fork:
     try:
         pid = os.fork()
         if pid == 0:
-            _be_child(program, name, closing, parent, mask)
+            _run_child(program, name, closing, parent, mask)
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
     return Fork(pid)
 
 
-def _be_child(
+def _run_child(
     program: Callable[[], int],
     name: str,
     closing: Iterable[int],
@@ -89,10 +89,10 @@ def _be_child(
     """
     status = 1
     try:
-        die_with(parent)
-        _let_go(closing)
-        call_itself(name)
-        _offer_itself()
+        die_with_parent(parent)
+        _detach_from_parent(closing)
+        set_process_title(name)
+        _raise_oom_score()
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
         status = program()
     except SystemExit as error:
@@ -113,7 +113,7 @@ def _flush_output() -> None:
             stream.flush()
 
 
-def die_with(parent: int) -> None:
+def die_with_parent(parent: int) -> None:
     """Have the kernel kill this process when its parent dies. Exit now if the parent is already
     dead.
     """
@@ -122,7 +122,7 @@ def die_with(parent: int) -> None:
         os._exit(1)
 
 
-def _let_go(closing: Iterable[int]) -> None:
+def _detach_from_parent(closing: Iterable[int]) -> None:
     """Reset the inherited signal handlers, close the parent's descriptors and detach standard
     input.
     """
@@ -135,11 +135,11 @@ def _let_go(closing: Iterable[int]) -> None:
         signal.signal(number, signal.SIG_IGN)
     for descriptor in closing:
         os.close(descriptor)
-    with open(os.devnull, "rb") as nothing:
-        os.dup2(nothing.fileno(), 0)
+    with open(os.devnull, "rb") as null:
+        os.dup2(null.fileno(), 0)
 
 
-def call_itself(name: str) -> None:
+def set_process_title(name: str) -> None:
     """Set the name of this process in `top`, `ps` and `pkill -f`.
 
     This overwrites the inherited command line, so a pattern that matches the parent does not match
@@ -154,11 +154,11 @@ def call_itself(name: str) -> None:
             ctypes.memmove(start, text, size_bytes)
 
 
-def _offer_itself() -> None:
+def _raise_oom_score() -> None:
     """Make the OOM killer prefer this child to its parent, whose death would end all children.
 
     Shared memory counts for every process, so their scores would otherwise be similar.
     """
     with contextlib.suppress(OSError, ValueError):
         score = Path("/proc/self/oom_score_adj")
-        score.write_text(str(min(int(score.read_text()) + _OFFERED_SOONER, 1000)))
+        score.write_text(str(min(int(score.read_text()) + _OOM_SCORE_INCREASE, 1000)))

@@ -11,8 +11,8 @@ from ops.config.gateway import GatewayConfig
 from ops.config.process_settings import ClusterSettings, process_settings
 from ops.processes.output import print_error, print_status
 from ops.processes.roles import role_child
-from ops.processes.serve import say_websites
-from ops.processes.sockets import Ports
+from ops.processes.serve import print_website_url
+from ops.processes.sockets import ListeningPorts
 from ops.processes.supervisor import (
     StartFailed,
     StartInterrupted,
@@ -28,7 +28,7 @@ def run_gateway(cluster: ClusterSettings, config: GatewayConfig, leave_seconds: 
     When it stops, the gateway reports "not ready" for `leave_seconds` before it closes its port.
     """
     try:
-        ports = Ports(config)
+        ports = ListeningPorts(config)
     except ConfigError as error:
         print_error(str(error))
         return 1
@@ -37,7 +37,11 @@ def run_gateway(cluster: ClusterSettings, config: GatewayConfig, leave_seconds: 
 
 
 def _supervise(
-    cluster: ClusterSettings, config: GatewayConfig, leave_seconds: float, run: str, ports: Ports
+    cluster: ClusterSettings,
+    config: GatewayConfig,
+    leave_seconds: float,
+    run: str,
+    ports: ListeningPorts,
 ) -> int:
     settings = msgspec.structs.replace(
         process_settings(config, "admin", cluster.cluster_key),
@@ -47,13 +51,13 @@ def _supervise(
     admin = ports.admin.fileno()
     children = [
         role_child("admin", msgspec.structs.replace(settings, admin_fd=admin), (admin,)),
-        *ports.workers(settings),
+        *ports.worker_children(settings),
     ]
     supervisor = Supervisor(children, print_error)
     try:
         print_status(f"admin {config.own_url(ports.admin.getsockname()[1])} (health, metrics)")
         supervisor.start(math.inf)  # the workers wait for the cluster
-        say_websites(config, ports)
+        print_website_url(config, ports)
         print_status(f"ready {config.own_url(ports.s3[0].getsockname()[1])}")
         notify(READY)
         supervisor.run()
@@ -61,7 +65,7 @@ def _supervise(
         notify(STOPPING)
         supervisor.send_signal("admin", signal.SIGUSR1)
         time.sleep(leave_seconds)
-        ports.refuse_connections()
+        ports.stop_accepting()
         return 0
     except StartInterrupted:
         return 0

@@ -15,7 +15,7 @@ TIMEOUT_SECONDS: Final = 4.0
 _PATH: Final = "/health/live"
 
 
-def live(port: int) -> bool:
+def is_live(port: int) -> bool:
     """Return whether the admin port passes its liveness check, over HTTP or else over HTTPS.
 
     After a timeout or a refused connection, HTTPS is not tried.
@@ -40,4 +40,4 @@ def live(port: int) -> bool:
 
 
 if __name__ == "__main__":
-    sys.exit(not live(int(sys.argv[1])))
+    sys.exit(not is_live(int(sys.argv[1])))

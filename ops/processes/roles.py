@@ -9,7 +9,7 @@ import msgspec
 
 from gateway.http.connection_balancing import mark_offline
 from ops.config.process_settings import ProcessSettings
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.processes.forks import STOP
 from ops.processes.startup import run_process
 from ops.processes.supervisor import FAILED, Child, SupervisorLink
@@ -73,7 +73,7 @@ def _run_role(settings: ProcessSettings, link: SupervisorLink) -> int:
     settings = msgspec.structs.replace(settings, status_fd=link.status_fd)
     try:
         run_process(partial(load_role(settings.role), settings), (), link.heartbeat, report_ready)
-    except Refused as error:
+    except OperationFailed as error:
         os.write(link.status_fd, f"{FAILED}{error}\n".encode())
         return 1
     return 0

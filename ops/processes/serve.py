@@ -11,10 +11,10 @@ from ops.config.credentials import Credentials
 from ops.config.errors import ConfigError
 from ops.config.gateway import GatewayConfig
 from ops.config.process_settings import ProcessSettings, drive_entries, process_settings
-from ops.config.serve import ServeConfig, scheme_for
+from ops.config.serve import ServeConfig, choose_scheme
 from ops.processes.output import print_error, print_status
 from ops.processes.roles import role_child
-from ops.processes.sockets import Ports
+from ops.processes.sockets import ListeningPorts
 from ops.processes.supervisor import (
     Child,
     StartFailed,
@@ -34,22 +34,22 @@ from ops.store.running_store import RunningStore, write_ports
 from placement.runtime.clock import SystemRandomness
 
 
-def serve(config: ServeConfig, given: Credentials | None) -> int:
+def serve(config: ServeConfig, given_credentials: Credentials | None) -> int:
     """Run the store in the foreground until SIGINT or SIGTERM, and return the exit status."""
     randomness = SystemRandomness()
-    ports: Ports
+    ports: ListeningPorts
 
     def check_scheme_and_listen(drive_count: int) -> None:
         nonlocal ports
-        scheme_for(config.scheme, drive_count)
-        ports = Ports(config.gateway, config.console_port)
+        choose_scheme(config.scheme, drive_count)
+        ports = ListeningPorts(config.gateway, config.console_port)
 
     try:
         directory = open_directory(
             config.directory.absolute(), config.drives, randomness, check_scheme_and_listen
         )
-        scheme = scheme_for(config.scheme, len(directory.drives))
-        credentials, fresh = root_credentials(directory, given, randomness)
+        scheme = choose_scheme(config.scheme, len(directory.drives))
+        credentials, fresh = root_credentials(directory, given_credentials, randomness)
     except (StoreDirectoryError, ConfigError) as error:
         print_error(str(error))
         return 1
@@ -58,9 +58,11 @@ def serve(config: ServeConfig, given: Credentials | None) -> int:
         return 1
     port, admin_port = ports.s3[0].getsockname()[1], ports.admin.getsockname()[1]
     settings = _storage_settings(config, directory, credentials)
-    children = _children(directory, settings, ports)
+    children = _store_children(directory, settings, ports)
     if ports.console:
-        children.append(_console(config, settings, ports.console[0].fileno(), port, admin_port))
+        children.append(
+            _console_child(config, settings, ports.console[0].fileno(), port, admin_port)
+        )
     supervisor = Supervisor(children, print_error)
     # Write the marker before any data, so that the cluster ID survives a first start that fails.
     try:
@@ -114,11 +116,13 @@ def serve(config: ServeConfig, given: Credentials | None) -> int:
             f"{path} was removed from this store and is not used. Omit its --drive option. To use "
             f"a new drive there, run: ostraka admin drive add {path}"
         )
-    say_websites(config.gateway, ports)
+    print_website_url(config.gateway, ports)
     if ports.console:
         print_status(f"console {config.gateway.own_url(ports.console[0].getsockname()[1])}")
-    kept = None if given is not None else directory.path / "credentials.json"
-    _welcome(config, port, admin_port, credentials, kept, fresh=fresh)
+    credentials_file = (
+        None if given_credentials is not None else directory.path / "credentials.json"
+    )
+    _print_welcome(config, port, admin_port, credentials, credentials_file, fresh=fresh)
     if fresh:
         with contextlib.suppress(OSError):
             mark_credentials_printed(directory)
@@ -126,12 +130,12 @@ def serve(config: ServeConfig, given: Credentials | None) -> int:
     supervisor.run()
     print_status("stopping")
     notify(STOPPING)
-    ports.refuse_connections()
+    ports.stop_accepting()
     supervisor.stop()
     return 0
 
 
-def say_websites(config: GatewayConfig, ports: Ports) -> None:
+def print_website_url(config: GatewayConfig, ports: ListeningPorts) -> None:
     """Print the URL of the website port, if there is one."""
     if ports.websites:
         print_status(f"websites {config.own_url(ports.websites[0].getsockname()[1])}")
@@ -155,7 +159,9 @@ def _storage_settings(
     )
 
 
-def _children(directory: StoreDirectory, storage: ProcessSettings, ports: Ports) -> list[Child]:
+def _store_children(
+    directory: StoreDirectory, storage: ProcessSettings, ports: ListeningPorts
+) -> list[Child]:
     admin = ports.admin.fileno()
     keeper = msgspec.structs.replace(storage, role="keeper", admin_fd=admin)
     # The storage process applies --scheme to a new store, and the keeper to an existing one.
@@ -167,12 +173,12 @@ def _children(directory: StoreDirectory, storage: ProcessSettings, ports: Ports)
     lock = directory.lock
     return [
         role_child("storage", storage, (lock,)),
-        *ports.workers(storage, lock),
+        *ports.worker_children(storage, lock),
         role_child("keeper", keeper, (lock, admin)),
     ]
 
 
-def _console(
+def _console_child(
     config: ServeConfig, storage: ProcessSettings, listener: int, port: int, admin_port: int
 ) -> Child:
     """Return the console process, which reaches the store only through its S3 and admin ports."""
@@ -199,26 +205,26 @@ def _short_run_path(directory: StoreDirectory) -> str:
     return f"/proc/{os.getpid()}/fd/{descriptor}"
 
 
-def _welcome(
+def _print_welcome(
     config: ServeConfig,
     port: int,
     admin_port: int,
     credentials: Credentials,
-    kept: Path | None,
+    credentials_file: Path | None,
     *,
     fresh: bool,
 ) -> None:
     url = config.gateway.own_url(port)
     if fresh:
-        print_status(f"root credentials, shown once (kept in {kept}):")
+        print_status(f"root credentials, shown once (kept in {credentials_file}):")
         print_status(f"  access key  {credentials.access_key}")
         print_status(f"  secret key  {credentials.secret_key!s}")
     print_status(f"ready {url}")
     print_status(f"admin {config.gateway.own_url(admin_port)} (health, metrics)")
     if config.console_port is None:
         print_status("no web console (--console-port 9002 opens one)")
-    place = "" if kept is None else f" (the secret key is in {kept})"
-    print_status(f"use it with the aws CLI{place}:")
+    hint = "" if credentials_file is None else f" (the secret key is in {credentials_file})"
+    print_status(f"use it with the aws CLI{hint}:")
     print_status(f"  export AWS_ACCESS_KEY_ID={credentials.access_key} AWS_SECRET_ACCESS_KEY=…")
     print_status(f"  export AWS_DEFAULT_REGION={config.gateway.region} AWS_ENDPOINT_URL={url}")
     print_status("  aws s3 mb s3://my-bucket")

@@ -12,7 +12,7 @@ from ops.config.gateway import GatewayConfig
 from ops.config.process_settings import ProcessSettings
 from ops.processes.roles import role_child
 from ops.processes.supervisor import Child
-from ops.processes.systemd import passed_sockets
+from ops.processes.systemd import take_systemd_sockets
 
 S3: Final = "s3"
 ADMIN: Final = "admin"
@@ -27,7 +27,7 @@ OPTIONS: Final = {
 """The command-line option that sets each port."""
 
 
-class Ports:
+class ListeningPorts:
     """The listening sockets of a store or gateway.
 
     `s3` and `websites` have one socket per worker. `websites` and `console` are empty if those
@@ -41,7 +41,7 @@ class Ports:
         forever.
         """
         self._bind = config.bind
-        self._passed = passed_sockets(os.environ, (S3, ADMIN, WEBSITES, CONSOLE))
+        self._passed = take_systemd_sockets(os.environ, (S3, ADMIN, WEBSITES, CONSOLE))
         self._for_clients: list[socket.socket] = []
         self._opened: list[socket.socket] = []
         """All sockets that this process opened itself."""
@@ -76,7 +76,7 @@ class Ports:
             self._for_clients += opened
         return opened
 
-    def workers(self, settings: ProcessSettings, *held: int) -> list[Child]:
+    def worker_children(self, settings: ProcessSettings, *held: int) -> list[Child]:
         """Return one worker process per S3 socket. The workers also inherit the `held`
         descriptors.
         """
@@ -98,7 +98,7 @@ class Ports:
             children.append(role_child(f"worker {number}", worker, descriptors))
         return children
 
-    def refuse_connections(self) -> None:
+    def stop_accepting(self) -> None:
         """Stop accepting clients on the ports that this process opened.
 
         Sockets from systemd stay open, so that their clients wait for the next process during a
@@ -120,7 +120,7 @@ def open_port(bind: str, port: int, option: str) -> socket.socket:
 
 def listening_socket(host: str, port: int) -> socket.socket:
     """Return a listening socket that does not share its port. Raises OSError."""
-    return _listening(_bound(host, port, joins=False))
+    return _listen(_bind(host, port, reuse_port=False))
 
 
 def listening_sockets(host: str, port: int, count: int) -> list[socket.socket]:
@@ -130,19 +130,19 @@ def listening_sockets(host: str, port: int, count: int) -> list[socket.socket]:
     The first socket gets SO_REUSEPORT only after it is bound. Otherwise a second store could join
     the port unnoticed and receive half of the connections.
     """
-    first = _bound(host, port, joins=False)
+    first = _bind(host, port, reuse_port=False)
     first.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-    _listening(first)
+    _listen(first)
     port = first.getsockname()[1]
-    return [first, *(_listening(_bound(host, port, joins=True)) for _ in range(1, count))]
+    return [first, *(_listen(_bind(host, port, reuse_port=True)) for _ in range(1, count))]
 
 
-def _bound(host: str, port: int, *, joins: bool) -> socket.socket:
+def _bind(host: str, port: int, *, reuse_port: bool) -> socket.socket:
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     listener = socket.socket(family, socket.SOCK_STREAM)
     try:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        if joins:
+        if reuse_port:
             listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         listener.bind((host, port))
     except OSError:
@@ -151,7 +151,7 @@ def _bound(host: str, port: int, *, joins: bool) -> socket.socket:
     return listener
 
 
-def _listening(listener: socket.socket) -> socket.socket:
+def _listen(listener: socket.socket) -> socket.socket:
     listener.listen(2048)
     listener.setblocking(False)
     return listener

@@ -5,7 +5,7 @@ import gc
 import signal
 from collections.abc import Awaitable, Callable, Sequence
 
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.processes.event_loop import run_event_loop
 from ops.processes.heartbeats import Heartbeat
 from ops.processes.output import print_error
@@ -74,7 +74,7 @@ def run_cluster_process(role: str, main: Main, heartbeat: Heartbeat | None = Non
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     try:
         run_process(main, STOP_SIGNALS, heartbeat, lambda _: notify(READY))
-    except Refused as error:
+    except OperationFailed as error:
         print_error(f"{role}: {error}")
         return 1
     return 0

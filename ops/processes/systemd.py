@@ -18,7 +18,7 @@ _UNNAMED: Final = ("", "unknown")
 """The names that systemd reports for a socket without a FileDescriptorName."""
 
 
-def passed_sockets(
+def take_systemd_sockets(
     environment: MutableMapping[str, str], names: tuple[str, ...]
 ) -> dict[str, socket.socket]:
     """Return the listening sockets that systemd passed, keyed by FileDescriptorName.
@@ -26,11 +26,11 @@ def passed_sockets(
     Each name must be in `names`. A single unnamed socket gets the first name. The LISTEN_ variables
     are removed from `environment`, so that children do not see them. Raises ConfigError.
     """
-    told = [environment.pop(f"LISTEN_{what}", "") for what in ("PID", "FDS", "FDNAMES")]
-    if told[0] != str(os.getpid()):
+    values = [environment.pop(f"LISTEN_{what}", "") for what in ("PID", "FDS", "FDNAMES")]
+    if values[0] != str(os.getpid()):
         return {}
-    count = int(told[1])
-    given = told[2].split(":") if told[2] else [""] * count
+    count = int(values[1])
+    given = values[2].split(":") if values[2] else [""] * count
     if count == 1 and given[0] in _UNNAMED:
         given = [names[0]]
     if len(set(given)) < count or not set(given) <= set(names):

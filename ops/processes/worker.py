@@ -21,7 +21,7 @@ from gateway.metrics import DriveReads, RequestCounts
 from gateway.operations.registry import OPERATIONS
 from gateway.website import WebsiteEndpoint
 from ops.config.process_settings import ProcessSettings
-from ops.processes.audit import open_audit_log, reopen_at_signal
+from ops.processes.audit import open_audit_log, reopen_on_sighup
 from ops.runtime.process_metrics import PROCESS_VERB, ProcessWatch
 from ops.store.clients import Clients, build_context, connect
 from placement.rpc.server import Request, RpcServer
@@ -44,9 +44,9 @@ async def run_worker(
     watch = ProcessWatch(f"worker-{settings.number}").start()
     context = build_context(clients, settings.encryption, settings.region)
     gateway = Gateway(context, OPERATIONS, domains=settings.domains, counts=counts)
-    access_log = _access_log(settings, clients.clock)
+    access_log = _open_access_log(settings, clients.clock)
     audit_log = open_audit_log(settings, clients)
-    reopen_at_signal(access_log, audit_log)
+    reopen_on_sighup(access_log, audit_log)
     bucket_logs = BucketLogs(context, OPERATIONS)
     watched = RequestWatch(clients.clock)
     control = RpcServer(
@@ -73,7 +73,7 @@ async def run_worker(
 
     proxies = TrustedProxies(settings.trusted_proxies) if settings.trusted_proxies else None
 
-    def served(
+    def serve_port(
         fd: int,
         application: Application,
         started: asyncio.Event,
@@ -96,12 +96,12 @@ async def run_worker(
         )
 
     started, websites_started = asyncio.Event(), asyncio.Event()
-    ports = [served(settings.listen_fd, gateway, started, _neighbours(settings))]
+    ports = [serve_port(settings.listen_fd, gateway, started, _connection_balancer(settings))]
     if settings.website_fd >= 0:
         websites = WebsiteEndpoint(context, domains=settings.domains)
-        ports.append(served(settings.website_fd, websites, websites_started))
+        ports.append(serve_port(settings.website_fd, websites, websites_started))
     serving = asyncio.gather(*ports)
-    announce = asyncio.create_task(_announce(started, ready))
+    announce = asyncio.create_task(_report_ready(started, ready))
     try:
         await serving
     finally:
@@ -116,7 +116,7 @@ async def run_worker(
         await clients.close()
 
 
-def _neighbours(settings: ProcessSettings) -> ConnectionBalancer | None:
+def _connection_balancer(settings: ProcessSettings) -> ConnectionBalancer | None:
     """Return the balancer that passes connections between the workers, or None for a single
     worker.
     """
@@ -127,10 +127,10 @@ def _neighbours(settings: ProcessSettings) -> ConnectionBalancer | None:
         for number, fd in enumerate(settings.listen_fds)
         if number != settings.number
     }
-    return ConnectionBalancer(settings.counts_fd, settings.number, settings.door_socket, others)
+    return ConnectionBalancer(settings.counts_fd, settings.number, settings.handoff_socket, others)
 
 
-async def _announce(started: asyncio.Event, ready: Callable[[], None]) -> None:
+async def _report_ready(started: asyncio.Event, ready: Callable[[], None]) -> None:
     await started.wait()
     ready()
 
@@ -157,13 +157,13 @@ def _counts_handler(
 
 def _watch_handler(watched: RequestWatch) -> Callable[[Request], None]:
     def handle(request: Request) -> None:
-        question = msgspec.msgpack.decode(request.header, type=TracePoll)
-        request.reply(msgspec.msgpack.encode(watched.collect(question)))
+        query = msgspec.msgpack.decode(request.header, type=TracePoll)
+        request.reply(msgspec.msgpack.encode(watched.collect(query)))
 
     return handle
 
 
-def _access_log(settings: ProcessSettings, clock: object) -> AccessLog | None:
+def _open_access_log(settings: ProcessSettings, clock: object) -> AccessLog | None:
     if not settings.access_log:
         return None
     path = None if settings.access_log == "-" else Path(settings.access_log)

@@ -24,7 +24,7 @@ from gateway.metadata.snapshots import (
     digest_of,
     filter_included,
 )
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.rebuild.from_drives import read_draft_map
 from ops.rebuild.restore import require_cluster_key
 from ops.store.directory import flush_directory
@@ -76,7 +76,7 @@ def write_backup(
                     _add(archive, name, data)
                 for index, (part, data) in enumerate(zip(manifest.parts, parts, strict=True)):
                     if digest_of(data).hex() != part.digest:
-                        raise Refused(
+                        raise OperationFailed(
                             f"part {index} of the metadata was damaged in transfer: try again"
                         )
                     _add(archive, f"parts/{index}", data)
@@ -106,20 +106,20 @@ class BackupFile:
         try:
             self._archive = tarfile.open(file)  # noqa: SIM115 - closed by `close`
         except OSError as error:
-            raise Refused(f"{file} cannot be read: {error.strerror}") from error
+            raise OperationFailed(f"{file} cannot be read: {error.strerror}") from error
         except tarfile.TarError as error:
-            raise Refused(f"{file} is not an Ostraka backup, or is damaged") from error
+            raise OperationFailed(f"{file} is not an Ostraka backup, or is damaged") from error
         try:
             self.manifest = msgspec.json.decode(self.read(MANIFEST_NAME), type=BackupManifest)
         except msgspec.DecodeError as error:
             self.close()
-            raise Refused(f"{file} is not an Ostraka backup: {error}") from error
-        except Refused:
+            raise OperationFailed(f"{file} is not an Ostraka backup: {error}") from error
+        except OperationFailed:
             self.close()
             raise
         if self.manifest.format_version > FORMAT_VERSION:
             self.close()
-            raise Refused(
+            raise OperationFailed(
                 f"{file} was written by a newer version of Ostraka: upgrade to restore it"
             )
 
@@ -135,12 +135,14 @@ class BackupFile:
         try:
             found = self._archive.extractfile(name)
             if found is None or self._archive.getmember(name).size > _MEMBER_SIZE_BYTES_MAX:
-                raise Refused(
+                raise OperationFailed(
                     f"the backup is damaged: {name} is too large or is not a regular file"
                 )
             return found.read()
         except (KeyError, OSError, EOFError, tarfile.TarError) as error:
-            raise Refused(f"the backup is damaged or truncated: {name} cannot be read") from error
+            raise OperationFailed(
+                f"the backup is damaged or truncated: {name} cannot be read"
+            ) from error
 
     def changes(self) -> Iterator[list[KeyChange]]:
         """Yield batches of changes to apply in order: the metadata, then the records of its
@@ -150,12 +152,12 @@ class BackupFile:
             for index, part in enumerate(self.manifest.parts):
                 data = self.read(f"parts/{index}")
                 if digest_of(data).hex() != part.digest:
-                    raise Refused(f"part {index} of the metadata in the backup is damaged")
+                    raise OperationFailed(f"part {index} of the metadata in the backup is damaged")
                 yield filter_included(decode_changes(data))
             records = [bytes.fromhex(part.record) for part in self.manifest.parts]
             yield [(_part_key(record), record) for record in records]
         except (RecordError, ValueError) as error:
-            raise Refused(f"the metadata in the backup cannot be read: {error}") from error
+            raise OperationFailed(f"the metadata in the backup cannot be read: {error}") from error
 
     def read_cluster_key(self) -> bytes:
         """Return the cluster key, verified against the backup's metadata: the archive has no checksum for it."""
@@ -165,7 +167,9 @@ class BackupFile:
                 if name == CLUSTER and value is not None:
                     require_cluster_key(value, key)
                     return key
-        raise Refused("the metadata in the backup has no record of its cluster: use another backup")
+        raise OperationFailed(
+            "the metadata in the backup has no record of its cluster: use another backup"
+        )
 
     def restore(self, metadata: str, cluster_key: bytes, *, keep: bool) -> int:
         """Write the metadata to a new SQLite file, and return the number of keys written.
@@ -188,7 +192,7 @@ class BackupFile:
                 draft.drop()
         except (RecordError, ValueError) as error:
             draft.drop()
-            raise Refused(f"the metadata in the backup cannot be read: {error}") from error
+            raise OperationFailed(f"the metadata in the backup cannot be read: {error}") from error
         except BaseException:
             draft.drop()
             raise

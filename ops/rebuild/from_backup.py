@@ -4,7 +4,7 @@ from gateway.metadata import keys
 from gateway.metadata.records import encode
 from gateway.metadata.snapshots import RebuiltRecord
 from ops.config.process_settings import ClusterSettings
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.rebuild.backup_file import KEY_NAME, BackupFile
 from ops.rebuild.restore import RebuildIdentity, claim_store, put_changes
 from ops.store.cluster_settings import open_cluster_store
@@ -22,7 +22,7 @@ async def restore_cluster(backup: BackupFile, settings: ClusterSettings) -> int:
     Raises Refused and MetastoreUnavailable.
     """
     if backup.read(KEY_NAME) != settings.cluster_key:
-        raise Refused(
+        raise OperationFailed(
             "the backup was made with another cluster key: pass that key with --cluster-key-file"
         )
     metastore = await open_cluster_store(settings, SystemClock(), SystemRandomness())
@@ -51,7 +51,7 @@ async def put_backup(backup: BackupFile, metastore: Metastore, cluster_key: byte
         await put_changes(metastore, own)
         written += len(own)
     if not current:
-        raise Refused("the backup holds no cluster map")
+        raise OperationFailed("the backup holds no cluster map")
     held = RebuiltRecord(
         running=False,
         incarnation=incarnation,

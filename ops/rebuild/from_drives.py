@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from gateway.metadata import keys
 from gateway.metadata.records import MapCurrent, RecordError, decode
 from gateway.metadata.snapshots import SnapshotPart, decode_changes, filter_included
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.rebuild.drive_contents import read_part
 from ops.rebuild.restore import NewestSnapshot, Reporter, part_records, require_cluster_key
 from placement.cluster_map import ClusterMap
@@ -65,5 +65,7 @@ def read_draft_map(draft: MetadataDraft) -> ClusterMap:
             if stored is not None:
                 return ClusterMap.decode(stored.value)
         except (RecordError, ValueError) as error:
-            raise Refused(f"the cluster map on the drives cannot be read: {error}") from error
-    raise Refused("the copy of the metadata on the drives holds no cluster map")
+            raise OperationFailed(
+                f"the cluster map on the drives cannot be read: {error}"
+            ) from error
+    raise OperationFailed("the copy of the metadata on the drives holds no cluster map")

@@ -20,7 +20,7 @@ from gateway.metadata import keys
 from gateway.metadata.records import MapCurrent, Record, decode, encode
 from gateway.metadata.snapshots import is_included
 from ops.config.process_settings import ClusterSettings
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.rebuild.restore import BATCH_KEYS, BATCH_SIZE_BYTES, Reporter, clear_metadata
 from ops.store.cluster_settings import open_cluster_store
 from ops.store.directory import (
@@ -128,7 +128,7 @@ async def migrate(
                 )
                 return await _Migration(owner, target, directory, domains, clock, report).run()
             except MembershipError as error:
-                raise Refused(str(error)) from error
+                raise OperationFailed(str(error)) from error
             except MetastoreUnavailable as error:
                 raise _interruption_error(error) from error
             finally:
@@ -162,15 +162,15 @@ async def _connect_etcd(settings: ClusterSettings, clock: Clock) -> EtcdMetastor
             return await open_cluster_store(settings, clock, SystemRandomness())
     except TimeoutError:
         urls = ", ".join(settings.etcd)
-        raise Refused(
+        raise OperationFailed(
             f"etcd cannot be reached at {urls}: no response within {CONNECT_SECONDS:.0f} s"
         ) from None
 
 
-def _interruption_error(error: MetastoreUnavailable) -> Refused:
+def _interruption_error(error: MetastoreUnavailable) -> OperationFailed:
     if isinstance(error, MetastoreDenied):
-        return Refused(str(error))
-    return Refused(f"{error}: run the command again to resume")
+        return OperationFailed(str(error))
+    return OperationFailed(f"{error}: run the command again to resume")
 
 
 async def _delete_copy(target: Metastore, directory: StoreDirectory) -> None:
@@ -179,11 +179,13 @@ async def _delete_copy(target: Metastore, directory: StoreDirectory) -> None:
     """
     cluster, current = await target.get_many([CLUSTER, keys.MAP_CURRENT])
     if current is not None or directory.stage is MigrationStage.MOVED:
-        raise Refused("the store has moved to the cluster: a finished migration cannot be canceled")
+        raise OperationFailed(
+            "the store has moved to the cluster: a finished migration cannot be canceled"
+        )
     if cluster is None:
         return
     if decode_membership(ClusterRecord, cluster.value).cluster_id != directory.cluster_id:
-        raise Refused("etcd belongs to another cluster: check --etcd")
+        raise OperationFailed("etcd belongs to another cluster: check --etcd")
     await clear_metadata(target)
     await target.txn(Txn((), (DeleteRange(CLUSTER),)))
 
@@ -192,7 +194,7 @@ def _open_store(path: Path) -> StoreDirectory:
     try:
         return open_for_migration(path)
     except StoreDirectoryError as error:
-        raise Refused(str(error)) from error
+        raise OperationFailed(str(error)) from error
 
 
 def _is_behind(directory: StoreDirectory, file: Path) -> bool:
@@ -209,27 +211,29 @@ def _is_behind(directory: StoreDirectory, file: Path) -> bool:
             str(file), lambda since: read_log(RealFiles(), paths, paths, secret, since)
         )
     except sqlite3.Error as error:
-        raise Refused(f"{file} cannot be read: {error}") from error
+        raise OperationFailed(f"{file} cannot be read: {error}") from error
 
 
 def _open_metadata(directory: StoreDirectory, clock: Clock) -> SqliteOwner:
     file = directory.metadata / "metadata.sqlite"
     if not file.exists():
-        raise Refused(f"there is no metadata in {directory.metadata}")
+        raise OperationFailed(f"there is no metadata in {directory.metadata}")
     if directory.stage is MigrationStage.SERVED:
         survey = survey_directory(directory)
         survey.files.release()
         for drive in survey.rejected:  # a node would treat it as one of the store's own drives
-            raise Refused(f"drive {drive.path} cannot be used: {rejection_reason(directory.path)}")
+            raise OperationFailed(
+                f"drive {drive.path} cannot be used: {rejection_reason(directory.path)}"
+            )
         if _is_behind(directory, file):
-            raise Refused(
+            raise OperationFailed(
                 f"{directory.path} did not stop cleanly: start `ostraka serve` once, stop it, and "
                 "try again"
             )
     try:
         return SqliteOwner(str(file), clock, cluster_id=directory.cluster_id)
     except MetastoreUnavailable as error:
-        raise Refused(str(error)) from error
+        raise OperationFailed(str(error)) from error
 
 
 class _Migration:
@@ -259,13 +263,15 @@ class _Migration:
         if migration is None and current is not None:
             return await self._complete_finished_copy(cluster)
         if self._directory.stage is MigrationStage.MOVED:
-            raise Refused(
+            raise OperationFailed(
                 "the store has already moved to a cluster that is not in this etcd: it cannot "
                 "move to another one"
             )
         cluster_map, _ = await MapStore(self._source).current()
         if cluster_map is None:
-            raise Refused("the store has no cluster map: start it once with `ostraka serve`")
+            raise OperationFailed(
+                "the store has no cluster map: start it once with `ostraka serve`"
+            )
         state = await self._begin(migration)
         resumed = bool(state.cursor)
         if resumed:
@@ -285,7 +291,9 @@ class _Migration:
         record = None if cluster is None else decode_membership(ClusterRecord, cluster.value)
         same = record is not None and record.cluster_id == self._directory.cluster_id
         if not same or self._directory.stage is MigrationStage.SERVED:
-            raise Refused("etcd already holds a cluster: migrate the store into an empty etcd")
+            raise OperationFailed(
+                "etcd already holds a cluster: migrate the store into an empty etcd"
+            )
         current, _ = await MapStore(self._target).current()
         assert current is not None
         self._directory.set_stage(MigrationStage.MOVED)
@@ -305,7 +313,7 @@ class _Migration:
         if migration is not None:
             found = decode(MigrationRecord, migration.value)
             if found.cluster_id != self._directory.cluster_id:
-                raise Refused("etcd holds the unfinished copy of another store")
+                raise OperationFailed("etcd holds the unfinished copy of another store")
             self._directory.set_stage(MigrationStage.MOVING)
             if found.revision == self._source.revision:
                 return found
@@ -316,7 +324,7 @@ class _Migration:
                 Range(_FIRST_KEY, EVERYTHING_AFTER, limit=1, keys_only=True)
             )
             if anything.kvs:
-                raise Refused(
+                raise OperationFailed(
                     f"etcd is not empty (it has the key {anything.kvs[0].key!r}): stop nodes, "
                     "gateways and keepers, and give the store an etcd of its own"
                 )
@@ -328,7 +336,9 @@ class _Migration:
             )
         )
         if not done.succeeded:
-            raise Refused("another migration is writing to this etcd: let it finish, or stop it")
+            raise OperationFailed(
+                "another migration is writing to this etcd: let it finish, or stop it"
+            )
         return fresh
 
     async def _next_cluster_record(self) -> bytes:
@@ -393,7 +403,7 @@ class _Migration:
             if recorded == after:
                 return True
             if found is None or recorded != before:
-                raise Refused(
+                raise OperationFailed(
                     "another migration is writing to this etcd: let it finish, or stop it"
                 )
             done = await self._target.txn(
@@ -431,7 +441,7 @@ class _Migration:
                 (kv.key, kv.value) for kv in found.kvs if _is_migrated(kv) and kv.key != MIGRATION
             ]
             if wanted != actual:
-                raise Refused(
+                raise OperationFailed(
                     f"the copy differs from the store between {start!r} and {end!r}: cancel the "
                     "migration with --cancel, and start it again"
                 )
@@ -474,7 +484,9 @@ class _Migration:
             )
         )
         if not done.succeeded:
-            raise Refused("another process wrote a cluster map to this etcd during the migration")
+            raise OperationFailed(
+                "another process wrote a cluster map to this etcd during the migration"
+            )
         return new.epoch
 
 

@@ -31,7 +31,7 @@ from gateway.metadata.records import (
 from gateway.metadata.snapshots import RebuiltRecord, digest_of
 from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.s3.message import Principal
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.keeper.blob_usage import Usage, usage_of
 from ops.rebuild.drive_contents import scan_shards
 from ops.store.clients import Clients
@@ -98,7 +98,7 @@ async def find_unrecorded_writes(
     if since_ms is None:
         (found,) = await clients.metastore.get_many([keys.REBUILT])
         if found is None:
-            raise Refused("no rebuild is waiting for confirmation")
+            raise OperationFailed("no rebuild is waiting for confirmation")
         since_ms = decode(RebuiltRecord, found.value).as_of_ms - MARGIN_MS
     names = await _bucket_names(clients)
     handled: set[bytes] = set()

@@ -19,7 +19,7 @@ from gateway.metadata.snapshots import (
     decode_changes,
     is_included,
 )
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.keeper.gc.orphan_ledger import accept_orphans
 from ops.rebuild.drive_contents import (
     FoundParts,
@@ -137,7 +137,7 @@ async def require_empty(metastore: Metastore) -> None:
         held = decode(RebuiltRecord, rebuilt.value)
         if held.running or held.behind:
             return
-    raise Refused("the store already has metadata: a rebuild needs an empty metadata store")
+    raise OperationFailed("the store already has metadata: a rebuild needs an empty metadata store")
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,7 +175,7 @@ async def find_newest_on_node(
     """
     marked = (await find_marked_parts(name, node, cluster_id)).reachable_from(trusted)
     if marked.parts:
-        with contextlib.suppress(Refused):
+        with contextlib.suppress(OperationFailed):
             return NewestSnapshot(marked, *await _readable_plan(marked, nodes, report))
     found = (await find_parts(nodes, cluster_id, lambda _: None)).reachable_from(trusted)
     return NewestSnapshot(found, *await _readable_plan(found, nodes, report))
@@ -248,10 +248,10 @@ async def confirm_rebuild(metastore: Metastore) -> RebuiltRecord:
     """
     (found,) = await metastore.get_many([keys.REBUILT])
     if found is None:
-        raise Refused("no rebuild is waiting for confirmation")
+        raise OperationFailed("no rebuild is waiting for confirmation")
     record = decode(RebuiltRecord, found.value)
     if record.running:
-        raise Refused("the rebuild is not finished: run it again")
+        raise OperationFailed("the rebuild is not finished: run it again")
     await metastore.txn(Txn((), (DeleteRange(keys.REBUILT), accept_orphans())))
     return record
 
@@ -283,13 +283,13 @@ async def _readable_plan(
                 break
         if usable is not None:
             return usable, len(bad)
-    raise Refused("the drives hold no complete, readable snapshot of the metadata")
+    raise OperationFailed("the drives hold no complete, readable snapshot of the metadata")
 
 
 def _require_newer_incarnation(found: FoundParts, identity: RebuildIdentity) -> None:
     newest = max(part.incarnation for part in found.parts.values())
     if newest >= identity.incarnation:
-        raise Refused(
+        raise OperationFailed(
             f"the drives hold a snapshot of incarnation {newest}, but this rebuild would be "
             f"incarnation {identity.incarnation}: name a drive that has seen the newer incarnation"
         )
@@ -340,11 +340,11 @@ async def _apply(
     require_cluster_key(reserved.get(CLUSTER), identity.cluster_key)
     current = reserved.get(keys.MAP_CURRENT)
     if current is None:
-        raise Refused("the snapshot holds no cluster map")
+        raise OperationFailed("the snapshot holds no cluster map")
     epoch = Epoch(decode(MapCurrent, current).epoch)
     (stored,) = await metastore.get_many([keys.map_epoch(epoch)])
     if stored is None:
-        raise Refused(f"the snapshot lacks the cluster map of epoch {epoch}")
+        raise OperationFailed(f"the snapshot lacks the cluster map of epoch {epoch}")
     ClusterMap.decode(stored.value)
     return count, current
 
@@ -356,9 +356,9 @@ def require_cluster_key(value: bytes | None, cluster_key: bytes) -> None:
     try:
         record = decode_membership(ClusterRecord, value)
     except MembershipError as error:
-        raise Refused(str(error)) from error
+        raise OperationFailed(str(error)) from error
     if not matches_cluster_key(record, cluster_key):
-        raise Refused(
+        raise OperationFailed(
             "the cluster key is not the one that sealed the secrets in the snapshot: use the "
             "store's original key"
         )

@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from ops.config.process_settings import NODE, ClusterSettings, ProcessSettings, drive_entries
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.rebuild.restore import RebuildIdentity, Reporter, RestoreResult, claim_store, restore
 from ops.rebuild.served_node import serve_privately, wait_for_recovery
 from ops.store.clients import Clients, connect, node_client_factory
@@ -44,11 +44,11 @@ async def rebuild_directory(path: Path, missing: int, report: Reporter) -> Resto
     Up to `missing` drives may be unreadable.
     """
     if not (path / "ostraka.json").exists():
-        raise Refused(f"{path} is not a store: it has no ostraka.json")
+        raise OperationFailed(f"{path} is not a store: it has no ostraka.json")
     try:
         directory = open_directory(path, (), SystemRandomness())
     except StoreDirectoryError as error:
-        raise Refused(str(error)) from error
+        raise OperationFailed(str(error)) from error
     try:
         survey = await asyncio.to_thread(survey_directory, directory)
         try:
@@ -73,7 +73,7 @@ async def _rebuild_opened(
             str(directory.metadata / "metadata.sqlite"), clock, cluster_id=directory.cluster_id
         )
     except MetastoreUnavailable as error:
-        raise Refused(f"{error}: move {directory.metadata} away first") from error
+        raise OperationFailed(f"{error}: move {directory.metadata} away first") from error
     try:
         await claim_store(owner, identity)
         config = NodeConfig(
@@ -95,7 +95,7 @@ async def _rebuild_opened(
                 keeps_log=True,
             )
         except DriveRejected as error:
-            raise Refused(str(error)) from error
+            raise OperationFailed(str(error)) from error
         try:
             async with serve_privately(node, directory.run) as client:
                 nodes = {NODE: client}
@@ -128,11 +128,11 @@ def _present_drives(
         try:
             identity = read_identity(RealFiles(), drive.path)
         except DriveRejected as error:
-            raise Refused(str(error)) from error
+            raise OperationFailed(str(error)) from error
         if identity is not None and identity.cluster_id == directory.cluster_id:
             found.append((drive.path, identity))
     if not found:
-        raise Refused("none of the store's drives was found: mount them and try again")
+        raise OperationFailed("none of the store's drives was found: mount them and try again")
     return found
 
 
@@ -144,7 +144,7 @@ def _require_enough_drives(paths: Sequence[str], read: Set[str], missing: int) -
     """
     unread = [path for path in paths if path not in read]
     if len(unread) > missing:
-        raise Refused(
+        raise OperationFailed(
             f"{len(unread)} of the store's {len(paths)} drives cannot be read: {', '.join(unread)}; "
             f"reconnect them, or pass --missing {len(unread)} if they are permanently lost"
         )
@@ -160,9 +160,9 @@ def next_identity(drive: Path, cluster_key: bytes) -> RebuildIdentity:
     try:
         found = read_identity(RealFiles(), str(drive))
     except DriveRejected as error:
-        raise Refused(str(error)) from error
+        raise OperationFailed(str(error)) from error
     if found is None:
-        raise Refused(f"{drive} is not an Ostraka drive")
+        raise OperationFailed(f"{drive} is not an Ostraka drive")
     remembered = read_newest_mark(RealFiles(), [str(drive)], found.cluster_id)
     seen = max(found.incarnation, 0 if remembered is None else remembered.incarnation)
     return RebuildIdentity(found.cluster_id, seen + 1, cluster_key)
@@ -178,7 +178,7 @@ async def rebuild_cluster(
     try:
         metastore = await open_cluster_store(settings, clock, randomness)
     except MetastoreUnavailable as error:
-        raise Refused(str(error)) from error
+        raise OperationFailed(str(error)) from error
     view = MembershipView(metastore, clock)
     nodes = NodeDirectory(
         view,
@@ -242,7 +242,7 @@ async def connect_directory(path: Path) -> Clients:
     try:
         directory = load_directory(path)
     except StoreDirectoryError as error:
-        raise Refused(str(error)) from error
+        raise OperationFailed(str(error)) from error
     # Reach the sockets through /proc in case DIR's path is long. The descriptor stays open until
     # exit.
     descriptor = os.open(directory.run, os.O_RDONLY | os.O_DIRECTORY)
@@ -255,8 +255,8 @@ async def connect_directory(path: Path) -> Clients:
         drives=drive_entries(directory.drives),
     )
     if not (directory.run / "storage.sock").exists():
-        raise Refused(f"the store in {path} is not running: start it first")
+        raise OperationFailed(f"the store in {path} is not running: start it first")
     try:
         return await connect(settings, buffers=1)
     except (PeerUnavailable, MetastoreUnavailable) as error:
-        raise Refused(f"the store in {path} does not respond: {error}") from error
+        raise OperationFailed(f"the store in {path} does not respond: {error}") from error

@@ -19,7 +19,7 @@ from gateway.metadata.records import (
     encode,
 )
 from gateway.metadata.snapshots import decode_changes
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.rebuild.drive_contents import read_part
 from ops.rebuild.restore import RebuildIdentity, Reporter, find_newest
 from ops.rebuild.served_node import wait_for_recovery
@@ -94,7 +94,7 @@ async def repair_vital_records(
             )
         for kv in from_copy:
             if kv.key not in values:
-                raise Refused(
+                raise OperationFailed(
                     f"the metadata record {kv.key!r} is damaged: move DIR/metadata away, then "
                     "rebuild the metadata from the drives with `ostraka admin rebuild directory "
                     "DIR`"
@@ -111,7 +111,7 @@ async def _newest_epoch(metastore: Metastore) -> Epoch:
     first = keys.map_epoch(Epoch(0))[:-8]
     maps = (await metastore.range(Range(first, prefix_end(first), keys_only=True))).kvs
     if not maps:
-        raise Refused("the metadata holds no cluster map")
+        raise OperationFailed("the metadata holds no cluster map")
     return Epoch(int.from_bytes(maps[-1].key[-8:], "big"))
 
 

@@ -10,7 +10,7 @@ from gateway.metrics import RequestCounts
 from ops.canary.result import CanaryResult, StepResult
 from ops.health.result import Health, Severity, State, Tolerance
 from ops.monitoring.metrics import BucketHeld, CommitCounts, DriveCounts, StoreCounts, render
-from ops.runtime.process_metrics import MetadataFacts, ProcessCounts
+from ops.runtime.process_metrics import MetadataStats, ProcessCounts
 from placement.ids import DriveId
 from storage_node.interface import DriveCondition, DriveReport
 
@@ -124,7 +124,7 @@ def _sample_counts() -> StoreCounts:
         commits=(CommitCounts("metadata", 1, 1, 0.1),),
         processes=(_PROCESS,),
         buckets=(BucketHeld("b", 1, 1, 1, 1),),
-        metadata=MetadataFacts(2, 1, 3, full=False),
+        metadata=MetadataStats(2, 1, 3, full=False),
         node="local",
         canary=CanaryResult(write=StepResult(1.0, 0.01)),
         health=Health(

@@ -11,7 +11,9 @@ from ops.runtime.mounts import read_mounts
 
 def usable_cpus(process: Path = Path("/proc/self")) -> int:
     """Return the number of CPUs in the affinity mask, or the cgroup's CPU quota, rounded up, if that is lower."""
-    quotas = (math.ceil(quota) for folder in _cgroups(process) for quota in _read_quota(folder))
+    quotas = (
+        math.ceil(quota) for directory in _cgroups(process) for quota in _read_quota(directory)
+    )
     return max(1, min([len(os.sched_getaffinity(0)), *quotas]))
 
 
@@ -31,14 +33,14 @@ def _cgroups(process: Path) -> Iterator[Path]:
                 matches = mount.filesystem == "cgroup2"
             if matches and Path(group).is_relative_to(mount.root):
                 inner = Path(group).relative_to(mount.root)
-                yield from (Path(mount.point, folder) for folder in (inner, *inner.parents))
+                yield from (Path(mount.point, directory) for directory in (inner, *inner.parents))
 
 
-def _read_quota(folder: Path) -> Iterator[float]:
+def _read_quota(directory: Path) -> Iterator[float]:
     """Yield a cgroup's quota in CPUs. No limit is written as "max" in version 2, and as -1 in version 1."""
     for names in (("cpu.max",), ("cpu.cfs_quota_us", "cpu.cfs_period_us")):
         with contextlib.suppress(OSError, ValueError):
-            text = " ".join((folder / name).read_text() for name in names)
+            text = " ".join((directory / name).read_text() for name in names)
             quota, period = map(int, text.split())
             if quota > 0 and period > 0:
                 yield quota / period

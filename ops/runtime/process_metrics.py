@@ -17,7 +17,7 @@ window.
 """
 
 
-class CommitFacts(msgspec.Struct, array_like=True, frozen=True):
+class CommitStats(msgspec.Struct, array_like=True, frozen=True):
     """Totals since the process started: group commits, the writes in them, and the time that they
     took.
     """
@@ -27,7 +27,7 @@ class CommitFacts(msgspec.Struct, array_like=True, frozen=True):
     seconds: float
 
 
-class MetadataFacts(msgspec.Struct, array_like=True, frozen=True):
+class MetadataStats(msgspec.Struct, array_like=True, frozen=True):
     """The space usage of the metadata store.
 
     `quota_bytes` is its maximum size, or 0 if that is unknown. `full` means that it rejects writes
@@ -49,8 +49,8 @@ class ProcessCounts(msgspec.Struct, array_like=True, frozen=True):
     proportional_bytes: int
     open_files: int
     loop_lag_seconds: float
-    commits: dict[str, CommitFacts] = {}
-    metadata: MetadataFacts | None = None
+    commits: dict[str, CommitStats] = {}
+    metadata: MetadataStats | None = None
 
 
 class ProcessWatch:
@@ -81,13 +81,13 @@ class ProcessWatch:
 
     def counts(
         self,
-        commits: dict[str, CommitFacts] | None = None,
-        metadata: MetadataFacts | None = None,
+        commits: dict[str, CommitStats] | None = None,
+        metadata: MetadataStats | None = None,
     ) -> ProcessCounts:
         """Return the current resource usage. Reading the memory statistics takes about a
         millisecond.
         """
-        resident, proportional = _memory()
+        resident, proportional = _read_memory_usage()
         return ProcessCounts(
             self._name,
             sum(os.times()[:2]),
@@ -101,8 +101,8 @@ class ProcessWatch:
 
     def handler(
         self,
-        commits: Callable[[], dict[str, CommitFacts]] = dict,
-        metadata: Callable[[], MetadataFacts | None] = lambda: None,
+        commits: Callable[[], dict[str, CommitStats]] = dict,
+        metadata: Callable[[], MetadataStats | None] = lambda: None,
     ) -> Callable[[Request], None]:
         """Return the RPC handler for `PROCESS_VERB`."""
 
@@ -127,7 +127,7 @@ class ProcessWatch:
         self._schedule(loop)
 
 
-def _memory() -> tuple[int, int]:
+def _read_memory_usage() -> tuple[int, int]:
     """Return the resident and the proportional set size in bytes. The latter is 0 if it is
     unavailable.
     """

@@ -19,8 +19,8 @@ from gateway.objects.topology import Topology
 from ops.build import client_name
 from ops.config.errors import ConfigError
 from ops.config.process_settings import NODE, ClusterSettings, EncryptionSettings, ProcessSettings
-from ops.errors import Refused
-from ops.runtime.process_metrics import CommitFacts
+from ops.errors import OperationFailed
+from ops.runtime.process_metrics import CommitStats
 from placement.codec import codec_for
 from placement.errors import MetastoreUnavailable, NewerFormat
 from placement.membership.records import ClusterRecord, MembershipError, NodeRecord
@@ -87,7 +87,7 @@ class Clients:
     keys: KeyRing
     machine: StorageConnection | None = None
     member: ClusterMembership | None = None
-    commits: Callable[[], dict[str, CommitFacts]] = dict
+    commits: Callable[[], dict[str, CommitStats]] = dict
     """Returns statistics on the batches that this process sent to etcd. Empty under `serve`."""
     closers: list[Callable[[], Awaitable[None]]] = field(default_factory=list)
     """Callbacks that `close` runs last, in this order."""
@@ -178,12 +178,12 @@ async def connect_cluster(
         async with asyncio.timeout(None if patient else COMMAND_TIMEOUT_SECONDS):
             metastore, record = await open_cluster(settings, clock, randomness)
     except TimeoutError:
-        raise Refused(
+        raise OperationFailed(
             f"etcd does not respond at {', '.join(settings.etcd)}: check the URLs and that etcd "
             "is running"
         ) from None
     except (ConfigError, MembershipError, MetastoreUnavailable) as error:
-        raise Refused(str(error)) from error
+        raise OperationFailed(str(error)) from error
     if background:
         await _warn_about_etcd_version(metastore)
     view = MembershipView(metastore, clock)
@@ -196,7 +196,7 @@ async def connect_cluster(
     try:
         await _start_with_retries(topology.start, patient=patient)
         await _wait_for_nodes(topology, view)
-    except Refused:
+    except OperationFailed:
         for close in (nodes.close, view.close, metastore.close):
             await close()
         raise
@@ -231,10 +231,10 @@ async def _warn_about_etcd_version(metastore: "EtcdMetastore") -> None:
         )
 
 
-def _commit_stats(shared: "BatchStats") -> dict[str, CommitFacts]:
+def _commit_stats(shared: "BatchStats") -> dict[str, CommitStats]:
     return {
-        "metadata": CommitFacts(shared.write_batches, shared.writes, shared.write_seconds),
-        "reads": CommitFacts(shared.read_batches, shared.reads, shared.read_seconds),
+        "metadata": CommitStats(shared.write_batches, shared.writes, shared.write_seconds),
+        "reads": CommitStats(shared.read_batches, shared.reads, shared.read_seconds),
     }
 
 
@@ -279,7 +279,7 @@ async def _start_with_retries(start: Callable[[], Awaitable[None]], *, patient: 
             return await start()
         except MetastoreUnavailable as error:
             if not patient or isinstance(error, NewerFormat):
-                raise Refused(str(error)) from error
+                raise OperationFailed(str(error)) from error
             attempts += 1
             if attempts == ATTEMPTS_BEFORE_WARNING:
                 logging.getLogger("ostraka.cluster").warning("waiting: %s", error)

@@ -20,8 +20,8 @@ from enum import Enum
 from pathlib import Path
 from typing import Any
 
-from ops.config.mistyped_paths import missing_mount, neighbour_meant
-from ops.config.serve import DRIVES_DEFAULT, DRIVES_MAX, DriveSetting, numbered, own_folders
+from ops.config.mistyped_paths import find_missing_mount, find_similar_directory
+from ops.config.serve import DRIVES_DEFAULT, DRIVES_MAX, DriveSetting, assign_slots, default_drives
 from ops.store.drive_matching import (
     DriveList,
     DriveMismatch,
@@ -225,7 +225,9 @@ def _open_locked(
             return _open_existing(path, _read_marker(path, marker), drives, lock, last_check)
         except DamagedFileError as error:
             damage = error
-    candidates = drives or tuple(d for d in own_folders(path, DRIVES_MAX) if Path(d.path).is_dir())
+    candidates = drives or tuple(
+        d for d in default_drives(path, DRIVES_MAX) if Path(d.path).is_dir()
+    )
     probes = probe_drives(drive.path for drive in candidates)
     restored = _restore_marker(path, candidates, probes, lock, last_check)
     if restored is not None:
@@ -242,7 +244,7 @@ def _open_locked(
             "copy, or name all drives of the store with --drive"
         )
     require_distinct(list(probes), probes)
-    drives = drives or own_folders(path, DRIVES_DEFAULT)
+    drives = drives or default_drives(path, DRIVES_DEFAULT)
     _require_formattable(drives, probes)
     last_check(len(drives))
     _create_drive_directories(drives)
@@ -250,7 +252,7 @@ def _open_locked(
     if not key.exists():  # an existing key may be the only copy of another store's key
         write_durably(key, randomness.token(32))
     return StoreDirectory(
-        path, randomness.token(16), _read_cluster_key(path), True, numbered(drives), lock
+        path, randomness.token(16), _read_cluster_key(path), True, assign_slots(drives), lock
     )
 
 
@@ -352,9 +354,9 @@ def _reject_mistaken_path(path: Path) -> None:
             f"{path} is a drive of a store, not a store directory: pass the store's directory "
             "instead"
         )
-    if (point := missing_mount(path)) is not None:
+    if (point := find_missing_mount(path)) is not None:
         raise StoreDirectoryError(f"nothing is mounted at {point}: run `mount {point}` first")
-    if (meant := neighbour_meant(path, MigrationStage.SERVED.value)) is not None:
+    if (meant := find_similar_directory(path, MigrationStage.SERVED.value)) is not None:
         raise StoreDirectoryError(
             f"{path} does not exist, but {meant} is a store: serve that one, or run `mkdir "
             f"{path}` first if you want a new store"
@@ -372,7 +374,7 @@ def require_usable_drive(drive: DriveSetting, cluster_id: bytes = b"") -> None:
             "not_a_directory",
             path=str(path),
         )
-    if not drive.may_adopt and (point := missing_mount(path)) is not None:
+    if not drive.may_adopt and (point := find_missing_mount(path)) is not None:
         raise StoreDirectoryError(
             f"drive {path} is not mounted: run `mount {point}` first",
             "drive_not_mounted",
@@ -577,7 +579,7 @@ def _read_marker(path: Path, marker: Path) -> DriveList:
     try:
         newer = int(content["min_reader_version"]) > FORMAT_VERSION
         cluster_id = bytes.fromhex(content["cluster_id"])
-        listed = numbered(_parse_drive_entry(path, entry) for entry in content["drives"])
+        listed = assign_slots(_parse_drive_entry(path, entry) for entry in content["drives"])
         removed = [d for d in listed if content["drives"][d.slot].get("removed")]
         known = [d for d in listed if not content["drives"][d.slot].get("removed")]
     except KeyError as error:

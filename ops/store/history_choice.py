@@ -10,7 +10,7 @@ import shlex
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.store.directory import StoreDirectoryError, flush_directory, lock_directory, write_durably
 from ops.store.file_owner import act_as_owner
 from placement.metastore.lineage import DisputeReason, HistoryDispute, MetadataCopy, RecoveryOption
@@ -26,14 +26,18 @@ log = logging.getLogger("ostraka.metadata")
 def record_choice(directory: Path, drive: Path | None) -> None:
     """Record that the store continues from `drive`, or from DIR if that is None. Raises Refused and OSError."""
     if not (directory / "run").is_dir():
-        raise Refused(f"{directory} is not a store: give --dir the directory of `ostraka serve`")
+        raise OperationFailed(
+            f"{directory} is not a store: give --dir the directory of `ostraka serve`"
+        )
     if drive is not None and not (drive / SEGMENTS).is_dir():
-        raise Refused(f"{drive} is not a drive: give --drive the path that `ostraka serve` printed")
+        raise OperationFailed(
+            f"{drive} is not a drive: give --drive the path that `ostraka serve` printed"
+        )
     act_as_owner(directory)
     try:
         lock = lock_directory(directory)
     except StoreDirectoryError as error:
-        raise Refused(str(error)) from error
+        raise OperationFailed(str(error)) from error
     try:
         fields = with_checksum({"path": os.path.realpath(drive or directory)})
         write_durably(directory / "run" / CHOICE_NAME, json.dumps(fields).encode())

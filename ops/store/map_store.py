@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 
 from gateway.metadata import keys
 from gateway.metadata.records import MapCurrent, decode, encode
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from placement.cluster_map import ClusterMap
 from placement.errors import NewerFormat, OutcomeUnknown
 from placement.ids import Epoch
@@ -30,11 +30,13 @@ class MapStore:
         epoch = Epoch(decode(MapCurrent, current.value).epoch)
         (found,) = await self._metastore.get_many([keys.map_epoch(epoch)])
         if found is None:
-            raise Refused("the current cluster map is missing from the metadata", "map_missing")
+            raise OperationFailed(
+                "the current cluster map is missing from the metadata", "map_missing"
+            )
         try:
             return ClusterMap.decode(found.value), current.mod_revision
         except NewerFormat as error:
-            raise Refused(str(error)) from error
+            raise OperationFailed(str(error)) from error
 
     async def replace(
         self, new: ClusterMap, revision: int, compares: Sequence[Compare] = ()
@@ -72,8 +74,12 @@ class MapStore:
         for _ in range(ATTEMPTS_MAX):
             cluster_map, revision = await self.current()
             if cluster_map is None:
-                raise Refused("there is no cluster map yet: run `ostraka admin init`", "no_map")
+                raise OperationFailed(
+                    "there is no cluster map yet: run `ostraka admin init`", "no_map"
+                )
             new = edit(cluster_map)
             if await self.replace(new, revision, compares):
                 return new
-        raise Refused("the cluster map keeps changing concurrently: try again", "map_contended")
+        raise OperationFailed(
+            "the cluster map keeps changing concurrently: try again", "map_contended"
+        )

@@ -1,6 +1,6 @@
 """Applies the scheme of `serve --scheme` to an existing store."""
 
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.store.map_store import MapStore
 from placement.cluster_map import ClusterMap
 from placement.map_changes import MapChangeError, with_scheme
@@ -15,7 +15,7 @@ async def apply_scheme(maps: MapStore, requested: Scheme, *, less_redundancy: bo
 
     def edit(current: ClusterMap) -> ClusterMap:
         if requested.m < current.scheme.m and not less_redundancy:
-            raise Refused(
+            raise OperationFailed(
                 f"new objects of this store survive the loss of {_format_drive_count(current.scheme.m)} "
                 f"({current.scheme}), but with --scheme {requested} only of {_format_drive_count(requested.m)}: leave "
                 "--scheme out, or add --less-redundancy"
@@ -28,7 +28,7 @@ async def apply_scheme(maps: MapStore, requested: Scheme, *, less_redundancy: bo
     try:
         await maps.change(edit)
     except MapChangeError as error:
-        raise Refused(str(error)) from error
+        raise OperationFailed(str(error)) from error
 
 
 def _format_drive_count(count: int) -> str:

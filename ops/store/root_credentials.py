@@ -4,7 +4,7 @@ import contextlib
 import json
 from pathlib import Path
 
-from ops.config.credentials import Credentials, Secret, checked_credentials
+from ops.config.credentials import Credentials, Secret, validate_credentials
 from ops.config.environment import ROOT_ACCESS_KEY, ROOT_SECRET_KEY
 from ops.config.errors import ConfigError
 from ops.store.directory import (
@@ -39,7 +39,7 @@ def root_credentials(
     if path.exists():
         try:
             content = read_checked_json(path)
-            stored = checked_credentials(content["access_key"], content["secret_key"])
+            stored = validate_credentials(content["access_key"], content["secret_key"])
             # written by an earlier release, or the field name is damaged
             if not has_checksum(content):
                 with contextlib.suppress(OSError):

@@ -27,9 +27,9 @@ class DriveSize(NamedTuple):
 
 
 def next_map(
-    now: ClusterMap | None,
+    current: ClusterMap | None,
     drives: Mapping[Slot, DriveId | None],
-    asked: Scheme | None = None,
+    scheme: Scheme | None = None,
     removed: Collection[Slot] = (),
     sizes: Mapping[DriveId, DriveSize] | None = None,
 ) -> ClusterMap | None:
@@ -38,29 +38,31 @@ def next_map(
     `drives` has None for an offline drive. `removed` slots are dropped once they are drained. If
     drives are added, the current epoch stays open, because its shards have not moved yet.
     """
-    known = now.drives if now else ()
+    known = current.drives if current else ()
     slots = {drive.slot for drive in known} | set(removed)
     new = {slot: drive for slot, drive in drives.items() if drive is not None and slot not in slots}
-    added = _weighted(new, known, sizes or {})
-    if now is None:
-        return balance_map(ClusterMap(Epoch(1), added, asked or default_scheme(len(drives))))
-    kept = tuple(d for d in now.drives if d.slot not in removed or d.state is DriveState.UP)
+    added = _weigh_new_drives(new, known, sizes or {})
+    if current is None:
+        return balance_map(ClusterMap(Epoch(1), added, scheme or default_scheme(len(drives))))
+    remaining = tuple(
+        d for d in current.drives if d.slot not in removed or d.state is DriveState.UP
+    )
     # All processes of `serve` run this version, so an older map is upgraded at once.
     updated = dataclasses.replace(
-        now, scheme=asked or now.scheme, drives=kept, binds_fragments=now.balanced
+        current, scheme=scheme or current.scheme, drives=remaining, binds_fragments=current.balanced
     )
-    if not added and updated == now:
+    if not added and updated == current:
         return None
-    now = updated
+    current = updated
     return dataclasses.replace(
-        rebalance_with_drives(now, now.drives + added) if added else now,
-        epoch=Epoch(now.epoch + 1),
-        open_epochs=(now.epoch, *now.open_epochs) if added else now.open_epochs,
-        lineage=(*now.lineage, now.epoch)[-LINEAGE_MAX:] if added else now.lineage,
+        rebalance_with_drives(current, current.drives + added) if added else current,
+        epoch=Epoch(current.epoch + 1),
+        open_epochs=(current.epoch, *current.open_epochs) if added else current.open_epochs,
+        lineage=(*current.lineage, current.epoch)[-LINEAGE_MAX:] if added else current.lineage,
     )
 
 
-def _weighted(
+def _weigh_new_drives(
     new: Mapping[Slot, DriveId], known: Sequence[MapDrive], sizes: Mapping[DriveId, DriveSize]
 ) -> tuple[MapDrive, ...]:
     """Weight new drives by size, in proportion to the known drives, whose weights stay as they are.

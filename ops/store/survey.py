@@ -19,7 +19,7 @@ import msgspec
 
 from gateway.metadata import keys
 from ops.config.process_settings import DriveEntry, drive_entries
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.store.directory import StoreDirectory
 from ops.store.drive_probe import run_on_drives
 from ops.store.history_choice import describe_dispute, read_choice
@@ -106,7 +106,7 @@ def survey_store(
         paths[own] = str(directory)
     try:
         agreement, is_chosen = _resolve_history(directory, paths, redundancy)
-    except Refused:
+    except OperationFailed:
         files.release()
         raise
     rejected = {paths[copy] for copy in agreement.rejected}
@@ -142,7 +142,7 @@ def survey_directory(directory: StoreDirectory) -> StoreSurvey:
     survey = survey_store(directory.path, directory.cluster_id, directory.cluster_key, drives)
     if survey.is_chosen:
         survey.files.release()
-        raise Refused(
+        raise OperationFailed(
             f"the choice of `ostraka admin rebuild keep` has not been carried out: run `ostraka serve` for"
             f" {directory.path} once"
         )
@@ -160,7 +160,7 @@ def _resolve_history(
         return decision, bool(decision.rejected) and chosen in decision.accepted
     if chosen is not None and (option := decision.option_of(chosen)) is not None:
         return option.agreement, True
-    raise Refused(describe_dispute(decision, paths, directory))
+    raise OperationFailed(describe_dispute(decision, paths, directory))
 
 
 def _redundancy(records: Sequence[LogRecord], drives: Sequence[DriveEntry]) -> LogRedundancy:
@@ -240,7 +240,7 @@ class _Inspector:
             return _DriveInspection(identity, records, copy)
         except OSError as error:
             if error.errno == errno.EBUSY:
-                raise Refused(in_use_message(path)) from error
+                raise OperationFailed(in_use_message(path)) from error
             log.warning("the metadata's log on %s cannot be read: %s", path, error)
             return None
         finally:

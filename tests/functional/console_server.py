@@ -9,7 +9,7 @@ from contextlib import AbstractContextManager
 
 from ops.config.sign_in_settings import SignInSettings
 from ops.console.store import Place
-from ops.processes.console_command import KEY_SIZE_BYTES, serve
+from ops.processes.console_command import KEY_SIZE_BYTES, serve_console
 from tests.support.store_process import StoreProcess
 
 Provider = Callable[[str], SignInSettings]
@@ -34,7 +34,9 @@ def console_at(place: Place, sign_in: Provider | None = None) -> Iterator[str]:
     async def run() -> None:
         stop = asyncio.Event()
         ended.append((asyncio.get_running_loop(), stop))
-        await serve(place, bytes(KEY_SIZE_BYTES), listener, ("", ""), stop, ready.set, provider)
+        await serve_console(
+            place, bytes(KEY_SIZE_BYTES), listener, ("", ""), stop, ready.set, provider
+        )
 
     thread = threading.Thread(target=lambda: asyncio.run(run()))
     thread.start()

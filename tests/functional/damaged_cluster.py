@@ -11,7 +11,7 @@ from pathlib import Path
 
 from botocore.exceptions import BotoCoreError, ClientError
 
-from ops.machine.directory import MachineFolder
+from ops.machine.directory import MachineDirectory
 from ops.machine.file_repair import repair_files
 from ops.store.cluster_settings import open_cluster_store
 from placement.errors import MetastoreUnavailable
@@ -137,7 +137,7 @@ class DamagedCluster:
             shutil.copytree(self.victim.state, copy, symlinks=True, ignore=skipped)
         except shutil.Error as error:
             return f"a file is being replaced: {error}"
-        folder = MachineFolder(copy)
+        folder = MachineDirectory(copy)
         reports: list[str] = []
         spares = [folder.spare, folder.endpoints_copy]
         before = [path.exists() and path.read_bytes() for path in spares]
@@ -148,7 +148,7 @@ class DamagedCluster:
 
     async def _compare_members(self):
         """Require three voting members that accept new clients and hold the same keys and values."""
-        settings = MachineFolder(self.machines[1].state).cluster_settings()
+        settings = MachineDirectory(self.machines[1].state).cluster_settings()
         store = await open_cluster_store(settings, SystemClock(), SystemRandomness())
         try:
             members = await store.maintenance.statuses()

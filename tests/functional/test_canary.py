@@ -14,7 +14,7 @@ from ops.canary import canary as canary_module
 from ops.canary.bucket import BUCKET
 from ops.canary.canary import Canary, canary_interval
 from ops.config.process_settings import EncryptionSettings, ProcessSettings
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.store.clients import connect
 from placement.metastore.interface import Range, prefix_end
 from placement.metastore.transactions import EVERYTHING_AFTER
@@ -83,7 +83,7 @@ def test_the_interval_is_validated():
     assert canary_interval({}) == 5
     assert canary_interval({INTERVAL: "0"}) == 0
     for text in ("5s", "-1", "nan", "0.001", "1e9"):
-        with pytest.raises(Refused, match=f"{INTERVAL} is '{text}'. Set it to"):
+        with pytest.raises(OperationFailed, match=f"{INTERVAL} is '{text}'. Set it to"):
             canary_interval({INTERVAL: text})
 
 

@@ -15,8 +15,8 @@ from botocore.exceptions import BotoCoreError, ClientError
 from ops.config.environment import SNAPSHOT_SECONDS
 from ops.machine.agent import renew_certificate
 from ops.machine.commands import etcd_command
-from ops.machine.directory import EtcdStart, MachineFolder, MachineSettings, MachineState
-from ops.machine.set_up import found_cluster
+from ops.machine.directory import EtcdBootstrap, MachineDirectory, MachineSettings, MachineState
+from ops.machine.set_up import create_cluster
 from ops.store.cluster_settings import open_cluster_store
 from placement.membership.records import join_cluster
 from placement.metastore.interface import Put, Txn
@@ -102,7 +102,7 @@ class Members:
 
     def __init__(self, machines: list[Machine]) -> None:
         self.machines = machines
-        self.folders = [MachineFolder(machine.state) for machine in machines]
+        self.folders = [MachineDirectory(machine.state) for machine in machines]
         self.settings = [
             MachineSettings(
                 name=machine.name,
@@ -117,12 +117,14 @@ class Members:
             for machine in machines
         ]
         urls = {one.name: one.etcd_url("etcd peers") for one in self.settings}
-        start = EtcdStart(state="new", members=",".join(f"{n}={url}" for n, url in urls.items()))
+        start = EtcdBootstrap(
+            state="new", members=",".join(f"{n}={url}" for n, url in urls.items())
+        )
         self.running: list[subprocess.Popen[bytes]] = []
         for folder, settings, machine in zip(self.folders, self.settings, machines, strict=True):
-            folder.make()
+            folder.create()
             if folder is self.folders[0]:
-                found_cluster(folder, settings, None)
+                create_cluster(folder, settings, None)
             for name in ("cluster.key", "tls/ca.crt", "tls/ca.key"):
                 if folder is not self.folders[0]:
                     shutil.copy(self.folders[0].path / name, folder.path / name)
@@ -206,7 +208,7 @@ def test_one_machine_of_three_goes_on_alone(machines: list[Machine]) -> None:
     )  # one member alone knows only what came before its last writes: there are some every two seconds
     first.kill()
     # The others live, but cannot be asked.
-    folder = MachineFolder(first.state)
+    folder = MachineDirectory(first.state)
     folder.write_state(msgspec.structs.replace(folder.state(), others={}))
     first.up("--alone").await_output("now has the only copy")
     of_others = second.client(folder.credentials)

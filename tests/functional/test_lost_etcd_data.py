@@ -11,7 +11,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 from typer.testing import CliRunner
 
 from ops.cli.admin.main import admin
-from ops.machine.directory import MachineFolder
+from ops.machine.directory import MachineDirectory
 from ops.store.cluster_settings import open_cluster_store
 from placement.metastore.etcd import EtcdMember
 from placement.runtime.clock import SystemClock, SystemRandomness
@@ -32,7 +32,7 @@ def members_at(machine: Machine) -> list[EtcdMember]:
     """Of etcd, as that machine knows them."""
 
     async def ask() -> list[EtcdMember]:
-        settings = MachineFolder(machine.state).cluster_settings()
+        settings = MachineDirectory(machine.state).cluster_settings()
         store = await open_cluster_store(settings, SystemClock(), SystemRandomness())
         try:
             return await store.member_api.all()

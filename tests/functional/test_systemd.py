@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from ops.config.errors import ConfigError
-from ops.processes.systemd import passed_sockets
+from ops.processes.systemd import take_systemd_sockets
 from tests.support.store_process import StoreProcess
 from tests.support.waiting import eventually
 
@@ -109,4 +109,4 @@ def test_a_port_that_nobody_would_serve_is_refused(directory: Path) -> None:
 def test_a_port_whose_name_says_nothing_is_refused() -> None:
     told = {"LISTEN_PID": str(os.getpid()), "LISTEN_FDS": "1", "LISTEN_FDNAMES": "pots"}
     with pytest.raises(ConfigError, match="FileDescriptorName= must be one of s3, websites"):
-        passed_sockets(told, ("s3", "websites"))
+        take_systemd_sockets(told, ("s3", "websites"))

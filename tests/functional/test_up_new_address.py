@@ -7,8 +7,8 @@ from functools import partial
 import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 
-from ops.machine.directory import MachineFolder, MachineSettings
-from ops.machine.set_up import found_cluster
+from ops.machine.directory import MachineDirectory, MachineSettings
+from ops.machine.set_up import create_cluster
 from tests.functional.test_lost_etcd_data import members_at
 from tests.support.health_oracle import HealthOracle
 from tests.support.machines import (
@@ -182,10 +182,10 @@ def test_replacement_takes_a_lost_machines_name_but_a_clone_does_not(machines, t
 
 def test_start_at_an_address_that_the_machine_no_longer_has_is_refused(machines):
     machine = machines[0]
-    folder = MachineFolder(machine.state)
-    folder.make()
+    folder = MachineDirectory(machine.state)
+    folder.create()
     # The address is reserved for documentation, so no machine has it.
-    found_cluster(folder, MachineSettings(name="m1", address="192.0.2.1", drives=[]), None)
+    create_cluster(folder, MachineSettings(name="m1", address="192.0.2.1", drives=[]), None)
     refusal = refusal_of(machine.up("--etcd-program", "none"))
     assert "does not have the address 192.0.2.1" in refusal
     assert "`ostraka up --address NEW_ADDRESS`" in refusal

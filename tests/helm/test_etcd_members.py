@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from ops.machine.etcd.program import version_of
+from ops.machine.etcd.program import read_etcd_version
 from tests.helm.generate import CHART
 from tests.helm.toolbox import run_helm, toolbox_or_skip
 from tests.helm.value_sets import CLUSTER
@@ -343,7 +343,7 @@ def test_a_full_etcd_is_alive_and_ready(tmp_path: Path) -> None:
 @pytest.mark.parametrize("pods", [False], indirect=True)
 def test_a_member_with_a_flipped_bit_does_not_start_and_can_be_replaced(pods: Pods) -> None:
     toolbox_or_skip()
-    values = CLUSTER | {"etcd": {"image": {"tag": f"v{version_of(etcd_binary())}"}}}
+    values = CLUSTER | {"etcd": {"image": {"tag": f"v{read_etcd_version(etcd_binary())}"}}}
     rendered = run_helm(
         {"chart": str(CHART), "sets": {"cluster": values}, "versions": [], "schemas": ""}
     )

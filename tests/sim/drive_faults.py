@@ -7,7 +7,7 @@ import random
 from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any
 
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.store.map_store import MapStore
 from placement.cluster_map import DriveState
 from placement.errors import MetastoreUnavailable
@@ -313,7 +313,7 @@ class DriveFaults:
                 self._world.say(f"map: {error}")
                 if not fresh and not insists:
                     return False
-            except (MetastoreUnavailable, Refused) as error:
+            except (MetastoreUnavailable, OperationFailed) as error:
                 self._world.say(f"map: {error}")
             await asyncio.sleep(2.0)
         return False

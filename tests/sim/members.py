@@ -16,7 +16,7 @@ from gateway.s3.message import Principal, S3Request
 from gateway.s3.signature import UNSIGNED_PAYLOAD, VerifiedSignature
 from ops.processes.keeper_command import LedDuties
 from ops.processes.node.drives import UNASSIGNED_SLOT
-from ops.processes.node.process import _register, _tell_until
+from ops.processes.node.process import _publish_drives_until, _register
 from ops.store.clients import (
     Clients,
     ClusterMembership,
@@ -107,7 +107,7 @@ class NodeLife:
         registrar = await _register(metastore, record, node, process)  # type: ignore[arg-type]
         if not self.ready.done():
             self.ready.set_result(None)
-        await _tell_until(self._stop, registrar, record, node)
+        await _publish_drives_until(self._stop, registrar, record, node)
         await registrar.close()
         server.close()
         await node.close()

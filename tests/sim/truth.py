@@ -10,7 +10,7 @@ from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, ObjectRecord, UploadRecord
 from gateway.metadata.records import decode as decode_record
 from gateway.metadata.snapshots import is_included
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.keeper.repair.shard_scan import blobs
 from ops.rebuild.restore import RebuildIdentity, restore
 from placement.cluster_map import DriveState
@@ -161,7 +161,7 @@ async def untold(world: "World") -> str | None:
     identity = RebuildIdentity(record.cluster_id, record.incarnation + 1, CLUSTER_KEY)
     try:
         await restore(rebuilt, world.observer.live_nodes, identity, lambda _: None)
-    except Refused as error:
+    except OperationFailed as error:
         return str(error)
     there, told = await _copied(etcd), await _copied(rebuilt)
     wrong = sorted(key for key in there.keys() | told.keys() if there.get(key) != told.get(key))

@@ -232,16 +232,16 @@ def _reap(statuses: dict[int, int]) -> None:
 def _become(
     arguments: list[str], environment: dict[str, str], descriptors: list[int], parent: int
 ) -> None:
-    from ops.processes.forks import call_itself, die_with
+    from ops.processes.forks import die_with_parent, set_process_title
 
-    die_with(parent)
+    die_with_parent(parent)
     os.setsid()
     signal.set_wakeup_fd(-1)
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     for number, descriptor in enumerate(descriptors[:2], 1):
         os.dup2(descriptor, number)
     os.closerange(3, os.sysconf("SC_OPEN_MAX"))
-    call_itself(f"ostraka {arguments[0]}")
+    set_process_title(f"ostraka {arguments[0]}")
     os.environ.clear()
     os.environ.update(environment)
     sys.argv = ["ostraka", *arguments]

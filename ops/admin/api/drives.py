@@ -11,7 +11,7 @@ from ops.admin.drives.adoption import AdoptionRefused
 from ops.admin.drives.models import DriveChange
 from ops.admin.drives.service import DriveService
 from ops.admin.errors import AdminError
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.store.directory import StoreDirectoryError
 from placement.map_changes import MapChangeError
 
@@ -26,7 +26,7 @@ def drive_map_routes(
             raise AdminError.from_coded(
                 409, "DriveChangeRefused", error, "drive_unusable"
             ) from error
-        except Refused as error:
+        except OperationFailed as error:
             raise AdminError.from_coded(
                 503, "ServiceUnavailable", error, "store_unavailable"
             ) from error

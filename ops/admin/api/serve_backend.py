@@ -51,8 +51,8 @@ from ops.monitoring.metrics import CommitCounts, DriveCounts, StoreCounts
 from ops.monitoring.process_counters import Growing, RequestTotals
 from ops.runtime.process_metrics import (
     PROCESS_VERB,
-    CommitFacts,
-    MetadataFacts,
+    CommitStats,
+    MetadataStats,
     ProcessCounts,
     ProcessWatch,
 )
@@ -71,7 +71,7 @@ COUNTS_VERB = 96
 PROCESS_TIMEOUT_SECONDS = 2.0
 READY_TIMEOUT_SECONDS = 2.0
 STORAGE_TIMEOUT_SECONDS = 5.0
-Observed = tuple[HealthInputs, dict[str, dict[str, Any]], MetadataFacts | None]
+Observed = tuple[HealthInputs, dict[str, dict[str, Any]], MetadataStats | None]
 """The inputs of the health function, the keeper's progress by duty, and the metadata store's space."""
 _Told = TypeVar("_Told")
 
@@ -466,7 +466,7 @@ def _key_refused(error: KeyServiceError) -> AdminError:
 
 
 def _facts(storage: ProcessCounts) -> tuple[int, int, float]:
-    facts = storage.commits.get("metadata", CommitFacts(0, 0, 0.0))
+    facts = storage.commits.get("metadata", CommitStats(0, 0, 0.0))
     return facts.commits, facts.members, facts.seconds
 
 

@@ -8,7 +8,7 @@ import os
 from pathlib import Path
 from typing import NamedTuple
 
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.runtime.mounts import is_mount_point
 from ops.store.directory import MigrationStage, StoreDirectory
 from ops.store.drive_reports import USABLE_CONDITIONS
@@ -65,7 +65,7 @@ class _FilesOf(RealFiles):
         return descriptor
 
 
-class AdoptionRefused(Refused):
+class AdoptionRefused(OperationFailed):
     """The folder cannot take a drive's place; the message is one sentence."""
 
 

@@ -21,7 +21,7 @@ from ops.admin.drives.plans import Plan
 from ops.admin.drives.service import DriveService
 from ops.admin.drives.shares import with_another_drive
 from ops.admin.drives.views import DriveView, find_drives
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.store.clients import Clients
 from ops.store.directory import StoreDirectory, load_directory, write_marker
 from ops.store.drive_list import with_drive, without_drives
@@ -167,7 +167,7 @@ class ServeDriveService(DriveService):
         try:
             reply = await self._clients.rpc.call(DRIVES_VERB, b"", timeout_seconds=FOLLOW_SECONDS)
         except PeerUnavailable as error:
-            raise Refused(
+            raise OperationFailed(
                 f"the storage process does not respond ({error}): the change takes effect when it"
                 " restarts",
                 "storage_process_down",

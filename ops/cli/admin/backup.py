@@ -16,12 +16,12 @@ from ops.cli.admin.client import URL_DEFAULT, find_admin_port
 from ops.cli.admin.cluster_gateway import find_gateway
 from ops.cli.admin.direct import run, settings_of
 from ops.cli.admin.options import Ask, Dir, Json, Url, with_query
-from ops.cli.cluster import refuse
+from ops.cli.cluster import exit_with_error
 from ops.cli.cluster_options import ClusterOptions
 from ops.cli.option_groups import with_option_groups
 from ops.config.environment import CLUSTER_KEY_FILE
 from ops.config.errors import ConfigError
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.rebuild.backup_file import (
     CREDENTIALS_NAME,
     KEY_NAME,
@@ -62,14 +62,16 @@ def register(admin: typer.Typer, ask: Ask) -> None:
         """Copy metadata and keys of a running store, and try to restore them. The metadata is at most half a
         minute old. Keep the file as safe as the keys: it opens everything."""
         if file.exists():
-            raise refuse(f"{file} exists already: name a new file", status=1)
+            raise exit_with_error(f"{file} exists already: name a new file", status=1)
         if not file.absolute().parent.is_dir():
-            raise refuse(f"there is no folder {file.absolute().parent}: create it first", status=1)
+            raise exit_with_error(
+                f"there is no folder {file.absolute().parent}: create it first", status=1
+            )
         try:
             store = find_admin_port(url, directory).store
             secrets = _secrets_of(store, cluster_key_file, directory)
         except (ConfigError, OSError) as error:
-            raise refuse(error) from None
+            raise exit_with_error(error) from None
         about = msgspec.convert(ask(url, directory, "GET", "/api/v1/metadata-copy"), BackupManifest)
 
         def parts() -> Iterator[bytes]:
@@ -80,8 +82,8 @@ def register(admin: typer.Typer, ask: Ask) -> None:
 
         try:
             written = write_tried(file, about, parts(), secrets)
-        except (Refused, MetastoreUnavailable, OSError) as error:
-            raise refuse(error, status=1) from None
+        except (OperationFailed, MetastoreUnavailable, OSError) as error:
+            raise exit_with_error(error, status=1) from None
         _show(file, about, written, as_json=as_json)
 
     @backup_app.command()
@@ -94,8 +96,8 @@ def register(admin: typer.Typer, ask: Ask) -> None:
             written = _try(file)
             backup = BackupFile(file)
             backup.close()
-        except (Refused, MetastoreUnavailable, OSError) as error:
-            raise refuse(error, status=1) from None
+        except (OperationFailed, MetastoreUnavailable, OSError) as error:
+            raise exit_with_error(error, status=1) from None
         _show(file, backup.manifest, written, as_json=as_json)
 
 
@@ -121,8 +123,14 @@ def restore(
             lines = [f"{written} keys are back: start the nodes, then gateways and keepers"]
         else:
             document, lines = _restore_directory(file, directory.absolute())
-    except (Refused, StoreDirectoryError, ConfigError, MetastoreUnavailable, OSError) as error:
-        raise refuse(error, status=1) from None
+    except (
+        OperationFailed,
+        StoreDirectoryError,
+        ConfigError,
+        MetastoreUnavailable,
+        OSError,
+    ) as error:
+        raise exit_with_error(error, status=1) from None
     typer.echo(json.dumps(document) if as_json else "\n".join(lines))
 
 

@@ -7,9 +7,9 @@ import os
 from dataclasses import dataclass
 from pathlib import Path
 
-from ops.errors import Refused
-from ops.machine.directory import MachineFolder
-from ops.processes.node.drives import cluster_of
+from ops.errors import OperationFailed
+from ops.machine.directory import MachineDirectory
+from ops.processes.node.drives import read_cluster_id
 from ops.rebuild.backup_file import CREDENTIALS_NAME, KEY_NAME, BackupFile
 from ops.store.directory import MACHINE_NAME, lock_store, write_durably
 from placement.rpc.handshake import KEY_SIZE_BYTES
@@ -53,12 +53,12 @@ def restore_directory(backup: BackupFile, directory: Path) -> RestoreResult:
 
 
 def _restore_machine_key(backup: BackupFile, key: bytes, directory: Path) -> RestoreResult:
-    settings = MachineFolder(directory).settings()
-    cluster_id = asyncio.run(cluster_of(settings.drives if settings else ()))
+    settings = MachineDirectory(directory).settings()
+    cluster_id = asyncio.run(read_cluster_id(settings.drives if settings else ()))
     _require_same_store(backup, key, directory, cluster_id or None)
     is_restored, former = _put_key(directory / KEY_NAME, key)
     if not is_restored:
-        raise Refused(
+        raise OperationFailed(
             f"{directory} is a machine of a cluster, and its cluster key is intact. If the cluster's metadata is"
             " lost, restore it with `ostraka up --restore FILE`"
         )
@@ -74,13 +74,13 @@ def _require_same_store(
     """
     if cluster_id is not None:
         if cluster_id.hex() != backup.manifest.cluster_id:
-            raise Refused(
+            raise OperationFailed(
                 f"{directory} is another store than that of the backup: use a backup of this store"
             )
         return
     present = _read(directory / KEY_NAME)
     if len(present) == KEY_SIZE_BYTES and present != key:
-        raise Refused(
+        raise OperationFailed(
             f"{directory / KEY_NAME} differs from the backup's key, and may be the only copy of another store's"
             " key: move it away, or restore into an empty directory"
         )

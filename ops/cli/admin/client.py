@@ -15,9 +15,9 @@ from urllib.parse import urlsplit
 from gateway.http_client.client import USER_AGENT
 from gateway.s3.signing import SigningCredentials, authorization_header
 from ops.cli.admin.cluster_gateway import cluster_meant, root_of
-from ops.config.credentials import Credentials, credentials_from
+from ops.config.credentials import Credentials, credentials_from_environment
 from ops.config.errors import ConfigError
-from ops.config.gateway import check_address
+from ops.config.gateway import check_base_url
 from ops.store.root_credentials import load_credentials
 from ops.store.running_store import PORTS_NAME, find_running_stores, read_ports
 
@@ -54,7 +54,7 @@ def find_admin_port(url: str, directory: Path | None) -> AdminAddress:
     """Of the store or the cluster's machine in `directory`; else as root of the environment; else of the one
     store that runs on this machine, or the cluster that it belongs to. A URL other than the default one is
     taken as it is. Raises ConfigError."""
-    given = credentials_from(os.environ)
+    given = credentials_from_environment(os.environ)
     if directory is None and given is not None:
         return AdminAddress(url, given)
     if (gateway := cluster_meant(directory)) is not None:
@@ -107,7 +107,7 @@ def call(
     timeout_seconds: float = TIMEOUT_SECONDS,
 ) -> Any:
     """One signed request; the decoded answer. Raises Refusal or ConfigError."""
-    check_address("--url", url or " ")
+    check_base_url("--url", url or " ")
     admin = find_admin_port(url, directory)
     url, credentials = admin.url, admin.credentials
     body = b"" if document is None else json.dumps(document).encode()

@@ -17,10 +17,10 @@ from ops.cli.admin.drives import Drives, DryRun, change_drives, print_result, ru
 from ops.cli.admin.drives import app as drive_app
 from ops.cli.admin.options import AdminOptions, Json, command
 from ops.cli.admin.output import print_table
-from ops.cli.cluster import refuse
+from ops.cli.cluster import exit_with_error
 from ops.cli.cluster_options import ClusterOptions
 from ops.cli.option_groups import with_option_groups
-from ops.config.credentials import credentials_from
+from ops.config.credentials import credentials_from_environment
 from ops.config.errors import ConfigError
 from ops.store.directory import write_durably
 from ops.store.root_credentials import new_credentials
@@ -54,11 +54,11 @@ def register(admin: typer.Typer) -> None:
 def key(file: Path) -> None:
     """Create a cluster key: 32 random bytes in a new file with mode 0600."""
     if file.exists():
-        raise refuse(f"{file} exists already", status=1)
+        raise exit_with_error(f"{file} exists already", status=1)
     try:
         write_durably(file, SystemRandomness().token(32))
     except OSError as error:
-        raise refuse(f"{file} cannot be written: {error.strerror}", status=1) from None
+        raise exit_with_error(f"{file} cannot be written: {error.strerror}", status=1) from None
     typer.echo(f"wrote {file}: copy it to every host of the cluster, and keep it safe")
 
 
@@ -89,14 +89,14 @@ def init(
     """Create the first cluster map from the registered drives, and the root account."""
     settings = settings_of(cluster)
     try:
-        given = credentials_from(os.environ)
+        given = credentials_from_environment(os.environ)
         wanted = Scheme.parse(scheme) if scheme else None
         if partitions not in PARTITION_COUNTS:
             raise ConfigError(f"--partitions is one of {', '.join(map(str, PARTITION_COUNTS))}")
         if credentials_file is not None:
             _check_new_file(credentials_file)
     except (ConfigError, ValueError) as error:
-        raise refuse(error) from None
+        raise exit_with_error(error) from None
     credentials = given or new_credentials(SystemRandomness())
     new = run(
         lambda: cluster_admin.init(
@@ -272,7 +272,7 @@ def plan_map(
 ) -> None:
     """Show what a drive change would move, like `ostraka admin drive CHANGE --dry-run`."""
     if change not in ("add", "drain", "out", "remove"):
-        raise refuse("CHANGE must be add, drain, out or remove")
+        raise exit_with_error("CHANGE must be add, drain, out or remove")
     request = DriveChange(cast("ChangeKind", change), tuple(drives))
     change_drives(options, cluster, request, dry_run=True)
 
@@ -288,7 +288,7 @@ def set_scheme(
     try:
         wanted = Scheme.parse(scheme)
     except ValueError as error:
-        raise refuse(error) from None
+        raise exit_with_error(error) from None
 
     def edit(now: ClusterMap, *_: Any) -> ClusterMap:
         if wanted.m < now.scheme.m:

@@ -16,7 +16,7 @@ from ops.config.environment import CLUSTER_KEY_FILE, DIRECTORY, ETCD
 from ops.config.errors import ConfigError
 from ops.config.gateway import own_url
 from ops.config.process_settings import ClusterSettings
-from ops.machine.directory import DIRECTORY_DEFAULT, MachineFolder
+from ops.machine.directory import DIRECTORY_DEFAULT, MachineDirectory
 from ops.store.cluster_settings import open_cluster_store
 from ops.store.running_store import find_running_stores
 from placement.errors import MetastoreUnavailable
@@ -41,7 +41,7 @@ def find_gateway(directory: Path | None) -> ClusterGateway | None:
     told = os.environ
     if directory is None and told.get(ETCD) and told.get(CLUSTER_KEY_FILE):
         return ClusterGateway(ClusterOptions.from_environment().settings())
-    folder = MachineFolder(directory or Path(told.get(DIRECTORY) or DIRECTORY_DEFAULT))
+    folder = MachineDirectory(directory or Path(told.get(DIRECTORY) or DIRECTORY_DEFAULT))
     machine = folder.settings()
     if machine is None:
         return None

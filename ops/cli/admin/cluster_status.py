@@ -12,7 +12,7 @@ from ops.canary.canary import Canary
 from ops.cli.admin.client import URL_DEFAULT
 from ops.cli.admin.cluster_gateway import cluster_meant
 from ops.cli.admin.direct import run
-from ops.cli.cluster import refuse
+from ops.cli.cluster import exit_with_error
 from ops.config.environment import ROOT_ACCESS_KEY
 from ops.config.errors import ConfigError
 from ops.config.process_settings import ClusterSettings, ProcessSettings
@@ -38,7 +38,7 @@ def local_cluster(url: str, directory: Path | None) -> ClusterSettings | None:
     try:
         gateway = cluster_meant(directory)
     except ConfigError as error:
-        raise refuse(error) from None
+        raise exit_with_error(error) from None
     return gateway.settings if gateway else None
 
 

@@ -4,11 +4,11 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-from ops.cli.cluster import refuse
+from ops.cli.cluster import exit_with_error
 from ops.cli.cluster_options import ClusterOptions
 from ops.config.errors import ConfigError
 from ops.config.process_settings import ClusterSettings
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from placement.errors import MetastoreUnavailable, PlacementError
 from placement.map_changes import (
     MapChangeError,
@@ -26,10 +26,16 @@ def run(work: Callable[[], Awaitable[T]]) -> T:
     try:
         return asyncio.run(main())
     except TimeoutError:
-        error: Exception = Refused("it took too long")
-    except (Refused, MapChangeError, ConfigError, MetastoreUnavailable, PlacementError) as refused:
+        error: Exception = OperationFailed("it took too long")
+    except (
+        OperationFailed,
+        MapChangeError,
+        ConfigError,
+        MetastoreUnavailable,
+        PlacementError,
+    ) as refused:
         error = refused
-    raise refuse(error, status=1)
+    raise exit_with_error(error, status=1)
 
 
 def settings_of(cluster: ClusterOptions) -> ClusterSettings:
@@ -37,4 +43,4 @@ def settings_of(cluster: ClusterOptions) -> ClusterSettings:
     try:
         return cluster.settings()
     except ConfigError as error:
-        raise refuse(error) from None
+        raise exit_with_error(error) from None

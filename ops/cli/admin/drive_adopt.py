@@ -24,7 +24,7 @@ from ops.cli.admin.direct import run
 from ops.cli.admin.drive_adopt_cluster import adopt_in_cluster
 from ops.cli.admin.drives import app as drive_app
 from ops.cli.admin.options import Ask, Dir, Json, Url
-from ops.cli.cluster import refuse
+from ops.cli.cluster import exit_with_error
 from ops.config.errors import ConfigError
 from ops.store.directory import StoreDirectoryError, load_directory, write_marker
 from ops.store.drive_reports import USABLE_CONDITIONS
@@ -57,11 +57,11 @@ def register(ask: Ask) -> None:
             else:
                 new = _adopt_in_store(ask, url, directory, folder, no_mount=no_mount)
         except ConfigError as error:
-            raise refuse(error) from None
+            raise exit_with_error(error) from None
         except (AdoptionRefused, StoreDirectoryError) as error:
-            raise refuse(error, status=1) from None
+            raise exit_with_error(error, status=1) from None
         except OSError as error:
-            raise refuse(f"{folder} cannot be used: {error.strerror}", status=1) from None
+            raise exit_with_error(f"{folder} cannot be used: {error.strerror}", status=1) from None
         if as_json:
             typer.echo(json.dumps({"path": str(folder), "id": new.hex()}))
         else:

@@ -21,9 +21,9 @@ from ops.cli.admin.cluster_gateway import cluster_meant
 from ops.cli.admin.direct import run, settings_of
 from ops.cli.admin.options import AdminOptions, Json, Url, command
 from ops.cli.admin.output import print_json, print_table
-from ops.cli.cluster import refuse
+from ops.cli.cluster import exit_with_error
 from ops.cli.cluster_options import ClusterOptions
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.store.directory import StoreDirectoryError, open_directory, write_marker
 from ops.store.file_owner import act_as_owner
 from ops.store.running_store import find_running_stores
@@ -78,7 +78,7 @@ def add(
 ) -> None:
     """Add registered drives to a cluster, or a directory to `serve`. Shards then move to them."""
     if every == bool(drives):
-        raise refuse("name the drives to add, or use --all")
+        raise exit_with_error("name the drives to add, or use --all")
     change_drives(options, cluster, DriveChange("add", tuple(drives or ())), dry_run=dry_run)
 
 
@@ -202,8 +202,8 @@ def _declare_out_while_stopped(
     """Let a stopped store start without these drives. What will move is unknown until it runs."""
     try:
         out = _mark_lost_in_stopped_store(directory, paths, dry_run=dry_run)
-    except Refused as error:
-        raise refuse(error, status=1) from None
+    except OperationFailed as error:
+        raise exit_with_error(error, status=1) from None
     names = ", ".join(out)
     message = f"{directory} {'would start' if dry_run else 'starts'} without {names}"
     warning = notice(
@@ -229,22 +229,22 @@ def _declare_out_while_stopped(
 def _mark_lost_in_stopped_store(path: Path, wanted: Sequence[str], *, dry_run: bool) -> list[str]:
     """All drives of the store that are given up now. Raises Refused."""
     if not (path / "ostraka.json").exists():
-        raise Refused(f"{path} is no store: there is no ostraka.json")
+        raise OperationFailed(f"{path} is no store: there is no ostraka.json")
     act_as_owner(path)
     try:
         directory = open_directory(path.absolute(), (), SystemRandomness())
     except StoreDirectoryError as error:
-        raise Refused(str(error)) from error
+        raise OperationFailed(str(error)) from error
     try:
         named = {os.path.realpath(drive): drive for drive in wanted}
         drives = []
         for drive in directory.drives:
             is_named = named.pop(os.path.realpath(drive.path), None) is not None
             if is_named and os.path.exists(f"{drive.path}/{IDENTITY_NAME}"):
-                raise Refused(f"the drive {drive.path} is there")
+                raise OperationFailed(f"the drive {drive.path} is there")
             drives.append(replace(drive, is_gone=drive.is_gone or is_named))
         if named:
-            raise Refused(f"{next(iter(named.values()))} is no drive of the store {path}")
+            raise OperationFailed(f"{next(iter(named.values()))} is no drive of the store {path}")
         if not dry_run:
             write_marker(replace(directory, drives=tuple(drives)))
     finally:

@@ -14,7 +14,7 @@ import typer
 from ops.cli.admin.client import URL_DEFAULT
 from ops.cli.admin.options import Ask, Dir, Json, Url, text_of
 from ops.cli.admin.output import plain, print_items
-from ops.cli.cluster import refuse
+from ops.cli.cluster import exit_with_error
 
 Account = Annotated[str, typer.Option(help="Name or id of the account.")]
 User = Annotated[str, typer.Option(help="Name of a user.")]
@@ -369,7 +369,7 @@ def _attachment(iam: Iam, verb: str) -> Callable[..., None]:
         given = {"User": user, "Group": group, "Role": role}
         named = {kind: name for kind, name in given.items() if name}
         if len(named) != 1:
-            raise refuse("give one of --user, --group and --role")
+            raise exit_with_error("give one of --user, --group and --role")
         ((kind, name),) = named.items()
         iam.call(
             url, directory, account, f"{verb}{kind}Policy",

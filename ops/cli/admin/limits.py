@@ -13,7 +13,7 @@ from typer.core import TyperGroup
 from ops.cli.admin.client import URL_DEFAULT
 from ops.cli.admin.options import Ask, Dir, Json, Url
 from ops.cli.admin.output import print_table
-from ops.cli.cluster import refuse
+from ops.cli.cluster import exit_with_error
 from ops.text.units import parse_size, size_text
 
 MaxBytes = Annotated[
@@ -158,13 +158,15 @@ def _quota(
         as_json: Json = False,
     ) -> None:
         if max_bytes is None and max_objects is None:
-            raise refuse("give --max-bytes, --max-objects or both; `clear` takes a quota away")
+            raise exit_with_error(
+                "give --max-bytes, --max-objects or both; `clear` takes a quota away"
+            )
         try:
             size_bytes = None if max_bytes is None else parse_size(max_bytes)
         except ValueError as error:
-            raise refuse(error) from None
+            raise exit_with_error(error) from None
         if max_objects is not None and max_objects < 0:
-            raise refuse("--max-objects is a number from 0 on")
+            raise exit_with_error("--max-objects is a number from 0 on")
         document = {"max_bytes": size_bytes, "max_objects": max_objects}
         show(run(url, directory, "PUT", name, document), as_json)
 
@@ -217,7 +219,9 @@ def _settings(app: typer.Typer, ask: Ask) -> None:
         }
         document = {name: value for name, value in given.items() if value is not None}
         if not document:
-            raise refuse("give --default-encryption, --bucket-metrics or --orphan-retention-hours")
+            raise exit_with_error(
+                "give --default-encryption, --bucket-metrics or --orphan-retention-hours"
+            )
         _show_settings(ask(url, directory, "PUT", path, document), as_json)
 
 

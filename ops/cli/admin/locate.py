@@ -19,7 +19,7 @@ from ops.cli.admin.output import print_table
 from ops.cli.cluster_options import ClusterOptions
 from ops.cli.option_groups import with_option_groups
 from ops.config.process_settings import ClusterSettings
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.store.session import cluster_session
 
 _PATH = "/api/v1/object-shards"
@@ -76,7 +76,7 @@ async def _in_cluster(settings: ClusterSettings, asked: dict[str, str]) -> list[
             try:
                 page = await shards.page(**asked, after=after)
             except AdminError as error:
-                raise Refused(str(error)) from error
+                raise OperationFailed(str(error)) from error
             blobs += [asdict(blob) for blob in page.blobs]
             after = page.after
             if not after:

@@ -30,7 +30,7 @@ from ops.cli.admin import status as status_cli
 from ops.cli.admin.client import URL_DEFAULT, Refusal, call
 from ops.cli.admin.options import Dir, Json, Url
 from ops.cli.admin.output import print_deleted, print_items, print_table
-from ops.cli.cluster import refuse
+from ops.cli.cluster import exit_with_error
 from ops.config.errors import ConfigError
 
 P = ParamSpec("P")
@@ -59,9 +59,9 @@ def _refusing(asked: Callable[P, Any]) -> Callable[P, Any]:
         try:
             return asked(*args, **kwargs)
         except ConfigError as error:
-            raise refuse(error) from None
+            raise exit_with_error(error) from None
         except Refusal as error:
-            raise refuse(error, status=1) from None
+            raise exit_with_error(error, status=1) from None
 
     return ask
 

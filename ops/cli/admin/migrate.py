@@ -9,11 +9,11 @@ import typer
 
 from ops.cli.admin.direct import run, settings_of
 from ops.cli.admin.options import Json
-from ops.cli.cluster import refuse
+from ops.cli.cluster import exit_with_error
 from ops.cli.cluster_options import ClusterOptions, Etcd, EtcdCa, EtcdCert, EtcdKey
 from ops.config.errors import ConfigError
-from ops.errors import Refused
-from ops.machine.directory import MachineFolder
+from ops.errors import OperationFailed
+from ops.machine.directory import MachineDirectory
 from ops.store.directory import MigrationStage
 
 
@@ -46,12 +46,12 @@ def migrate(
     path = directory.absolute()
     if _becomes_machine(path):
         if not cancel:
-            raise refuse(f"`ostraka up --dir {path}` goes on with this store", status=1)
+            raise exit_with_error(f"`ostraka up --dir {path}` goes on with this store", status=1)
         _keep_store(path)
         _show_cancelled(path, as_json=as_json)
         return
     if not any((path / stage.value).exists() for stage in MigrationStage):
-        raise refuse(f"{path} is no store of `ostraka serve`")
+        raise exit_with_error(f"{path} is no store of `ostraka serve`")
     settings = settings_of(
         ClusterOptions(
             etcd=etcd,
@@ -85,18 +85,18 @@ def migrate(
 def _becomes_machine(path: Path) -> bool:
     """Whether `ostraka up` has begun to make the store a machine of a cluster."""
     try:
-        return MachineFolder(path).planned() is not None
+        return MachineDirectory(path).planned_settings() is not None
     except ConfigError as error:
-        raise refuse(error) from None
+        raise exit_with_error(error) from None
 
 
 def _keep_store(path: Path) -> None:
-    from ops.machine.taking_over import keep_store
+    from ops.machine.conversion import cancel_store_conversion
 
     try:
-        keep_store(MachineFolder(path))
-    except Refused as error:
-        raise refuse(error, status=1) from None
+        cancel_store_conversion(MachineDirectory(path))
+    except OperationFailed as error:
+        raise exit_with_error(error, status=1) from None
 
 
 def _show_cancelled(path: Path, *, as_json: bool) -> None:

@@ -10,7 +10,7 @@ import msgspec
 import typer
 
 from ops.cli.admin.client import TIMEOUT_SECONDS, URL_DEFAULT, Refusal, call
-from ops.cli.cluster import refuse
+from ops.cli.cluster import exit_with_error
 from ops.cli.option_groups import with_option_groups
 from ops.config.errors import ConfigError
 
@@ -33,9 +33,9 @@ def text_of(file: Path) -> str:
     try:
         return file.read_text()
     except OSError as error:
-        raise refuse(f"{file} cannot be read: {error.strerror}") from None
+        raise exit_with_error(f"{file} cannot be read: {error.strerror}") from None
     except UnicodeDecodeError:
-        raise refuse(f"{file} cannot be read: it is no text") from None
+        raise exit_with_error(f"{file} cannot be read: it is no text") from None
 
 
 def with_query(path: str, parameters: Mapping[str, str]) -> str:
@@ -81,9 +81,9 @@ class AdminOptions:
                 self.url, self.directory, method, path, document, timeout_seconds=timeout_seconds
             )
         except ConfigError as error:
-            raise refuse(error) from None
+            raise exit_with_error(error) from None
         except Refusal as error:
-            raise refuse(error, status=1) from None
+            raise exit_with_error(error, status=1) from None
 
     def request(
         self,
@@ -98,7 +98,7 @@ class AdminOptions:
         try:
             return msgspec.convert(response, model, strict=False)
         except msgspec.ValidationError as error:
-            raise refuse(
+            raise exit_with_error(
                 f"the admin port sent an unexpected response ({error}): check that --url names an"
                 " admin port, and that it runs the same release as this command",
                 status=1,

@@ -15,12 +15,12 @@ import typer
 from ops.cli.admin.direct import run, settings_of
 from ops.cli.admin.options import Json
 from ops.cli.admin.output import plain
-from ops.cli.cluster import refuse
+from ops.cli.cluster import exit_with_error
 from ops.cli.cluster_options import ClusterOptions
 from ops.cli.option_groups import with_option_groups
 from ops.config.environment import DIRECTORY
 from ops.config.process_settings import ClusterSettings
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.store.file_owner import act_as_owner
 from ops.store.running_store import find_running_stores
 
@@ -91,8 +91,8 @@ def keep(
 
     try:
         record_choice(directory.absolute(), drive)
-    except (Refused, OSError) as error:
-        raise refuse(error, status=1) from None
+    except (OperationFailed, OSError) as error:
+        raise exit_with_error(error, status=1) from None
     chosen = str((drive or directory).absolute())
     typer.echo(
         json.dumps({"keep": chosen})

@@ -20,9 +20,9 @@ from rich.table import Table
 from gateway.http_client.client import USER_AGENT
 from ops.cli.admin.client import URL_DEFAULT, AdminAddress, connect, find_admin_port
 from ops.cli.admin.options import Dir, Json, Url
-from ops.cli.cluster import refuse
+from ops.cli.cluster import exit_with_error
 from ops.config.errors import ConfigError
-from ops.config.gateway import check_address
+from ops.config.gateway import check_base_url
 from ops.text.units import size_text
 from placement.runtime.clock import SystemRandomness
 
@@ -189,10 +189,10 @@ def register(admin: typer.Typer) -> None:
                 raise ConfigError(
                     f"--size is up to {SIZE_BYTES_MAX} bytes, --clients up to 256, --seconds up to 60"
                 )
-            check_address("--endpoint", endpoint)
+            check_base_url("--endpoint", endpoint)
             place = find_admin_port(url, directory)
         except ConfigError as error:
-            raise refuse(error) from None
+            raise exit_with_error(error) from None
         where = endpoint or place.s3_url or "http://127.0.0.1:9000"
         signed_for = region or place.region
         try:
@@ -203,7 +203,7 @@ def register(admin: typer.Typer) -> None:
                 clients_max=clients,
             )
         except SpeedtestFailed as error:
-            raise refuse(error, status=1) from None
+            raise exit_with_error(error, status=1) from None
         if as_json:
             typer.echo(json.dumps([asdict(level) for level in levels]))
             return

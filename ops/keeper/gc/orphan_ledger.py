@@ -14,7 +14,7 @@ import msgspec
 from gateway.metadata import keys
 from gateway.metadata.limit_records import StoreSettings
 from gateway.metadata.records import Record, RecordError, decode, encode
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.keeper.gc import orphan_rules
 from placement.ids import BlobId
 from placement.metastore.interface import (
@@ -124,7 +124,7 @@ async def resume_sweep(metastore: Metastore) -> None:
     while True:
         state, revision = await read_state(metastore)
         if not state.halted_orphans:
-            raise Refused("the sweep is not halted, so there is nothing to resume")
+            raise OperationFailed("the sweep is not halted, so there is nothing to resume")
         if await write_state(metastore, msgspec.structs.replace(state, resumed=True), revision):
             return
 

@@ -20,7 +20,7 @@ import logging
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import Any
 
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.keeper.repair.repair import RepairProgress
 from ops.store.map_store import MapStore
 from placement.cluster_map import ClusterMap, DriveState
@@ -124,7 +124,7 @@ class EpochClosing:
 
         try:
             new = await self._maps.change(edit, self._led())
-        except (MapChangeError, Refused):
+        except (MapChangeError, OperationFailed):
             return
         self.closed += 1
         # The same placement under a new number: what was verified still holds.

@@ -49,14 +49,14 @@ def _contradicts(one: KeyValueHash, common: KeyValueHash) -> bool:
     return one.compact_revision > common.compact_revision
 
 
-def voting(members: Sequence[MemberStatus]) -> list[MemberStatus]:
+def voting_members(members: Sequence[MemberStatus]) -> list[MemberStatus]:
     """Return the members that are not learners."""
     return [member for member in members if not member.learner]
 
 
 async def compare_members(maintenance: Maintenance, members: Sequence[MemberStatus]) -> Comparison:
     """Hash all voting members at one revision and evaluate the result. `members` is a recent status of all members."""
-    voter_count = len(voting(members))
+    voter_count = len(voting_members(members))
     before = _revisions(members)
     if len(before) <= voter_count // 2:
         return Comparison()
@@ -65,7 +65,7 @@ async def compare_members(maintenance: Maintenance, members: Sequence[MemberStat
     await asyncio.sleep(_POLL_SECONDS)
     members = await maintenance.statuses()
     current = _revisions(members)
-    if len(current) <= voter_count // 2 or len(voting(members)) != voter_count:
+    if len(current) <= voter_count // 2 or len(voting_members(members)) != voter_count:
         return Comparison()
     target = sorted(current.values(), reverse=True)[voter_count // 2]
     for _ in range(_CATCH_UP_POLLS):
@@ -91,7 +91,7 @@ async def compare_members(maintenance: Maintenance, members: Sequence[MemberStat
 
 
 def _revisions(members: Sequence[MemberStatus]) -> dict[int, int]:
-    return {member.id: member.revision for member in voting(members) if member.has_leader}
+    return {member.id: member.revision for member in voting_members(members) if member.has_leader}
 
 
 async def _hashes(

@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from ops.machine.directory import MachineFolder
+from ops.machine.directory import MachineDirectory
 from ops.store.directory import write_durably
 
 _REASON_CHARACTERS_MAX: Final = 300
@@ -25,7 +25,7 @@ _ENVIRONMENT: Final = re.compile(
 )
 
 
-class Cause(Enum):
+class ExitCause(Enum):
     """The kind of problem that made etcd exit."""
 
     OTHER = "other"
@@ -39,7 +39,7 @@ class Cause(Enum):
 class CrashRecord(msgspec.Struct, frozen=True):
     """The member's most recent exit."""
 
-    cause: Cause = Cause.OTHER
+    cause: ExitCause = ExitCause.OTHER
     reason: str = ""
     count: int = 0
     """Number of consecutive exits with the cause DATA."""
@@ -62,27 +62,27 @@ def record_exit(previous: CrashRecord, reason: str) -> CrashRecord:
     """Return the record after an exit. `reason` is the first fatal error, or "" if there was none."""
     short = reason[:_REASON_CHARACTERS_MAX]
     if _MISMATCH in reason:
-        return CrashRecord(Cause.MISMATCH, short, previous.count)
+        return CrashRecord(ExitCause.MISMATCH, short, previous.count)
     if not reason or _ENVIRONMENT.search(reason):
-        return CrashRecord(Cause.OTHER, short)
-    return CrashRecord(Cause.DATA, short, previous.count + 1)
+        return CrashRecord(ExitCause.OTHER, short)
+    return CrashRecord(ExitCause.DATA, short, previous.count + 1)
 
 
-def read_crashes(folder: MachineFolder) -> CrashRecord:
+def read_crashes(directory: MachineDirectory) -> CrashRecord:
     """Return the record. A missing or damaged one counts as empty: the next crash writes it again."""
     try:
-        return msgspec.json.decode(_path(folder).read_bytes(), type=CrashRecord)
+        return msgspec.json.decode(_path(directory).read_bytes(), type=CrashRecord)
     except (OSError, ValueError):
         return CrashRecord()
 
 
-def write_crashes(folder: MachineFolder, record: CrashRecord) -> None:
+def write_crashes(directory: MachineDirectory, record: CrashRecord) -> None:
     """Store the record, or remove it if it is empty. Raises OSError."""
     if record == CrashRecord():
-        _path(folder).unlink(missing_ok=True)
+        _path(directory).unlink(missing_ok=True)
     else:
-        write_durably(_path(folder), msgspec.json.encode(record) + b"\n")
+        write_durably(_path(directory), msgspec.json.encode(record) + b"\n")
 
 
-def _path(folder: MachineFolder) -> Path:
-    return folder.etcd_data / "member" / "last-crash.json"
+def _path(directory: MachineDirectory) -> Path:
+    return directory.etcd_data / "member" / "last-crash.json"

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from ops.machine import certificates
-from ops.machine.directory import MachineFolder
+from ops.machine.directory import MachineDirectory
 from ops.store.directory import write_durably
 
 _UNVERIFIED_NAME: Final = "unverified.invalid"
@@ -19,17 +19,17 @@ _UNVERIFIED_NAME: Final = "unverified.invalid"
 class ClientGate:
     """The certificate that this machine's member presents on its client port."""
 
-    def __init__(self, folder: MachineFolder) -> None:
-        self._folder = folder
-        self.path: Final[Path] = folder.certificate.with_name("etcd.crt")
+    def __init__(self, directory: MachineDirectory) -> None:
+        self._directory = directory
+        self.path: Final[Path] = directory.certificate.with_name("etcd.crt")
 
     def close(self, now_ns: int) -> None:
         """Make the TLS handshake fail for new etcd clients. Raises OSError."""
-        folder = self._folder
+        directory = self._directory
         certificate = certificates.new_certificate(
-            folder.authority.read_bytes(),
-            folder.authority_key.read_bytes(),
-            folder.key.read_bytes(),
+            directory.ca_certificate.read_bytes(),
+            directory.ca_key.read_bytes(),
+            directory.key.read_bytes(),
             _UNVERIFIED_NAME,
             _UNVERIFIED_NAME,
             now_ns,
@@ -41,7 +41,7 @@ class ClientGate:
         """Let clients connect to the etcd member. Raises OSError."""
         link = self.path.with_suffix(".link")
         link.unlink(missing_ok=True)
-        link.symlink_to(self._folder.certificate.name)
+        link.symlink_to(self._directory.certificate.name)
         link.rename(self.path)
 
     def close_if_damaged(self, now_ns: int) -> None:
@@ -49,8 +49,8 @@ class ClientGate:
         try:
             if not self.path.is_symlink():
                 certificate = self.path.read_bytes()
-                certificates.verify_issuer(certificate, self._folder.authority.read_bytes())
-                certificates.verify_key(self._folder.key.read_bytes(), certificate)
+                certificates.verify_issuer(certificate, self._directory.ca_certificate.read_bytes())
+                certificates.verify_key(self._directory.key.read_bytes(), certificate)
         except (FileNotFoundError, ValueError):
             self.close(now_ns)
 

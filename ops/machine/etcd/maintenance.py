@@ -11,8 +11,8 @@ from dataclasses import replace
 from typing import Final
 
 from ops.config.errors import ConfigError
-from ops.errors import Refused
-from ops.machine.directory import MachineFolder, MachineSettings
+from ops.errors import OperationFailed
+from ops.machine.directory import MachineDirectory, MachineSettings
 from ops.machine.etcd.repair import MemberRepair
 from ops.machine.etcd.space import SpaceMaintenance
 from ops.store.cluster_settings import etcd_options
@@ -29,12 +29,14 @@ _PROBLEMS_MAX: Final = 100
 _log = logging.getLogger("ostraka.machine")
 
 
-async def maintain_etcd(folder: MachineFolder, settings: MachineSettings) -> None:
+async def maintain_etcd(directory: MachineDirectory, settings: MachineSettings) -> None:
     """Check the integrity and the free space of etcd's members until cancelled."""
     clock = SystemClock()
-    options = replace(etcd_options(folder.cluster_settings()), maintenance_ignores_hostnames=True)
+    options = replace(
+        etcd_options(directory.cluster_settings()), maintenance_ignores_hostnames=True
+    )
     etcd = EtcdMetastore(options, clock=clock, randomness=SystemRandomness())
-    repair = MemberRepair(folder, settings, etcd, clock)
+    repair = MemberRepair(directory, settings, etcd, clock)
     space = SpaceMaintenance(settings.name, etcd, clock)
 
     async def repeat(
@@ -43,9 +45,9 @@ async def maintain_etcd(folder: MachineFolder, settings: MachineSettings) -> Non
         problems = _ProblemLog(clock)
         while True:
             try:
-                if folder.state().etcd is not None:
+                if directory.state().etcd is not None:
                     await check(await etcd.maintenance.statuses())
-            except (Refused, PlacementError, ConfigError, ValueError, OSError) as error:
+            except (OperationFailed, PlacementError, ConfigError, ValueError, OSError) as error:
                 problems.note(str(error))
             await asyncio.sleep(_VERIFYING_SECONDS if is_urgent() else CHECK_SECONDS)
 

@@ -8,12 +8,12 @@ from placement.membership.records import MachineRecord
 from placement.metastore.etcd import EtcdMember
 
 
-class Action(Enum):
+class MemberAction(Enum):
     """The next change that a machine makes to etcd's membership."""
 
     NOTHING = "nothing"
     ADD = "add"
-    """Join as a learner, after removing the member in `Step.remove`, if there is one."""
+    """Join as a learner, after removing the member in `MembershipStep.remove`, if there is one."""
     START = "start"
     """Start a member that was added but has never run."""
     PROMOTE = "promote"
@@ -24,17 +24,17 @@ class Action(Enum):
     """Stop this machine's member, because it was removed while it was offline."""
 
 
-class Step(NamedTuple):
+class MembershipStep(NamedTuple):
     """One membership change. `remove` is the ID of the member to remove, or 0."""
 
-    action: Action
+    action: MemberAction
     remove: int = 0
 
 
-_NOTHING = Step(Action.NOTHING)
+_NOTHING = MembershipStep(MemberAction.NOTHING)
 
 
-def wanted_members(machines: int, members_max: int) -> int:
+def target_member_count(machines: int, members_max: int) -> int:
     """Return how many etcd members a cluster of this size should have.
 
     The number is odd: an even number needs a larger quorum and tolerates no more failures.
@@ -51,7 +51,7 @@ def next_step(
     machines: Collection[MachineRecord],
     lost: Collection[str],
     members_max: int,
-) -> Step:
+) -> MembershipStep:
     """Return the next membership change for the machine `own`.
 
     `runs` is whether the machine has a member that can run. `lost` names the machines that have
@@ -60,43 +60,43 @@ def next_step(
     mine = next((member for member in members if own.etcd_peer_url in member.peer_urls), None)
     if runs:
         if mine is None:
-            return Step(Action.FORGET)
+            return MembershipStep(MemberAction.FORGET)
         if mine.learner:
-            return Step(Action.PROMOTE) if mine.name else _NOTHING
+            return MembershipStep(MemberAction.PROMOTE) if mine.name else _NOTHING
         return _remove_spare(members, machines, lost)
     if mine is not None:
         if not mine.name:
-            return Step(Action.START)
+            return MembershipStep(MemberAction.START)
         if not any(member.name and not member.learner for member in members if member != mine):
             return _NOTHING  # the member is still running, and has the only copy of the data
         # A member with a name has run before. It has lost its data, so it needs a new identity.
-        return Step(Action.ADD, mine.id)
-    here = {m.etcd_peer_url for m in machines if not m.leaving and m.name not in lost}
-    staying = [member for member in members if here.intersection(member.peer_urls)]
+        return MembershipStep(MemberAction.ADD, mine.id)
+    available_urls = {m.etcd_peer_url for m in machines if not m.leaving and m.name not in lost}
+    staying = [member for member in members if available_urls.intersection(member.peer_urls)]
     if own.leaving or any(member.learner for member in staying):
         return _NOTHING  # only one member joins at a time
-    if len(staying) >= wanted_members(len(here), members_max):
+    if len(staying) >= target_member_count(len(available_urls), members_max):
         return _NOTHING
     # etcd allows only one learner, so a lost learner would block all additions. Remove it first.
     leaving = {m.etcd_peer_url for m in machines if m.leaving and m.name not in lost}
-    gone = [m for m in members if m not in staying and m.learner]
-    gone += [m for m in members if m not in staying and not leaving.intersection(m.peer_urls)]
-    return Step(Action.ADD, gone[0].id if gone else 0)
+    removable = [m for m in members if m not in staying and m.learner]
+    removable += [m for m in members if m not in staying and not leaving.intersection(m.peer_urls)]
+    return MembershipStep(MemberAction.ADD, removable[0].id if removable else 0)
 
 
 def _remove_spare(
     members: Sequence[EtcdMember], machines: Collection[MachineRecord], lost: Collection[str]
-) -> Step:
+) -> MembershipStep:
     """Remove a lost machine's member if the number of members is even, as after one of five has
     left.
 
     Such a member raises the quorum without contributing a vote.
     """
-    away = {machine.etcd_peer_url for machine in machines if machine.name in lost}
-    gone = [member for member in members if away.intersection(member.peer_urls)]
+    lost_urls = {machine.etcd_peer_url for machine in machines if machine.name in lost}
+    removable = [member for member in members if lost_urls.intersection(member.peer_urls)]
     voting = [member for member in members if not member.learner]
-    if gone and len(members) == len(voting) and len(voting) % 2 == 0:
-        return Step(Action.REMOVE, gone[0].id)
+    if removable and len(members) == len(voting) and len(voting) % 2 == 0:
+        return MembershipStep(MemberAction.REMOVE, removable[0].id)
     return _NOTHING
 
 
@@ -113,12 +113,12 @@ def next_removal(
 
     The members of lost machines are removed before its own, because each removal needs a quorum.
     """
-    here = {m.etcd_peer_url for m in machines if not m.leaving and m.name not in lost}
-    voting = [m for m in members if not m.learner and here.intersection(m.peer_urls)]
-    if len(voting) < wanted_members(len(here), members_max):
+    available_urls = {m.etcd_peer_url for m in machines if not m.leaving and m.name not in lost}
+    voting = [m for m in members if not m.learner and available_urls.intersection(m.peer_urls)]
+    if len(voting) < target_member_count(len(available_urls), members_max):
         return 0
-    away = {m.etcd_peer_url for m in machines if m.name in lost}
-    removed = [m for m in members if away.intersection(m.peer_urls)]
+    lost_urls = {m.etcd_peer_url for m in machines if m.name in lost}
+    removed = [m for m in members if lost_urls.intersection(m.peer_urls)]
     removed += [m for m in members if own.etcd_peer_url in m.peer_urls]
     return removed[0].id if removed else 0
 

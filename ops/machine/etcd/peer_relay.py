@@ -21,7 +21,7 @@ import msgspec
 from cryptography import x509
 
 from ops.config.cluster_ports import PORTS
-from ops.machine.directory import MachineFolder, MachineSettings
+from ops.machine.directory import MachineDirectory, MachineSettings
 from placement.rpc.handshake import format_address
 from placement.runtime.tls import TlsFiles, client_context
 
@@ -46,38 +46,42 @@ class _Version(msgspec.Struct, frozen=True):
     etcdserver: str
 
 
-def start_relays(folder: MachineFolder, settings: MachineSettings, stop: threading.Event) -> None:
+def start_relays(
+    directory: MachineDirectory, settings: MachineSettings, stop: threading.Event
+) -> None:
     """Start a thread for each other known member. After `stop` is set, the threads open no new streams."""
-    if folder.state().etcd is None:
+    if directory.state().etcd is None:
         return
-    for url in folder.endpoints.read_text().split():
+    for url in directory.endpoints.read_text().split():
         where = urlsplit(url)
         if url != settings.etcd_url() and where.hostname and where.port:
-            relay = _Relay(folder, settings, where.hostname, where.port + _PEER_PORT_OFFSET)
+            relay = _Relay(directory, settings, where.hostname, where.port + _PEER_PORT_OFFSET)
             threading.Thread(target=relay.run, args=(stop,), daemon=True).start()
 
 
-def identify_machine(folder: MachineFolder, host: str, port: int) -> str:
+def identify_machine(directory: MachineDirectory, host: str, port: int) -> str:
     """Return the name of this cluster's machine that listens there. Raises OSError, ValueError."""
     with (
         socket.create_connection((host, port), CONNECT_SECONDS) as connection,
-        _tls_context(folder).wrap_socket(connection, server_hostname=host) as secured,
+        _tls_context(directory).wrap_socket(connection, server_hostname=host) as secured,
     ):
         certificate = x509.load_der_x509_certificate(secured.getpeercert(binary_form=True) or b"")
     return str(certificate.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)[0].value)
 
 
-def _tls_context(folder: MachineFolder) -> ssl.SSLContext:
-    return client_context(TlsFiles(str(folder.authority), str(folder.certificate), str(folder.key)))
+def _tls_context(directory: MachineDirectory) -> ssl.SSLContext:
+    return client_context(
+        TlsFiles(str(directory.ca_certificate), str(directory.certificate), str(directory.key))
+    )
 
 
 class _Relay:
     """Carries the Raft messages of one peer to the local member."""
 
     def __init__(
-        self, folder: MachineFolder, settings: MachineSettings, host: str, port: int
+        self, directory: MachineDirectory, settings: MachineSettings, host: str, port: int
     ) -> None:
-        self._folder = folder
+        self._directory = directory
         self._settings = settings
         self._host = host
         self._port = port
@@ -92,9 +96,9 @@ class _Relay:
 
     def _relay_if_needed(self) -> None:
         own = self._settings
-        peer_name = identify_machine(self._folder, self._host, self._port)
+        peer_name = identify_machine(self._directory, self._host, self._port)
         with (
-            self._connect(own.address, own.inner_port("etcd peers")) as local,
+            self._connect(own.address, own.internal_port("etcd peers")) as local,
             self._connect(self._host, self._port) as remote,
         ):
             listing = _get(local, "/members", {})
@@ -109,15 +113,18 @@ class _Relay:
                 "X-Etcd-Cluster-ID": listing.getheader("X-Etcd-Cluster-ID", ""),
                 "X-Server-Version": version.etcdserver,
             }
-            pull = common | {"X-Server-From": f"{receiver.id:x}", "X-Raft-To": f"{sender.id:x}"}
-            push = common | {"X-Server-From": f"{sender.id:x}"}
-            stream = _get(remote, f"/raft/stream/message/{receiver.id:x}", pull)
+            stream_headers = common | {
+                "X-Server-From": f"{receiver.id:x}",
+                "X-Raft-To": f"{sender.id:x}",
+            }
+            post_headers = common | {"X-Server-From": f"{sender.id:x}"}
+            stream = _get(remote, f"/raft/stream/message/{receiver.id:x}", stream_headers)
             for message in _read_messages(stream):
-                local.request("POST", "/raft", message, push)
+                local.request("POST", "/raft", message, post_headers)
                 local.getresponse().read()  # Raft resends whatever the member rejects
 
     def _connect(self, host: str, port: int) -> contextlib.closing[HTTPSConnection]:
-        context = _tls_context(self._folder)
+        context = _tls_context(self._directory)
         return contextlib.closing(
             HTTPSConnection(host, port, timeout=_READ_SECONDS, context=context)
         )

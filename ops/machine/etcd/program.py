@@ -12,7 +12,7 @@ from functools import partial
 from typing import Final
 
 from ops.config.errors import ConfigError
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.processes.forks import fork
 from placement.errors import PlacementError
 from placement.metastore.etcd import MemberStatus
@@ -35,13 +35,13 @@ def find_etcd(given: str, *, accept_faulty: bool) -> str:
     """Return the path of the given program, or of the etcd in PATH. Raises ConfigError."""
     program = shutil.which(given or "etcd")
     if program is None:
-        missed = (
+        problem = (
             f"{given} is not an executable program"
             if given
             else "etcd is not installed on this machine"
         )
-        raise ConfigError(f"{missed}: {_how_to_install()}")
-    version = version_of(program)
+        raise ConfigError(f"{problem}: {_how_to_install()}")
+    version = read_etcd_version(program)
     fault = worst_known_bug(version)
     if fault and (not accept_faulty or minor_of(version) < OLDEST_MINOR):
         # Existing data can only be upgraded by one minor version.
@@ -50,7 +50,7 @@ def find_etcd(given: str, *, accept_faulty: bool) -> str:
     return os.path.abspath(program)
 
 
-def version_of(program: str) -> str:
+def read_etcd_version(program: str) -> str:
     """Return the version that an etcd program reports. Raises ConfigError."""
     try:
         output = subprocess.run(
@@ -63,10 +63,10 @@ def version_of(program: str) -> str:
         ).stdout
     except (OSError, subprocess.SubprocessError) as error:
         raise ConfigError(f"{program} cannot be run: {_how_to_install()}") from error
-    found = _VERSION.search(output)
-    if found is None:
+    match = _VERSION.search(output)
+    if match is None:
         raise ConfigError(f"{program} is not etcd: {_how_to_install()}")
-    return found[1]
+    return match[1]
 
 
 def cluster_version(members: Iterable[MemberStatus]) -> str:
@@ -90,11 +90,11 @@ def describe_mismatch(version: str, of_cluster: str) -> str:
 async def require_compatible_program(program: str, members: Iterable[MemberStatus]) -> None:
     """Raise Refused unless the program can run together with these members."""
     try:
-        version = await asyncio.to_thread(version_of, program)
+        version = await asyncio.to_thread(read_etcd_version, program)
     except ConfigError as error:
-        raise Refused(str(error)) from error
+        raise OperationFailed(str(error)) from error
     if mismatch := describe_mismatch(version, cluster_version(members)):
-        raise Refused(mismatch)
+        raise OperationFailed(mismatch)
 
 
 def etcd_environment(environment: Mapping[str, str]) -> dict[str, str]:
@@ -114,7 +114,7 @@ def run_etcd(command: list[str]) -> int:
     os.execvpe(command[0], command, etcd_environment(os.environ))  # noqa: S606 - no shell is involved
 
 
-def work_with_etcd(command: list[str], work: Callable[[], None]) -> None:
+def run_with_temporary_etcd(command: list[str], work: Callable[[], None]) -> None:
     """Start etcd, run `work` in a child process, then stop etcd. Raises Refused if `work` fails.
 
     The work needs its own process because the etcd client starts threads, after which forking is
@@ -123,14 +123,14 @@ def work_with_etcd(command: list[str], work: Callable[[], None]) -> None:
     read, write = os.pipe()
     children = [fork(partial(run_etcd, command), "ostraka etcd", closing=(read, write))]
     try:
-        worker = fork(partial(_tell_refusal, work, write), "ostraka up", closing=(read,))
+        worker = fork(partial(_run_and_report_error, work, write), "ostraka up", closing=(read,))
         children.insert(0, worker)
         os.close(write)
-        with open(read) as told:
-            refusal = told.read()
+        with open(read) as pipe:
+            message = pipe.read()
         if not worker.wait(_STOP_SECONDS) or worker.returncode:
-            raise Refused(
-                refusal
+            raise OperationFailed(
+                message
                 or f"the process that writes to etcd ended with status {worker.returncode}. Run the "
                 "command again"
             )
@@ -142,11 +142,11 @@ def work_with_etcd(command: list[str], work: Callable[[], None]) -> None:
                 child.wait(_STOP_SECONDS)
 
 
-def _tell_refusal(work: Callable[[], None], write: int) -> int:
+def _run_and_report_error(work: Callable[[], None], write: int) -> int:
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     try:
         work()
-    except (Refused, PlacementError, OSError) as error:
+    except (OperationFailed, PlacementError, OSError) as error:
         os.write(write, str(error).encode())
         return 1
     return 0

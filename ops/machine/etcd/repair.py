@@ -11,9 +11,9 @@ import shutil
 from collections.abc import Sequence
 from typing import Final
 
-from ops.errors import Refused
-from ops.machine.directory import MachineFolder, MachineSettings
-from ops.machine.etcd.comparison import Comparison, compare_members, voting
+from ops.errors import OperationFailed
+from ops.machine.directory import MachineDirectory, MachineSettings
+from ops.machine.etcd.comparison import Comparison, compare_members, voting_members
 from ops.machine.etcd.crashes import CrashRecord, read_crashes
 from ops.machine.etcd.gate import ClientGate
 from ops.machine.etcd.program import require_compatible_program
@@ -37,14 +37,18 @@ class MemberRepair:
     """Verifies one machine's etcd member, and removes members whose data is damaged."""
 
     def __init__(
-        self, folder: MachineFolder, settings: MachineSettings, etcd: EtcdMetastore, clock: Clock
+        self,
+        directory: MachineDirectory,
+        settings: MachineSettings,
+        etcd: EtcdMetastore,
+        clock: Clock,
     ) -> None:
-        self._folder = folder
+        self._directory = directory
         self._settings = settings
         self._etcd = etcd
         self._clock = clock
-        self._gate = ClientGate(folder)
-        self._crashes_seen = read_crashes(folder).count
+        self._gate = ClientGate(directory)
+        self._crashes_seen = read_crashes(directory).count
         self._differences: dict[int, int] = {}
         """By member id: the number of consecutive comparisons in which it was an outlier."""
         self._online: set[int] = set()
@@ -67,13 +71,13 @@ class MemberRepair:
         own = next((m for m in members if m.name == name), None) or next(
             (m for m in members if peer_url in m.peer_urls), None
         )
-        if self._folder.has_etcd_data():
+        if self._directory.has_etcd_data():
             self._gate.close_if_damaged(self._clock.now_ns())
         closure = self._gate.closure()
         is_stale = closure != self._closure  # the status may describe the previous etcd process
         if is_stale:
             self._closure, self._compare_at, self._retry_seconds = closure, 0.0, 0.0
-        crashes = read_crashes(self._folder)
+        crashes = read_crashes(self._directory)
         self._crashes_seen = min(self._crashes_seen, crashes.count)
         if own is not None and not own.reachable:
             await self._check_offline(own, members, crashes)
@@ -99,9 +103,11 @@ class MemberRepair:
                 await self._remove(member, members, "its data differs from the other members' data")
                 return
         if result.disputed:
-            raise Refused(_DISPUTED)
+            raise OperationFailed(_DISPUTED)
         # A member that is offline is verified when it starts again.
-        if has_alarm and all(m.id in result.verified for m in voting(members) if m.reachable):
+        if has_alarm and all(
+            m.id in result.verified for m in voting_members(members) if m.reachable
+        ):
             for alarm in own.alarms:
                 if alarm.kind is AlarmKind.CORRUPT:
                     await self._etcd.maintenance.disarm(alarm)
@@ -117,7 +123,7 @@ class MemberRepair:
             return
         try:
             await require_compatible_program(self._settings.etcd_program, members)
-        except Refused:
+        except OperationFailed:
             if own.learner:  # it can never start, and etcd allows only one learner
                 await self._etcd.member_api.remove(own.id)
             raise
@@ -125,12 +131,15 @@ class MemberRepair:
             return
         problem = f"etcd keeps crashing ({crashes.reason})"
         if obstacle := self._obstacle(own, members):
-            raise Refused(f"{problem}. It is not replaced, because {obstacle}")
+            raise OperationFailed(f"{problem}. It is not replaced, because {obstacle}")
         result = await self._compare(members)
-        if result is not None and len(result.majority - {own.id}) > len(voting(members)) // 2:
+        if (
+            result is not None
+            and len(result.majority - {own.id}) > len(voting_members(members)) // 2
+        ):
             await self._remove(own, members, f"it keeps crashing ({crashes.reason})")
         elif result is not None:
-            raise Refused(
+            raise OperationFailed(
                 f"{problem}. It is replaced as soon as a majority of the members is online and agrees:"
                 " start all machines that are offline"
             )
@@ -142,16 +151,16 @@ class MemberRepair:
         if self._settings.etcd_url("etcd peers") not in own.peer_urls:
             return "the other members know it by another address. Start it at that address first"
         needed_bytes = max(member.size_bytes for member in members) + _SPARE_DISK_BYTES
-        if shutil.disk_usage(self._folder.etcd_data).free < needed_bytes:
+        if shutil.disk_usage(self._directory.etcd_data).free < needed_bytes:
             return (
-                f"the disk of {self._folder.etcd_data} has no room for a second copy. Free"
+                f"the disk of {self._directory.etcd_data} has no room for a second copy. Free"
                 f" {math.ceil(needed_bytes / 1e9)} GB there"
             )
         return ""
 
     async def _compare(self, members: Sequence[MemberStatus]) -> Comparison | None:
         """Compare the members, or return None if the last comparison was too recent. Hashing delays writes."""
-        online = {member.id for member in voting(members) if member.has_leader}
+        online = {member.id for member in voting_members(members) if member.has_leader}
         if online != self._online:
             self._online, self._retry_seconds = online, 0.0
         elif self._clock.monotonic() < self._compare_at:
@@ -167,7 +176,7 @@ class MemberRepair:
     ) -> None:
         current = await self._etcd.member_api.all()
         if any(one.learner for one in current):
-            raise Refused(
+            raise OperationFailed(
                 f"etcd member {member.name} must be replaced: {reason}. Waiting for another member to finish joining"
             )
         if {one.id for one in current} != {one.id for one in compared}:

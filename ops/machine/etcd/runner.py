@@ -12,17 +12,17 @@ from typing import Final
 from ops.config.cluster_ports import PORTS
 from ops.config.errors import ConfigError
 from ops.machine.commands import etcd_command, etcd_host
-from ops.machine.directory import MachineFolder, MachineSettings, MachineState
+from ops.machine.directory import MachineDirectory, MachineSettings, MachineState
 from ops.machine.etcd.crashes import (
-    Cause,
     CrashRecord,
+    ExitCause,
     fatal_reason,
     read_crashes,
     record_exit,
     write_crashes,
 )
 from ops.machine.etcd.gate import ClientGate
-from ops.machine.etcd.program import run_etcd, version_of
+from ops.machine.etcd.program import read_etcd_version, run_etcd
 from ops.processes.forks import fork
 from ops.processes.output import is_json_log, print_error
 from ops.processes.sockets import listening_socket
@@ -47,12 +47,12 @@ _HARMLESS: Final = re.compile(
 """Errors that etcd logs during a healthy join, while a member catches up or waits for its turn."""
 
 
-def run_member(folder: MachineFolder, settings: MachineSettings, state: MachineState) -> int:
+def run_member(directory: MachineDirectory, settings: MachineSettings, state: MachineState) -> int:
     """Run etcd as a child of this process until it exits, and return its exit status."""
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
-    clock, crashes = SystemClock(), read_crashes(folder)
+    clock, crashes = SystemClock(), read_crashes(directory)
     try:
-        command = _prepare(folder, settings, state, crashes)
+        command = _prepare(directory, settings, state, crashes)
     except (ConfigError, OSError, ValueError) as error:
         print_error(f"etcd cannot be started: {error}")
         return 1
@@ -69,30 +69,35 @@ def run_member(folder: MachineFolder, settings: MachineSettings, state: MachineS
         reason = _REJECTED
     if clock.monotonic() - started > _STABLE_SECONDS:
         crashes = CrashRecord()
-    if folder.has_etcd_data():
+    if directory.has_etcd_data():
         try:
-            write_crashes(folder, record_exit(crashes, reason))
+            write_crashes(directory, record_exit(crashes, reason))
         except OSError as error:
-            print_error(f"cannot write to {folder.etcd_data}: {error.strerror}")
+            print_error(f"cannot write to {directory.etcd_data}: {error.strerror}")
     status = 1 if etcd.returncode is None else etcd.returncode
     return status if status >= 0 else 128 - status
 
 
 def _prepare(
-    folder: MachineFolder, settings: MachineSettings, state: MachineState, crashes: CrashRecord
+    directory: MachineDirectory,
+    settings: MachineSettings,
+    state: MachineState,
+    crashes: CrashRecord,
 ) -> list[str]:
     """Set the client gate and return etcd's command line."""
-    version = version_of(settings.etcd_program)
-    gate = ClientGate(folder)
-    if folder.has_etcd_data() and folder.endpoints.read_text().split() != [settings.etcd_url()]:
+    version = read_etcd_version(settings.etcd_program)
+    gate = ClientGate(directory)
+    if directory.has_etcd_data() and directory.endpoints.read_text().split() != [
+        settings.etcd_url()
+    ]:
         gate.close(SystemClock().now_ns())
     else:
         gate.open()  # there is no data to verify, or no member to compare it with
     # The initial check fails if any one peer differs, so a damaged member could keep both healthy ones from
     # starting. After such a failure the member starts behind the gate, and the majority decides.
     return [
-        *etcd_command(folder, settings, state, client_port_certificate=gate.path),
-        *version_options(version, initial_check=crashes.cause is not Cause.MISMATCH),
+        *etcd_command(directory, settings, state, client_port_certificate=gate.path),
+        *version_options(version, initial_check=crashes.cause is not ExitCause.MISMATCH),
         *_metrics_options(settings),
     ]
 

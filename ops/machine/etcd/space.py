@@ -8,7 +8,7 @@ import contextlib
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.processes.output import print_status
 from placement.errors import Compacted
 from placement.metastore.etcd import AlarmKind, EtcdMetastore, MemberStatus
@@ -92,7 +92,7 @@ class SpaceMaintenance:
         if (is_full or len(online) == len(members)) and await self._defragment_one(online):
             return
         if is_full:
-            raise Refused(_FULL)
+            raise OperationFailed(_FULL)
 
     async def _compact(self, revision: int) -> bool:
         """Discard the history before a revision that is a few seconds old. Return whether any was discarded."""

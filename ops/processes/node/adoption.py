@@ -20,7 +20,7 @@ from storage_node.rpc.wire import MessageDecoder
 _read: MessageDecoder[tuple[bytes, bool]] = MessageDecoder(tuple[bytes, bool])
 
 
-def adoption_of(
+def adopt_handler(
     node: Node, metastore: Metastore, name: str, cluster_id: bytes
 ) -> Callable[[Request], Awaitable[None]]:
     """Return the handler of `Verb.ADOPT`, which responds with an error message or "" on success.
@@ -29,25 +29,25 @@ def adoption_of(
     """
 
     async def adopt(dead: DriveId, *, no_mount: bool) -> None:
-        found = next((report for report in node.reports() if report.drive == dead), None)
-        if found is None:
+        drive_report = next((report for report in node.reports() if report.drive == dead), None)
+        if drive_report is None:
             raise AdoptionRefused("the node no longer has this drive", "drive_not_on_node")
-        served = await last_drive_at(metastore, name, found.path)
+        served = await last_drive_at(metastore, name, drive_report.path)
         if served is None or served.drive != dead:
             raise AdoptionRefused(
-                f"the drive at {found.path} has already been marked out. Restart the node to use "
+                f"the drive at {drive_report.path} has already been marked out. Restart the node to use "
                 "the new drive",
                 "drive_path_released",
-                path=found.path,
+                path=drive_report.path,
             )
-        told = DeadDrive(
+        dead_drive = DeadDrive(
             dead,
             served.slot,
-            found.condition.value,
+            drive_report.condition.value,
             cluster_id,
             Owner(os.geteuid(), os.getegid()),
         )
-        await asyncio.to_thread(prepare, Path(found.path), told, no_mount=no_mount)
+        await asyncio.to_thread(prepare, Path(drive_report.path), dead_drive, no_mount=no_mount)
 
     async def handle(request: Request) -> None:
         drive, no_mount = _read(request.header)

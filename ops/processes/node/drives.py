@@ -9,7 +9,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.store.drive_matching import DriveMismatch, require_distinct
 from ops.store.drive_probe import DriveProbe, probe_drives, run_on_drives
 from ops.store.map_store import MapStore
@@ -40,25 +40,25 @@ log = logging.getLogger("ostraka.node")
 
 
 @dataclass(frozen=True, slots=True)
-class ServedBefore:
+class PreviousDrives:
     """What the cluster remembers about a node's drives.
 
-    `held` has the drive that the node last served at each path, if the cluster still needs it.
+    `by_path` has the drive that the node last served at each path, if the cluster still needs it.
     `mapped` has all drives of the cluster map.
     """
 
-    held: Mapping[str, ServedDrive]
+    by_path: Mapping[str, ServedDrive]
     mapped: Collection[DriveId]
 
 
-class Successor:
+class DriveReplacer:
     """Records in the cluster map that a new drive of this node replaces a dead drive."""
 
     def __init__(self, metastore: Metastore, node: str, host: str, zone: str) -> None:
         self._maps = MapStore(metastore)
         self._node, self._host, self._zone = node, host, zone
 
-    async def take_over(self, _: Slot, old: DriveId, new: DriveId) -> None:
+    async def replace_drive(self, _: Slot, old: DriveId, new: DriveId) -> None:
         """Replace `old` with `new` in the cluster map, so that the keeper rebuilds the shards on
         `new`.
 
@@ -75,41 +75,55 @@ class Successor:
             capacity_bytes=0,
         )
 
-        def edit(now: ClusterMap) -> ClusterMap:
-            known = {drive.drive_id for drive in now.drives}
-            return replace(now, old, record) if old in known and new not in known else now
+        def edit(cluster_map: ClusterMap) -> ClusterMap:
+            known = {drive.drive_id for drive in cluster_map.drives}
+            return (
+                replace(cluster_map, old, record)
+                if old in known and new not in known
+                else cluster_map
+            )
 
         try:
             await self._maps.change(edit)
-        except Refused as error:
+        except OperationFailed as error:
             raise MetastoreUnavailable(str(error)) from error
         log.info("drive %s replaces drive %s", new.hex()[:12], old.hex()[:12])
 
 
-async def cluster_of(paths: Sequence[str]) -> bytes:
+async def read_cluster_id(paths: Sequence[str]) -> bytes:
     """Return the id of the cluster that most of the drives belong to, or b"" if all are new or unreadable."""
     probes = await asyncio.to_thread(probe_drives, paths)
     votes = Counter(probe.identity.cluster_id for probe in probes.values() if probe.identity)
     return votes.most_common(1)[0][0] if votes else b""
 
 
-async def served_before(metastore: Metastore, name: str, paths: Sequence[str]) -> ServedBefore:
+async def read_previous_drives(
+    metastore: Metastore, name: str, paths: Sequence[str]
+) -> PreviousDrives:
     """Look up which drives this node last served at these paths, waiting for etcd. Raises
     Refused.
     """
     while True:
         try:
-            now, _ = await MapStore(metastore).current()
-            mapped = frozenset(drive.drive_id for drive in now.drives) if now else frozenset()
-            return ServedBefore(await expected_drives(metastore, now, name, paths), mapped)
+            cluster_map, _ = await MapStore(metastore).current()
+            mapped = (
+                frozenset(drive.drive_id for drive in cluster_map.drives)
+                if cluster_map
+                else frozenset()
+            )
+            return PreviousDrives(
+                await expected_drives(metastore, cluster_map, name, paths), mapped
+            )
         except MembershipError as error:
-            raise Refused(str(error)) from error
+            raise OperationFailed(str(error)) from error
         except MetastoreUnavailable as error:
             log.warning("cannot read this node's previous drives from etcd, retrying: %s", error)
             await asyncio.sleep(RETRY_SECONDS)
 
 
-async def drives_of(paths: Sequence[str], before: ServedBefore) -> tuple[DriveConfig, ...]:
+async def configure_drives(
+    paths: Sequence[str], previous: PreviousDrives
+) -> tuple[DriveConfig, ...]:
     """Return the configuration of the drive that is present or expected at each path. Raises
     Refused.
     """
@@ -118,25 +132,25 @@ async def drives_of(paths: Sequence[str], before: ServedBefore) -> tuple[DriveCo
     responsive = [path for path, probe in probes.items() if probe.is_responsive]
     for path, is_used in (await asyncio.to_thread(run_on_drives, is_in_use, responsive)).items():
         if is_used:
-            raise Refused(in_use_message(path))
+            raise OperationFailed(in_use_message(path))
     identities: dict[str, DriveIdentity | None] = {}
     for path, probe in probes.items():
         try:
-            identities[path] = await asyncio.to_thread(_identity_in, path, probe)
+            identities[path] = await asyncio.to_thread(_read_drive_identity, path, probe)
         except DriveRejected as error:
-            raise Refused(str(error)) from error
-        except _Unusable as error:
+            raise OperationFailed(str(error)) from error
+        except _DriveUnreadable as error:
             # Probably a missing mount or a dead drive. The other drives are served anyway.
-            if path in before.held:
+            if path in previous.by_path:
                 identities[path] = None
             else:
                 log.error("%s. The drive is not used until the node restarts", error)  # noqa: TRY400
     if not any(probes[path].inode for path in identities):
-        raise Refused(
+        raise OperationFailed(
             "none of the --drive directories is accessible. Check that the drives are mounted"
         )
-    missed = _missed_drives(identities, before.held)
-    return tuple(_drive_at(*found, missed, before.mapped) for found in identities.items())
+    missing = _missing_drives(identities, previous.by_path)
+    return tuple(_configure_drive(*found, missing, previous.mapped) for found in identities.items())
 
 
 def _require_no_duplicates(probes: Mapping[str, DriveProbe]) -> None:
@@ -144,18 +158,18 @@ def _require_no_duplicates(probes: Mapping[str, DriveProbe]) -> None:
     try:
         require_distinct(list(probes), probes)
     except DriveMismatch as error:
-        raise Refused(str(error)) from error
-    seen: dict[DriveId, str] = {}
+        raise OperationFailed(str(error)) from error
+    paths_by_id: dict[DriveId, str] = {}
     for path, probe in probes.items():
-        if probe.identity and (first := seen.setdefault(probe.identity.drive, path)) != path:
-            raise Refused(
+        if probe.identity and (first := paths_by_id.setdefault(probe.identity.drive, path)) != path:
+            raise OperationFailed(
                 f"{first} and {path} have the same drive ID, so one is a copy of the other. Keep "
                 "the one that the cluster used last, and unmount or move the other"
             )
 
 
-def _missed_drives(
-    identities: Mapping[str, DriveIdentity | None], held: Mapping[str, ServedDrive]
+def _missing_drives(
+    identities: Mapping[str, DriveIdentity | None], by_path: Mapping[str, ServedDrive]
 ) -> dict[str, ServedDrive]:
     """Return the drive to wait for at each path whose drive is missing.
 
@@ -164,41 +178,41 @@ def _missed_drives(
     vacated path.
     """
     here = {identity.drive for identity in identities.values() if identity is not None}
-    missed = {path: served for path, served in held.items() if served.drive not in here}
+    missing = {path: served for path, served in by_path.items() if served.drive not in here}
     displaced = [
         served
-        for path, served in missed.items()
+        for path, served in missing.items()
         if (found := identities.get(path)) is not None and found.replaces != served.drive
     ]
-    vacated = [path for path in held if path not in missed and identities.get(path) is None]
-    return missed | dict(zip(vacated, displaced, strict=False))
+    vacated = [path for path in by_path if path not in missing and identities.get(path) is None]
+    return missing | dict(zip(vacated, displaced, strict=False))
 
 
-class _Unusable(Exception):
+class _DriveUnreadable(Exception):
     """A drive's directory or identity file cannot be read at the moment."""
 
 
-def _identity_in(path: str, probe: DriveProbe) -> DriveIdentity | None:
+def _read_drive_identity(path: str, probe: DriveProbe) -> DriveIdentity | None:
     """Read a drive's identity, or return None for a directory that has none.
 
     Raises DriveRejected or _Unusable.
     """
     if not probe.is_responsive:
-        raise _Unusable(f"drive {path} does not respond")
+        raise _DriveUnreadable(f"drive {path} does not respond")
     try:
         if not Path(path).is_dir():
-            raise _Unusable(f"drive {path} is not a directory")
+            raise _DriveUnreadable(f"drive {path} is not a directory")
         return read_identity(RealFiles(), path)
     except IdentityDamaged as error:  # the drive's segments may still identify it
-        raise _Unusable(str(error)) from error
+        raise _DriveUnreadable(str(error)) from error
     except OSError as error:
-        raise _Unusable(f"drive {path} cannot be read: {error.strerror}") from error
+        raise _DriveUnreadable(f"drive {path} cannot be read: {error.strerror}") from error
 
 
-def _drive_at(
+def _configure_drive(
     path: str,
     identity: DriveIdentity | None,
-    missed: Mapping[str, ServedDrive],
+    missing: Mapping[str, ServedDrive],
     mapped: Collection[DriveId],
 ) -> DriveConfig:
     """Return the configuration for one path.
@@ -210,14 +224,14 @@ def _drive_at(
         takes_over = old is not None and old in mapped and identity.drive not in mapped
         expected = old if takes_over else identity.drive
         return DriveConfig(identity.slot, path, may_adopt=False, expected=expected)
-    served = missed.get(path)
+    served = missing.get(path)
     if served is None:
         return DriveConfig(UNASSIGNED_SLOT, path, may_adopt=False)
-    log.error("%s", _not_free(path, served.drive))
+    log.error("%s", _missing_drive_message(path, served.drive))
     return DriveConfig(served.slot, path, may_adopt=False, expected=served.drive)
 
 
-def _not_free(path: str, drive: DriveId) -> str:
+def _missing_drive_message(path: str, drive: DriveId) -> str:
     name = drive.hex()[:12]
     return (
         f"drive {path} is not used: it is empty or missing, but the cluster map still has drive "

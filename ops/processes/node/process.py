@@ -18,10 +18,15 @@ from ops.config.gateway import require_key_pair
 from ops.config.mistyped_paths import expand_ranges
 from ops.config.process_settings import ClusterSettings
 from ops.config.serve import DRIVES_MAX
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.monitoring.node_health import NodeHealth
-from ops.processes.node.adoption import adoption_of
-from ops.processes.node.drives import Successor, cluster_of, drives_of, served_before
+from ops.processes.node.adoption import adopt_handler
+from ops.processes.node.drives import (
+    DriveReplacer,
+    configure_drives,
+    read_cluster_id,
+    read_previous_drives,
+)
 from ops.processes.node.stats import stats_handler
 from ops.processes.output import print_status
 from ops.runtime.process_metrics import ProcessWatch
@@ -49,7 +54,7 @@ from storage_node.rpc.server import serve_node
 from storage_node.rpc.wire import NodeVerb
 
 REPORT_SECONDS = 1.0
-FREE_SHARE = 0.02
+FREE_SPACE_CHANGE_MIN = 0.02
 """A drive's record is updated when its free space has changed by this fraction of its capacity."""
 LEAVE_SECONDS = 0.5
 """The delay between unregistering and closing the port, in which gateways learn that the node has
@@ -80,7 +85,7 @@ async def run_node(options: NodeOptions, stop: asyncio.Event, ready: Callable[[]
     """Run a storage node until `stop` is set or another process takes its name. Raises Refused."""
     watch = ProcessWatch("node").start()
     health = NodeHealth(watch)
-    port = await _health_port(options.admin_listener, health)
+    port = await _open_health_port(options.admin_listener, health)
     try:
         await _serve(options, health, stop, ready)
     finally:
@@ -89,7 +94,7 @@ async def run_node(options: NodeOptions, stop: asyncio.Event, ready: Callable[[]
             await port.stop()
 
 
-async def _health_port(listener: socket.socket | None, health: NodeHealth) -> AdminPort | None:
+async def _open_health_port(listener: socket.socket | None, health: NodeHealth) -> AdminPort | None:
     if listener is None:
         return None
     port = AdminPort(listener, health_app(health.why_unready, health.metrics))
@@ -103,23 +108,23 @@ async def _serve(
     clock, randomness = SystemClock(), SystemRandomness()
     try:
         metastore, cluster = await open_cluster(
-            options.cluster, clock, randomness, cluster_id=await cluster_of(options.drives)
+            options.cluster, clock, randomness, cluster_id=await read_cluster_id(options.drives)
         )
     except (MembershipError, MetastoreUnavailable) as error:
-        raise Refused(str(error)) from error
+        raise OperationFailed(str(error)) from error
     node: Node | None = None
     server: RpcServer | None = None
     registrar: Registrar | None = None
-    remembering: asyncio.Task[None] | None = None
+    recording_paths: asyncio.Task[None] | None = None
     age: RollbackDetector | None = None
     try:
         name = f"{options.host}:{options.listen_port}"
-        before = await served_before(metastore, name, options.drives)
-        drives = await drives_of(options.drives, before)
-        successor = Successor(metastore, name, options.host, options.zone)
-        node = await _open_node(drives, cluster, clock, randomness, successor.take_over)
-        _refuse_twins(node.reports())
-        adopting = adoption_of(node, metastore, name, cluster.cluster_id)
+        before = await read_previous_drives(metastore, name, options.drives)
+        drives = await configure_drives(options.drives, before)
+        replacer = DriveReplacer(metastore, name, options.host, options.zone)
+        node = await _open_node(drives, cluster, clock, randomness, replacer.replace_drive)
+        _reject_duplicate_drives(node.reports())
+        adopting = adopt_handler(node, metastore, name, cluster.cluster_id)
         verbs = {**serve_node(node), NodeVerb.ADOPT: adopting, NodeVerb.STATS: stats_handler(node)}
         server = RpcServer(verbs, name="node")
         node.yielding.calls = lambda: server.calls
@@ -132,7 +137,7 @@ async def _serve(
             )
         except OSError as error:
             where = format_address(options.listen_host, options.listen_port)
-            raise Refused(
+            raise OperationFailed(
                 f"cannot listen on {where}: {error.strerror}. Choose another address with "
                 "--listen HOST:PORT"
             ) from error
@@ -148,20 +153,22 @@ async def _serve(
         )
         health.node, health.name = node, record.name
         age = RollbackDetector(metastore, cluster.cluster_id, node.reports, node.is_in_place, clock)
-        await _patiently(age.check)
+        await _retry_age_check(age.check)
         registrar = await _register(metastore, record, node, clock, cluster.cluster_id)
         health.registered = True
         ready()
         print_status(f"ready node {record.name}")
-        remembering = start_supervised(
-            partial(_remember, metastore, name, node, drives), clock, "recording the drives' paths"
+        recording_paths = start_supervised(
+            partial(_record_drive_paths, metastore, name, node, drives),
+            clock,
+            "recording the drives' paths",
         )
         age.start()
-        await _tell_until(stop, registrar, record, node)
+        await _publish_drives_until(stop, registrar, record, node)
     finally:
         health.registered = False
-        if remembering is not None:
-            await cancel_and_wait(remembering)
+        if recording_paths is not None:
+            await cancel_and_wait(recording_paths)
         if age is not None:
             await age.close()
         if registrar is not None:
@@ -175,12 +182,12 @@ async def _serve(
         await metastore.close()
 
 
-async def _patiently(work: Callable[[], Awaitable[None]]) -> None:
+async def _retry_age_check(work: Callable[[], Awaitable[None]]) -> None:
     while True:
         try:
             return await work()
         except MembershipError as error:
-            raise Refused(str(error)) from error
+            raise OperationFailed(str(error)) from error
         except MetastoreUnavailable as error:
             log.warning("cannot check the age of the metadata, retrying: %s", error)
             await asyncio.sleep(REPORT_SECONDS)
@@ -196,35 +203,35 @@ async def _register(
     registrar = Registrar(metastore, record, clock, cluster_id=cluster_id)
     while True:
         try:
-            await registrar.start(_records(record, node.reports(), {}))
+            await registrar.start(_drive_records(record, node.reports(), {}))
             return registrar
         except MembershipError as error:
-            raise Refused(str(error)) from error
+            raise OperationFailed(str(error)) from error
         except MetastoreUnavailable as error:
             log.warning("cannot register this node in etcd, retrying: %s", error)
             await asyncio.sleep(REPORT_SECONDS)
 
 
-async def _tell_until(
+async def _publish_drives_until(
     stop: asyncio.Event, registrar: Registrar, record: NodeRecord, node: Node
 ) -> None:
     """Keep the drives' records in etcd up to date until `stop` is set. Raises Refused."""
     known: dict[bytes, DriveRecord] = {}
     while not stop.is_set():
-        records = _records(record, node.reports(), known)
+        records = _drive_records(record, node.reports(), known)
         known = {drive.drive: drive for drive in records}
         registrar.update(records)
         if registrar.failed.done():
             try:
                 registrar.failed.result()
             except MembershipError as error:
-                raise Refused(str(error)) from error
+                raise OperationFailed(str(error)) from error
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(REPORT_SECONDS):
                 await stop.wait()
 
 
-async def _remember(
+async def _record_drive_paths(
     metastore: Metastore, name: str, node: Node, drives: Sequence[DriveConfig]
 ) -> None:
     """Record in etcd which drive is at each path, whenever that changes. Runs until cancelled."""
@@ -240,7 +247,7 @@ async def _remember(
         await asyncio.sleep(REPORT_SECONDS)
 
 
-def _records(
+def _drive_records(
     node: NodeRecord, reports: Sequence[DriveReport], known: dict[bytes, DriveRecord]
 ) -> list[DriveRecord]:
     """Return a record for every drive that has an identity, ignoring small changes in free
@@ -254,7 +261,7 @@ def _records(
         free_bytes = report.free_bytes
         if before is not None:
             drift = abs(before.free_bytes - report.free_bytes)
-            if drift < report.capacity_bytes * FREE_SHARE:
+            if drift < report.capacity_bytes * FREE_SPACE_CHANGE_MIN:
                 free_bytes = before.free_bytes
         records.append(
             DriveRecord(
@@ -287,18 +294,18 @@ async def _open_node(
     try:
         return await Node.open(config, RealFiles(), clock, randomness, on_adopted=on_adopted)
     except DriveRejected as error:
-        raise Refused(str(error)) from error
+        raise OperationFailed(str(error)) from error
 
 
-def _refuse_twins(reports: Sequence[DriveReport]) -> None:
-    seen: dict[bytes, str] = {}
+def _reject_duplicate_drives(reports: Sequence[DriveReport]) -> None:
+    paths_by_id: dict[bytes, str] = {}
     for report in reports:
-        if any(report.drive) and report.drive in seen:
-            raise Refused(
-                f"{seen[report.drive]} and {report.path} have the same drive ID, so one is a copy "
+        if any(report.drive) and report.drive in paths_by_id:
+            raise OperationFailed(
+                f"{paths_by_id[report.drive]} and {report.path} have the same drive ID, so one is a copy "
                 "of the other. Unmount or move the copy"
             )
-        seen[report.drive] = report.path
+        paths_by_id[report.drive] = report.path
 
 
 def server_tls(certificate: Path | None, key: Path | None) -> ssl.SSLContext | None:

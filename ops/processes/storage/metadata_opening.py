@@ -18,16 +18,16 @@ from gateway.metadata import keys
 from gateway.metadata.records import RecordError, encode
 from gateway.metadata.snapshots import RebuiltRecord, is_included
 from ops.config.process_settings import NODE, DriveEntry, ProcessSettings
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.processes.storage.metadata_recovery import (
-    demand_drives,
     has_drives_log,
-    identities,
-    mend_records,
-    node_of,
+    progress_reporter,
+    read_drive_identities,
     read_drives_log,
-    refuse_without,
-    tell_supervisor,
+    repair_vital_records,
+    require_log_drives,
+    require_missing_drives,
+    temporary_node,
 )
 from ops.processes.storage.store_drives import unneeded_slots
 from ops.store.directory import key_remedy
@@ -59,7 +59,7 @@ from storage_node.metadata_log.recovery import bring_up_to_date, fill_from_log
 
 log = logging.getLogger("ostraka.metadata")
 
-LOOK_SECONDS = 1.0
+VERIFY_SECONDS = 1.0
 """The time that a start may spend verifying the metadata. It is enough for about 500,000 keys."""
 REVISIONS_SKIPPED = 1_000_000
 """Restored metadata starts this far above the highest known revision, so that no revision is
@@ -67,7 +67,7 @@ reused.
 """
 
 
-class Opened(NamedTuple):
+class OpenedMetadata(NamedTuple):
     """The opened metadata store and its incarnation number.
 
     `held` is set if recent changes are missing from the metadata and may survive only as shards.
@@ -78,7 +78,7 @@ class Opened(NamedTuple):
     held: RebuiltRecord | None
 
 
-class _Older(NamedTuple):
+class _StalePosition(NamedTuple):
     """The position of stale metadata. Only a copy that is newer may replace it."""
 
     incarnation: int = 0
@@ -87,40 +87,40 @@ class _Older(NamedTuple):
 
 async def open_metadata(
     settings: ProcessSettings, survey: StoreSurvey, clock: Clock, randomness: Randomness
-) -> Opened:
+) -> OpenedMetadata:
     """Open the metadata of the history that the survey accepted, restoring it if necessary. Raises
     Refused.
     """
     path = str(Path(settings.directory, "metadata", "metadata.sqlite"))
-    older = _Older()
+    older = _StalePosition()
     if survey.discards_metadata:
-        trouble = "does not belong to the chosen drives"
-    elif _is_gone(path) and identities(settings):
-        trouble = "is missing"
+        problem = "does not belong to the chosen drives"
+    elif _is_missing(path) and read_drive_identities(settings):
+        problem = "is missing"
     elif await asyncio.to_thread(confirm_damage, path):
-        trouble = "is damaged"
-    elif (lacking := await asyncio.to_thread(_bring_log, settings, path)) is not None:
-        trouble, older = "is older than the log on the drives", lacking
+        problem = "is damaged"
+    elif (lacking := await asyncio.to_thread(_apply_drives_log, settings, path)) is not None:
+        problem, older = "is older than the log on the drives", lacking
     else:
         try:
             opened, behind = await _open(settings, survey.files, path, clock, randomness)
             if behind is None:
                 return opened
             await opened.owner.close()
-            trouble, older = "is older than the revision recorded on the drives", behind
+            problem, older = "is older than the revision recorded on the drives", behind
         except MetastoreUnavailable as error:
             if not is_corruption_error(error.__cause__):
-                raise Refused(str(error)) from error
-            trouble = f"is damaged ({error})"
-    await _write_anew(settings, survey, path, trouble, older)
+                raise OperationFailed(str(error)) from error
+            problem = f"is damaged ({error})"
+    await _restore_from_drives(settings, survey, path, problem, older)
     try:
         opened, _ = await _open(settings, survey.files, path, clock, randomness)
     except MetastoreUnavailable as error:
-        raise Refused(str(error)) from error
+        raise OperationFailed(str(error)) from error
     return opened
 
 
-def _bring_log(settings: ProcessSettings, path: str) -> _Older | None:
+def _apply_drives_log(settings: ProcessSettings, path: str) -> _StalePosition | None:
     """Apply the newer records of the drives' log to the metadata file. Raises Refused.
 
     Return None on success, or the file's position if it cannot be brought up to date.
@@ -130,96 +130,98 @@ def _bring_log(settings: ProcessSettings, path: str) -> _Older | None:
         return bring_up_to_date(
             path,
             lambda since: read_drives_log(settings, since),
-            partial(demand_drives, settings=settings),
+            partial(require_log_drives, settings=settings),
             lambda: has_drives_log(settings, path),
-            tell_supervisor(settings),
+            progress_reporter(settings),
         )
 
     try:
         try:
-            worth = bring()
+            position = bring()
         except sqlite3.Error as error:
             if is_corruption_error(error):
                 raise
             log.warning("%s cannot be brought up to date: %s", path, error)
             reserve = SpaceReserve(path)
             reserve.release()  # its disk may be full
-            worth = bring()
+            position = bring()
             reserve.make(RESERVE_SIZE_BYTES)
     except sqlite3.Error as error:
         if is_corruption_error(error):
             log.warning("%s cannot be brought up to date: %s", path, error)
-            return _Older()
+            return _StalePosition()
         # Using the file as it is would discard the changes that only the drives have.
-        raise Refused(f"{path} cannot be brought up to date from the drives: {error}") from error
-    if worth is None:
+        raise OperationFailed(
+            f"{path} cannot be brought up to date from the drives: {error}"
+        ) from error
+    if position is None:
         return None
-    return _Older(worth.place.incarnation if worth.place else 0, worth.revision)
+    return _StalePosition(position.place.incarnation if position.place else 0, position.revision)
 
 
-def _is_gone(path: str) -> bool:
+def _is_missing(path: str) -> bool:
     return not os.path.exists(path)
 
 
 async def _open(
     settings: ProcessSettings, files: RealFiles, path: str, clock: Clock, randomness: Randomness
-) -> tuple[Opened, _Older | None]:
+) -> tuple[OpenedMetadata, _StalePosition | None]:
     """Open the metadata file. Also return its position if the drives may have newer metadata.
 
     Raises Refused or MetastoreUnavailable.
     """
     owner = SqliteOwner(
-        path, clock, cluster_id=settings.cluster_id, report_progress=tell_supervisor(settings)
+        path, clock, cluster_id=settings.cluster_id, report_progress=progress_reporter(settings)
     )
     owner.is_starting = True
     try:
         with contextlib.suppress(TimeoutError):  # the rest is verified in the background
-            async with asyncio.timeout(LOOK_SECONDS):
+            async with asyncio.timeout(VERIFY_SECONDS):
                 await owner.verify(share=1.0)
-        await mend_records(settings, owner, files)
+        await repair_vital_records(settings, owner, files)
         record = await join_cluster(
             owner, settings.cluster_key, randomness, cluster_id=settings.cluster_id
         )
         if record.cluster_id != settings.cluster_id:
-            raise Refused(
+            raise OperationFailed(
                 "the metadata belongs to another store. Restore this store's DIR/metadata from a "
                 "backup"
             )
         (current,) = await owner.get_many([keys.MAP_CURRENT])
         readable = [drive.path for drive in settings.drives if not drive.is_withheld]
-        remembered = read_newest_mark(RealFiles(), readable, settings.cluster_id)
-        if remembered is not None and remembered.incarnation > record.incarnation:
-            return Opened(owner, record.incarnation, None), _Older(
+        drives_mark = read_newest_mark(RealFiles(), readable, settings.cluster_id)
+        if drives_mark is not None and drives_mark.incarnation > record.incarnation:
+            return OpenedMetadata(owner, record.incarnation, None), _StalePosition(
                 record.incarnation, owner.revision
             )
         if current is not None:
             await hold_if_older(
-                owner, remembered, is_cut=owner.has_lost_commits and not owner.keeps_log
+                owner, drives_mark, is_cut=owner.has_lost_commits and not owner.keeps_log
             )
-        now = await read_metadata_state(owner)
-        assert now is not None
-        held = now.rebuilt
+        current_state = await read_metadata_state(owner)
+        assert current_state is not None
+        held = current_state.rebuilt
         if held is None or not (held.behind or held.running):
-            return Opened(owner, now.record.incarnation, None), None
-        return Opened(owner, now.record.incarnation, held), _Older(
-            now.record.incarnation, 0 if held.running else held.revision
+            return OpenedMetadata(owner, current_state.record.incarnation, None), None
+        return OpenedMetadata(owner, current_state.record.incarnation, held), _StalePosition(
+            current_state.record.incarnation, 0 if held.running else held.revision
         )
     except WrongClusterKey as error:
         await owner.close()
         key = Path(settings.directory, "cluster.key")
-        raise Refused(
+        raise OperationFailed(
             f"{key} is damaged or belongs to another store: {key_remedy(settings.directory)}"
         ) from error
     except MembershipError as error:
         await owner.close()
-        raise Refused(str(error)) from error
+        raise OperationFailed(str(error)) from error
     except BaseException:
         await owner.close()
         raise
 
 
-async def _write_anew(
-    settings: ProcessSettings, survey: StoreSurvey, path: str, trouble: str, older: _Older
+async def _restore_from_drives(
+    settings: ProcessSettings, survey: StoreSurvey, path: str, problem: str, older: _StalePosition
 ) -> None:
     """Replace the metadata with the copy on the drives, if that copy is newer. Raises Refused."""
     # Imported here because few starts need these modules.
@@ -228,49 +230,49 @@ async def _write_anew(
     from ops.rebuild.restore import find_newest_on_node
     from ops.rebuild.served_node import wait_for_recovery
 
-    tell = tell_supervisor(settings)
-    tell(f"the metadata {trouble}; looking for a copy on the drives")
-    drives = identities(settings)
+    report_progress = progress_reporter(settings)
+    report_progress(f"the metadata {problem}; looking for a copy on the drives")
+    drives = read_drive_identities(settings)
     for root, identity in drives:
         # opening a drive needs its identity, and no map exists yet
         with contextlib.suppress(OSError):
             repair_identity(RealFiles(), root, identity)
-    remembered = read_newest_mark(RealFiles(), [path for path, _ in drives], settings.cluster_id)
+    drives_mark = read_newest_mark(RealFiles(), [path for path, _ in drives], settings.cluster_id)
     # Drives that an operator takes over may hold shards that are needed to read the chosen drives'
     # copy.
     taken_over = [replace(d, is_withheld=False) for d in survey.rejected if survey.is_chosen]
-    others = identities(replace(settings, drives=taken_over))
+    others = read_drive_identities(replace(settings, drives=taken_over))
     trusted = {identity.drive for _, identity in drives} if others else None
-    async with node_of(settings, [*drives, *others], survey.files) as (node, nodes):
-        await wait_for_recovery(nodes, tell)
+    async with temporary_node(settings, [*drives, *others], survey.files) as (node, nodes):
+        await wait_for_recovery(nodes, report_progress)
         reports = {report.path: report for report in node.reports()}
         try:
             newest = await find_newest_on_node(
-                next(iter(nodes)), node, nodes, settings.cluster_id, tell, trusted
+                next(iter(nodes)), node, nodes, settings.cluster_id, report_progress, trusted
             )
-        except Refused as error:
-            if await _write_from_log(settings, path, drives, remembered):
+        except OperationFailed as error:
+            if await _restore_from_log(settings, path, drives, drives_mark):
                 return
-            if older != _Older():
-                tell(f"keeping the existing metadata: {error}")
+            if older != _StalePosition():
+                report_progress(f"keeping the existing metadata: {error}")
                 return
-            if never_used(settings.drives, reports):
+            if are_drives_unused(settings.drives, reports):
                 # left over from a first start that failed early
                 move_database(path, path + REPLACED_SUFFIX)
                 return
-            raise Refused(f"the metadata {trouble}, and {error}") from error
+            raise OperationFailed(f"the metadata {problem}, and {error}") from error
         end = newest.plan.end
         since = LogPosition(end.last_revision, TermId(end.incarnation, 0))
         draft = MetadataDraft(path, settings.cluster_id)
         try:
-            copied = await fill_draft(draft, newest, nodes, settings.cluster_key, tell)
+            copied = await fill_draft(draft, newest, nodes, settings.cluster_key, report_progress)
             if any(drive.node != NODE for drive in copied.map.drives):
-                raise Refused(
+                raise OperationFailed(
                     "the drives have a later incarnation of the metadata, because this store was "
                     "moved to a cluster. Start the cluster instead of `ostraka serve`"
                 )
             unneeded = unneeded_slots(copied.map)
-            away = [
+            offline = [
                 drive.path
                 for drive in settings.drives
                 if drive.slot not in unneeded
@@ -278,11 +280,11 @@ async def _write_anew(
             ]
             # The newest copy may be only on the offline drives, and an older copy would look
             # complete.
-            if (needed := len(away) - copied.map.scheme.m) > 0:
-                refuse_without(
-                    settings, away, needed, "they may hold the only copy of the newest metadata"
+            if (needed := len(offline) - copied.map.scheme.m) > 0:
+                require_missing_drives(
+                    settings, offline, needed, "they may hold the only copy of the newest metadata"
                 )
-            if await _continue(settings, draft, since, remembered):
+            if await _replay_log(settings, draft, since, drives_mark):
                 draft.finish(path + REPLACED_SUFFIX)
                 return
             if end.incarnation <= older.incarnation and end.last_revision <= older.revision:
@@ -290,7 +292,9 @@ async def _write_anew(
                 return
             incarnations = [identity.incarnation for _, identity in drives]
             later = max(*incarnations, end.incarnation, older.incarnation) + 1
-            seen = max(end.last_revision, older.revision, remembered.revision if remembered else 0)
+            highest_revision = max(
+                end.last_revision, older.revision, drives_mark.revision if drives_mark else 0
+            )
             held = RebuiltRecord(
                 running=False,
                 incarnation=later,
@@ -300,22 +304,22 @@ async def _write_anew(
                 behind=True,
             )
             record = cluster_record(settings.cluster_id, later, settings.cluster_key)
-            revision = seen + REVISIONS_SKIPPED
+            revision = highest_revision + REVISIONS_SKIPPED
             draft.apply(
                 [(CLUSTER, encode_membership(record)), (keys.REBUILT, encode(held))], revision
             )
             draft.finish(path + REPLACED_SUFFIX)
         except (UnreadableBlob, RecordError, MetastoreUnavailable) as error:
             draft.drop()
-            raise Refused(
-                f"the metadata {trouble}, and cannot be restored from the drives: {error}"
+            raise OperationFailed(
+                f"the metadata {problem}, and cannot be restored from the drives: {error}"
             ) from error
         except BaseException:
             draft.drop()
             raise
 
 
-def never_used(drives: Sequence[DriveEntry], reports: Mapping[str, DriveReport]) -> bool:
+def are_drives_unused(drives: Sequence[DriveEntry], reports: Mapping[str, DriveReport]) -> bool:
     """Return whether every drive is known to be empty.
 
     An empty mount point proves nothing, because its drive may be offline.
@@ -335,25 +339,25 @@ def never_used(drives: Sequence[DriveEntry], reports: Mapping[str, DriveReport])
     return True
 
 
-async def _write_from_log(
+async def _restore_from_log(
     settings: ProcessSettings,
     path: str,
     drives: Sequence[tuple[str, DriveIdentity]],
-    remembered: MetadataMark | None,
+    drives_mark: MetadataMark | None,
 ) -> bool:
     """Restore the metadata of a store that has no snapshot yet from its log, and return whether
     that worked.
     """
     incarnation = max((identity.incarnation for _, identity in drives), default=1)
     draft = MetadataDraft(path, settings.cluster_id)
-    if await _continue(settings, draft, LogPosition(0, TermId(incarnation, 0)), remembered):
+    if await _replay_log(settings, draft, LogPosition(0, TermId(incarnation, 0)), drives_mark):
         draft.finish(path + REPLACED_SUFFIX)
         return True
     draft.drop()
     return False
 
 
-def _is_wanted(kv: KeyValue) -> bool:
+def _is_restored_key(kv: KeyValue) -> bool:
     """Return whether a key is restored from the log.
 
     The snapshot's progress is included, so that the keeper does not take the metadata for stale.
@@ -361,22 +365,22 @@ def _is_wanted(kv: KeyValue) -> bool:
     return is_included(kv.key) or kv.key == keys.SNAPSHOT
 
 
-async def _continue(
+async def _replay_log(
     settings: ProcessSettings,
     draft: MetadataDraft,
     since: LogPosition,
-    remembered: MetadataMark | None,
+    drives_mark: MetadataMark | None,
 ) -> bool:
     """Apply the drives' log to the draft, and return whether that reached the newest known
     change.
     """
     assert since.place is not None
-    found = await asyncio.to_thread(read_drives_log, settings, since)
-    revision = fill_from_log(draft, found, since, _is_wanted)
+    drives_log = await asyncio.to_thread(read_drives_log, settings, since)
+    revision = fill_from_log(draft, drives_log, since, _is_restored_key)
     if revision is None:
         return False
     newest = MetadataMark(settings.cluster_id, since.place.incarnation, revision)
-    if remembered is not None and remembered.is_newer_than(newest):
+    if drives_mark is not None and drives_mark.is_newer_than(newest):
         return False
-    demand_drives(found, settings)
+    require_log_drives(drives_log, settings)
     return True

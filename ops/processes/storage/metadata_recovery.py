@@ -17,7 +17,7 @@ from gateway.metadata.errors import MetadataError
 from gateway.metadata.records import AccessKeyRecord, AccountRecord, MapCurrent, RecordError, decode
 from gateway.metadata.snapshots import SnapshotState
 from ops.config.process_settings import BUSY, NODE, ProcessSettings
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from placement.cluster_map import ClusterMap
 from placement.errors import MetastoreUnavailable, NewerFormat, PlacementError
 from placement.ids import Epoch, Slot
@@ -47,25 +47,27 @@ from storage_node.metadata_log.log import derive_log_secret
 from storage_node.metadata_log.recovery import LogTail, read_log, read_log_incarnation
 from storage_node.node import Node
 
-REMEMBER_SECONDS = 1.0
+MARK_SECONDS = 1.0
 
 log = logging.getLogger("ostraka.metadata")
 
 
-async def mend_records(settings: ProcessSettings, owner: Metastore, files: RealFiles) -> None:
+async def repair_vital_records(
+    settings: ProcessSettings, owner: Metastore, files: RealFiles
+) -> None:
     """Repair the metadata records without which the store cannot start. Raises Refused."""
-    if await _is_sound(owner, settings.root_access_key):
+    if await _are_vital_records_intact(owner, settings.root_access_key):
         return
     # Imported here because few starts need these modules.
     from ops.rebuild.restore import RebuildIdentity
     from ops.rebuild.vital_records import repair_vital_records
 
-    drives = identities(settings)
+    drives = read_drive_identities(settings)
     incarnation = max((identity.incarnation for _, identity in drives), default=1)
 
     @asynccontextmanager
     async def nodes() -> AsyncIterator[Mapping[str, NodeInterface]]:
-        async with node_of(settings, drives, files) as (_, clients):
+        async with temporary_node(settings, drives, files) as (_, clients):
             yield clients
 
     await repair_vital_records(
@@ -73,21 +75,21 @@ async def mend_records(settings: ProcessSettings, owner: Metastore, files: RealF
         RebuildIdentity(settings.cluster_id, incarnation, settings.cluster_key),
         settings.root_access_key,
         nodes,
-        tell_supervisor(settings),
+        progress_reporter(settings),
     )
 
 
-async def _is_sound(owner: Metastore, access_key: str) -> bool:
+async def _are_vital_records_intact(owner: Metastore, access_key: str) -> bool:
     account = keys.account(keys.ROOT_ACCOUNT_ID)
     wanted = [CLUSTER, keys.MAP_CURRENT, account, keys.access_key(access_key)]
-    cluster, current, root, signs = await owner.get_many(wanted)
+    cluster, current, root, key_record = await owner.get_many(wanted)
     try:
         if cluster is not None:
             decode_membership(ClusterRecord, cluster.value)
         if root is not None:
             decode(AccountRecord, root.value)
-        if signs is not None:
-            decode(AccessKeyRecord, signs.value)
+        if key_record is not None:
+            decode(AccessKeyRecord, key_record.value)
         if current is not None:
             epoch = Epoch(decode(MapCurrent, current.value).epoch)
             (found,) = await owner.get_many([keys.map_epoch(epoch)])
@@ -100,7 +102,7 @@ async def _is_sound(owner: Metastore, access_key: str) -> bool:
     return True
 
 
-def identities(settings: ProcessSettings) -> list[tuple[str, DriveIdentity]]:
+def read_drive_identities(settings: ProcessSettings) -> list[tuple[str, DriveIdentity]]:
     """Return the path and identity of each readable drive that belongs to this store.
 
     If an identity file is damaged or missing, the identity is inferred from the drive's contents.
@@ -130,7 +132,7 @@ def identities(settings: ProcessSettings) -> list[tuple[str, DriveIdentity]]:
 
 
 @asynccontextmanager
-async def node_of(
+async def temporary_node(
     settings: ProcessSettings, drives: Sequence[tuple[str, DriveIdentity]], files: RealFiles
 ) -> AsyncIterator[tuple[Node, Mapping[str, NodeInterface]]]:
     """Serve the drives temporarily, without a cluster map, so that metadata can be read from them.
@@ -153,7 +155,7 @@ async def node_of(
             config, files, SystemClock(), SystemRandomness(), runs_maintenance=False, keeps_log=True
         )
     except DriveRejected as error:
-        raise Refused(str(error)) from error
+        raise OperationFailed(str(error)) from error
     try:
         async with serve_privately(node, Path(settings.run)) as client:
             yield node, {NODE: client}
@@ -161,32 +163,32 @@ async def node_of(
         await node.close()
 
 
-def tell_supervisor(settings: ProcessSettings) -> Callable[[str], None]:
+def progress_reporter(settings: ProcessSettings) -> Callable[[str], None]:
     """Return a function that sends the supervisor a progress message and so extends the start
     timeout.
     """
 
-    def tell(words: str) -> None:
-        os.write(settings.status_fd, BUSY + words.replace("\n", " ").encode() + b"\n")
+    def report(message: str) -> None:
+        os.write(settings.status_fd, BUSY + message.replace("\n", " ").encode() + b"\n")
 
-    return tell
+    return report
 
 
-async def bring_shards(settings: ProcessSettings) -> None:
+async def recover_recent_objects(settings: ProcessSettings) -> None:
     """Recover the objects that survive only as shards, as `ostraka admin rebuild later` does."""
     from ops.rebuild.catch_up import recover_newer_objects
     from ops.store.clients import connect
 
-    tell = tell_supervisor(settings)
+    report = progress_reporter(settings)
     clients = await connect(settings, buffers=1)
     try:
-        await recover_newer_objects(clients, tell)
-        tell(
+        await recover_newer_objects(clients, report)
+        report(
             "nothing is deleted from the drives until you run `ostraka admin rebuild confirm "
             f"--dir {settings.directory}`"
         )
     except (PlacementError, MetadataError) as error:
-        tell(
+        report(
             f"the newest objects could not be recovered from their shards: {error}. Retry with "
             "`ostraka admin rebuild later`"
         )
@@ -197,7 +199,7 @@ async def bring_shards(settings: ProcessSettings) -> None:
 def read_drives_log(settings: ProcessSettings, since: LogPosition) -> LogTail:
     """Read the metadata log from the drives, starting at `since`."""
     paths = [drive.path for drive in settings.drives]
-    here = [path for path, _ in identities(settings)]
+    here = [path for path, _ in read_drive_identities(settings)]
     found = read_log(RealFiles(), paths, here, derive_log_secret(settings.cluster_key), since)
     return replace(found, slots={drive.path: drive.slot for drive in settings.drives})
 
@@ -207,7 +209,7 @@ def has_drives_log(settings: ProcessSettings, path: str) -> bool:
 
     Raises sqlite3.Error.
     """
-    here = [path for path, _ in identities(settings)]
+    here = [path for path, _ in read_drive_identities(settings)]
     newest = read_log_incarnation(RealFiles(), here, derive_log_secret(settings.cluster_key))
     if not newest:
         return False
@@ -220,10 +222,10 @@ def has_drives_log(settings: ProcessSettings, path: str) -> bool:
         return True
 
 
-def demand_drives(found: LogTail, settings: ProcessSettings) -> None:
+def require_log_drives(found: LogTail, settings: ProcessSettings) -> None:
     """Raise Refused if the latest metadata changes may exist only on missing drives."""
     if found.drives_needed:
-        refuse_without(
+        require_missing_drives(
             settings,
             found.offline,
             found.drives_needed,
@@ -231,25 +233,25 @@ def demand_drives(found: LogTail, settings: ProcessSettings) -> None:
         )
 
 
-def refuse_without(
-    settings: ProcessSettings, away: Sequence[str], needed: int, reason: str
+def require_missing_drives(
+    settings: ProcessSettings, offline: Sequence[str], needed: int, reason: str
 ) -> None:
     """Raise Refused, asking for `needed` of the offline drives to be brought back.
 
     If the operator has marked all of them as lost, only log an error.
     """
-    gone = {drive.path for drive in settings.drives if drive.is_gone}
-    awaited = [path for path in away if path not in gone]
+    lost = {drive.path for drive in settings.drives if drive.is_gone}
+    awaited = [path for path in offline if path not in lost]
     if not awaited:
         log.error(
             "starting without drives that the operator marked out, although %s: %s",
             reason,
-            ", ".join(away),
+            ", ".join(offline),
         )
         return
     command = f"ostraka admin drive out --dir {settings.directory} {' '.join(awaited)}"
-    raise Refused(
-        f"{len(away)} drives are missing ({', '.join(away)}), and {reason}. Bring "
+    raise OperationFailed(
+        f"{len(offline)} drives are missing ({', '.join(offline)}), and {reason}. Bring "
         f"{min(needed, len(awaited))} of them back with their data, or give their new paths with "
         "--drive. If they are permanently lost, so are the objects that need them, and possibly "
         "the last changes before the store stopped. To serve the remaining objects, run "
@@ -257,7 +259,7 @@ def refuse_without(
     )
 
 
-class Memory:
+class MetadataMarkTask:
     """Records the metadata's revision on the drives every second, and checks whether damage was
     found.
     """
@@ -267,7 +269,7 @@ class Memory:
         self._incarnation = incarnation
         self._owner = owner
         self._node = node
-        self._memory = MetadataMarkWriter(RealFiles(), node.is_in_place)
+        self._writer = MetadataMarkWriter(RealFiles(), node.is_in_place)
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
@@ -276,11 +278,11 @@ class Memory:
     async def _run(self) -> None:
         while True:
             self._owner.stop_if_damaged()
-            await self._look_at_copy()
-            self._memory.write(self._mark(), usable_drives_by_path(self._node.reports()))
-            await asyncio.sleep(REMEMBER_SECONDS)
+            await self._advance_log_floor()
+            self._writer.write(self._mark(), usable_drives_by_path(self._node.reports()))
+            await asyncio.sleep(MARK_SECONDS)
 
-    async def _look_at_copy(self) -> None:
+    async def _advance_log_floor(self) -> None:
         """Allow the metadata log to discard the records that the snapshot on the drives covers."""
         with contextlib.suppress(RecordError, MetastoreUnavailable):  # retried in the next round
             (found,) = await self._owner.get_many([keys.SNAPSHOT])
@@ -298,4 +300,4 @@ class Memory:
         if self._task is not None:
             self._task.cancel()
             mark, roots = self._mark(), usable_drives_by_path(self._node.reports())
-            await asyncio.to_thread(self._memory.finish, mark, roots)
+            await asyncio.to_thread(self._writer.finish, mark, roots)

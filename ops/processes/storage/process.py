@@ -15,25 +15,25 @@ from gateway.metadata.sealing import SealingKey
 from gateway.metadata.store import Metadata
 from gateway.objects.topology import MARK
 from ops.config.process_settings import ProcessSettings
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.processes.storage.metadata_opening import open_metadata
 from ops.processes.storage.metadata_recovery import (
-    Memory,
-    bring_shards,
-    demand_drives,
-    refuse_without,
+    MetadataMarkTask,
+    recover_recent_objects,
+    require_log_drives,
+    require_missing_drives,
 )
 from ops.processes.storage.store_drives import (
-    MapKeeper,
+    ServeMapStore,
     StoreDrives,
-    listed_drives,
+    drive_sizes,
+    exclude_removed_drives,
     log_copies,
-    not_forgotten,
-    sizes_of,
+    read_drive_list,
     unneeded_slots,
 )
 from ops.processes.storage.store_run import begin_run, finish_choice
-from ops.runtime.process_metrics import PROCESS_VERB, CommitFacts, MetadataFacts, ProcessWatch
+from ops.runtime.process_metrics import PROCESS_VERB, CommitStats, MetadataStats, ProcessWatch
 from ops.store.directory import StoreDirectoryError, upgrade_marker_format
 from ops.store.serve_map import DRIVES_VERB, next_map
 from ops.store.survey import survey_store
@@ -66,52 +66,57 @@ async def run_storage(
 ) -> None:
     """Open the metadata and the drives, and serve them until `stop` is set. Raises Refused."""
     clock, randomness = SystemClock(), SystemRandomness()
-    listed, removed = listed_drives(settings)
+    listed, removed = read_drive_list(settings)
     directory = Path(settings.directory)
     survey = await asyncio.to_thread(
         survey_store, directory, settings.cluster_id, settings.cluster_key, listed
     )
     settings = msgspec.structs.replace(settings, drives=survey.drives)
-    demand_drives(survey.log, settings)
+    require_log_drives(survey.log, settings)
     owner, incarnation, held = await open_metadata(settings, survey, clock, randomness)
     try:
-        maps = MapKeeper(owner)
-        now, _ = await maps.current()
-        _refuse_unnamed(now, settings, removed)
-        settings = msgspec.structs.replace(settings, drives=not_forgotten(settings, now))
+        maps = ServeMapStore(owner)
+        cluster_map, _ = await maps.current()
+        _require_all_drives_listed(cluster_map, settings, removed)
+        settings = msgspec.structs.replace(
+            settings, drives=exclude_removed_drives(settings, cluster_map)
+        )
         incarnation, admission = await begin_run(settings, survey, owner, incarnation, randomness)
-        node = await _open_node(settings, incarnation, now, maps, survey.files, admission)
+        node = await _open_node(settings, incarnation, cluster_map, maps, survey.files, admission)
         survey.files.release()
         drives = StoreDrives(settings, owner, node, clock)
-        memory = Memory(settings.cluster_id, incarnation, owner, node)
+        mark_writer = MetadataMarkTask(settings.cluster_id, incarnation, owner, node)
         try:
             reports = node.reports()
-            _refuse_lost_metadata(now, reports)
-            asked = Scheme(*settings.scheme) if settings.scheme else None
-            now, revision = await maps.current()  # opening the drives may have changed the map
-            new = next_map(now, node.slots, asked, removed, sizes_of(node))
+            _reject_lost_metadata(cluster_map, reports)
+            requested_scheme = Scheme(*settings.scheme) if settings.scheme else None
+            (
+                cluster_map,
+                revision,
+            ) = await maps.current()  # opening the drives may have changed the map
+            new = next_map(cluster_map, node.slots, requested_scheme, removed, drive_sizes(node))
             # Check before writing anything, because the latest changes may be on the missing
             # drives.
-            _refuse_missing(new or now, reports, settings)
+            _require_enough_drives(new or cluster_map, reports, settings)
             if new is not None:
                 replaced = await maps.replace(new, revision)
                 assert replaced, "no other client can change the map before this process is ready"
             await _ensure_root(settings, owner)
             await drives.start()
-            drives.metadata_log = await _use_log(
+            drives.metadata_log = await _start_metadata_log(
                 settings,
                 owner,
                 node,
-                new or now,
+                new or cluster_map,
                 TermId(incarnation, clock.now_ms()),
                 admission.run_id,
             )
             admission.flushed = drives.metadata_log.flushed
             finish_choice(settings, survey)
             watch = ProcessWatch("storage").start()
-            told = {
+            metrics_verbs = {
                 PROCESS_VERB: watch.handler(
-                    lambda: {"metadata": _commits_of(owner)}, lambda: _room_of(owner)
+                    lambda: {"metadata": _commit_stats(owner)}, lambda: _metadata_stats(owner)
                 )
             }
             server = RpcServer(
@@ -119,7 +124,7 @@ async def run_storage(
                     **serve_node(node),
                     **serve_metastore(owner),
                     **serve_put_and_commit(node, owner),
-                    **told,
+                    **metrics_verbs,
                     DRIVES_VERB: drives.handler(),
                 },
                 name="storage",
@@ -127,13 +132,13 @@ async def run_storage(
             node.yielding.calls = lambda: server.calls
             await server.listen_unix(settings.storage_socket)
             if held is not None:
-                await bring_shards(settings)
-            memory.start()
+                await recover_recent_objects(settings)
+            mark_writer.start()
             ready()
-            await _first_of(stop, owner.broken)
+            await _wait_for_any(stop, owner.broken)
             watch.stop()
             await server.close()
-            await memory.finish()
+            await mark_writer.finish()
         finally:
             await drives.close()
             await owner.close()  # the drives must still be open for its last log records
@@ -145,41 +150,45 @@ async def run_storage(
         raise SystemExit("the metadata store failed and must be reopened")
 
 
-async def _have_repaired(owner: Metastore, now: ClusterMap, blobs: Collection[bytes]) -> None:
+async def _request_repair(
+    owner: Metastore, cluster_map: ClusterMap, blobs: Collection[bytes]
+) -> None:
     """Mark the blobs' partitions as damaged, so that the keeper checks them for missing shards."""
-    partitions = sorted({partition_of(BlobId(blob), now.partition_count) for blob in blobs})
-    marks = [Put(keys.damage(p, drive.slot), MARK) for p in partitions for drive in now.drives]
+    partitions = sorted({partition_of(BlobId(blob), cluster_map.partition_count) for blob in blobs})
+    marks = [
+        Put(keys.damage(p, drive.slot), MARK) for p in partitions for drive in cluster_map.drives
+    ]
     for start in range(0, len(marks), OPERATIONS_MAX):
         await owner.txn(Txn((), tuple(marks[start : start + OPERATIONS_MAX])))
 
 
-async def _use_log(
+async def _start_metadata_log(
     settings: ProcessSettings,
     owner: SqliteOwner,
     node: Node,
-    now: ClusterMap | None,
+    cluster_map: ClusterMap | None,
     place: TermId,
     run: bytes,
 ) -> MetadataLog:
     """Start writing the metadata log to the drives. Raises Refused."""
-    assert now is not None
-    copies = log_copies(now)
+    assert cluster_map is not None
+    copies = log_copies(cluster_map)
     try:
         await asyncio.to_thread(upgrade_marker_format, Path(settings.directory))
         unsure = owner.unconfirmed_blobs()
         metadata_log = MetadataLog(
-            node, derive_log_secret(settings.cluster_key), copies, len(now.drives), run
+            node, derive_log_secret(settings.cluster_key), copies, len(cluster_map.drives), run
         )
         # Mark them before the last batch is logged again. Afterwards no start would know these
         # blobs.
-        await _have_repaired(owner, now, unsure)
+        await _request_repair(owner, cluster_map, unsure)
         await owner.use_log(metadata_log, place, RunQueueDelay())
         return metadata_log
     except (MetastoreUnavailable, StoreDirectoryError, OSError) as error:
-        raise Refused(f"cannot start the metadata log on the drives: {error}") from error
+        raise OperationFailed(f"cannot start the metadata log on the drives: {error}") from error
 
 
-async def _first_of(*events: asyncio.Event) -> None:
+async def _wait_for_any(*events: asyncio.Event) -> None:
     waiting = [asyncio.ensure_future(event.wait()) for event in events]
     try:
         await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
@@ -188,13 +197,13 @@ async def _first_of(*events: asyncio.Event) -> None:
             future.cancel()
 
 
-def _commits_of(owner: SqliteOwner) -> CommitFacts:
-    return CommitFacts(owner.batches, owner.transactions, owner.commit_seconds)
+def _commit_stats(owner: SqliteOwner) -> CommitStats:
+    return CommitStats(owner.batches, owner.transactions, owner.commit_seconds)
 
 
-def _room_of(owner: SqliteOwner) -> MetadataFacts | None:
+def _metadata_stats(owner: SqliteOwner) -> MetadataStats | None:
     try:
-        return MetadataFacts(*owner.space_usage())
+        return MetadataStats(*owner.space_usage())
     except MetastoreUnavailable as error:
         log.warning("cannot determine the size of the metadata: %s", error)
         return None
@@ -203,12 +212,12 @@ def _room_of(owner: SqliteOwner) -> MetadataFacts | None:
 async def _open_node(
     settings: ProcessSettings,
     incarnation: int,
-    now: ClusterMap | None,
-    maps: MapKeeper,
+    cluster_map: ClusterMap | None,
+    maps: ServeMapStore,
     files: RealFiles,
     admission: DriveAdmission,
 ) -> Node:
-    expected = {drive.slot: drive.drive_id for drive in now.drives} if now else {}
+    expected = {drive.slot: drive.drive_id for drive in cluster_map.drives} if cluster_map else {}
     config = NodeConfig(
         cluster_id=settings.cluster_id,
         incarnation=incarnation,
@@ -221,7 +230,9 @@ async def _open_node(
             )
             for drive in settings.drives
         ),
-        optional_drives=now.scheme.m + len(unneeded_slots(now)) if now else 0,
+        optional_drives=cluster_map.scheme.m + len(unneeded_slots(cluster_map))
+        if cluster_map
+        else 0,
         admission=admission,
     )
     try:
@@ -230,52 +241,52 @@ async def _open_node(
             files,
             SystemClock(),
             SystemRandomness(),
-            on_adopted=maps.adopted,
+            on_adopted=maps.record_replacement,
             keeps_log=True,
         )
     except DriveRejected as error:
-        raise Refused(str(error)) from error
+        raise OperationFailed(str(error)) from error
 
 
-def _refuse_unnamed(
-    now: ClusterMap | None, settings: ProcessSettings, removed: Collection[Slot]
+def _require_all_drives_listed(
+    cluster_map: ClusterMap | None, settings: ProcessSettings, removed: Collection[Slot]
 ) -> None:
     """Raise Refused if the map has a drive that the list lacks, which can happen after DIR was
     lost.
     """
     known = {drive.slot for drive in settings.drives} | set(removed)
-    for drive in now.drives if now else ():
+    for drive in cluster_map.drives if cluster_map else ():
         if drive.slot not in known and drive.state is not DriveState.OUT:
-            raise Refused(
+            raise OperationFailed(
                 f"drive {drive.slot + 1} of the store is not among those given. Add its mount "
                 "point with --drive, even if the drive is lost"
             )
 
 
-def _refuse_lost_metadata(now: ClusterMap | None, reports: tuple[DriveReport, ...]) -> None:
+def _reject_lost_metadata(cluster_map: ClusterMap | None, reports: tuple[DriveReport, ...]) -> None:
     """Raise Refused if there is no cluster map, but the drives hold shards.
 
     A drive that is rebuilding its index reports no shards yet, but it does hold some.
     """
-    if now is None and any(
+    if cluster_map is None and any(
         report.shards or report.condition is DriveCondition.RECOVERING for report in reports
     ):
-        raise Refused(
+        raise OperationFailed(
             "the drives hold data, but the metadata is missing. Restore DIR/metadata, or rebuild "
             "it from the drives with `ostraka admin rebuild directory DIR`"
         )
 
 
-def _refuse_missing(
-    now: ClusterMap | None, reports: tuple[DriveReport, ...], settings: ProcessSettings
+def _require_enough_drives(
+    cluster_map: ClusterMap | None, reports: tuple[DriveReport, ...], settings: ProcessSettings
 ) -> None:
-    assert now is not None
-    unneeded = unneeded_slots(now)
-    out = {drive.drive_id for drive in now.drives if drive.slot in unneeded}
-    away = [r.path for r in reports if r.condition in LOST and r.drive not in out]
-    if (needed := len(away) - now.scheme.m) > 0:
-        tolerated = f"scheme {now.scheme} tolerates the loss of only {now.scheme.m}"
-        refuse_without(settings, away, needed, tolerated)
+    assert cluster_map is not None
+    unneeded = unneeded_slots(cluster_map)
+    out = {drive.drive_id for drive in cluster_map.drives if drive.slot in unneeded}
+    offline = [r.path for r in reports if r.condition in LOST and r.drive not in out]
+    if (needed := len(offline) - cluster_map.scheme.m) > 0:
+        tolerated = f"scheme {cluster_map.scheme} tolerates the loss of only {cluster_map.scheme.m}"
+        require_missing_drives(settings, offline, needed, tolerated)
 
 
 async def _ensure_root(settings: ProcessSettings, owner: Metastore) -> None:
@@ -288,4 +299,4 @@ async def _ensure_root(settings: ProcessSettings, owner: Metastore) -> None:
     try:
         await metadata.accounts.ensure_root(settings.root_access_key, settings.root_secret_key)
     except MetadataError as error:
-        raise Refused(str(error)) from error
+        raise OperationFailed(str(error)) from error

@@ -14,7 +14,7 @@ import msgspec
 
 from gateway.metadata import keys
 from ops.config.process_settings import DriveEntry, ProcessSettings, drive_entries
-from ops.processes.storage.metadata_recovery import identities
+from ops.processes.storage.metadata_recovery import read_drive_identities
 from ops.store.directory import StoreDirectoryError, load_directory
 from ops.store.map_store import ATTEMPTS_MAX, MapStore
 from ops.store.serve_map import DriveSize, next_map
@@ -33,22 +33,22 @@ from storage_node.node import Node
 log = logging.getLogger("ostraka.storage")
 
 
-class MapKeeper(MapStore):
+class ServeMapStore(MapStore):
     """The cluster map of `serve`.
 
     The storage process adds and removes drives. The admin API drains them and sets the scheme.
     """
 
-    async def adopted(self, slot: Slot, old: DriveId, new: DriveId) -> None:
+    async def record_replacement(self, slot: Slot, old: DriveId, new: DriveId) -> None:
         """Record in the map that a new drive has replaced the drive in `slot`."""
-        now, _ = await self.current()
-        if now is None:
+        cluster_map, _ = await self.current()
+        if cluster_map is None:
             return
         await self.change(lambda current: replace_in_slot(current, slot, new))
         log.info("slot %d: drive %s replaces drive %s", slot, new.hex(), old.hex())
 
 
-def listed_drives(settings: ProcessSettings) -> tuple[list[DriveEntry], frozenset[Slot]]:
+def read_drive_list(settings: ProcessSettings) -> tuple[list[DriveEntry], frozenset[Slot]]:
     """Read the current list of drives, and the slots of the removed drives.
 
     The list may have changed since the supervisor started.
@@ -69,36 +69,40 @@ def listed_drives(settings: ProcessSettings) -> tuple[list[DriveEntry], frozense
     return [*listed, *new], removed
 
 
-def not_forgotten(settings: ProcessSettings, now: ClusterMap | None) -> list[DriveEntry]:
+def exclude_removed_drives(
+    settings: ProcessSettings, cluster_map: ClusterMap | None
+) -> list[DriveEntry]:
     """Return the listed drives, except those that were removed from the store.
 
     After DIR was lost, the list may include a removed drive's path. No new drive is created there.
     """
-    slots = {drive.slot for drive in now.drives} if now else set()
-    made = {path for path, _ in identities(settings)}
+    slots = {drive.slot for drive in cluster_map.drives} if cluster_map else set()
+    initialized = {path for path, _ in read_drive_identities(settings)}
     newest = max(slots, default=-1)
-    had = [d for d in settings.drives if d.slot in slots or d.slot > newest or d.path in made]
-    for path in {drive.path for drive in settings.drives} - {drive.path for drive in had}:
+    remaining = [
+        d for d in settings.drives if d.slot in slots or d.slot > newest or d.path in initialized
+    ]
+    for path in {drive.path for drive in settings.drives} - {drive.path for drive in remaining}:
         log.warning("drive %s was removed from this store, and is not used", path)
-    return had
+    return remaining
 
 
-def sizes_of(node: Node) -> dict[DriveId, DriveSize]:
+def drive_sizes(node: Node) -> dict[DriveId, DriveSize]:
     """Return the sizes that the node last measured."""
     return {r.drive: DriveSize(r.capacity_bytes, r.device) for r in node.reports()}
 
 
-def unneeded_slots(now: ClusterMap) -> frozenset[Slot]:
+def unneeded_slots(cluster_map: ClusterMap) -> frozenset[Slot]:
     """Return the slots whose drives a start does not wait for: those that are out or completely drained."""
-    states = {DriveState.OUT} if now.open_epochs else {DriveState.OUT, DriveState.DRAINING}
-    return frozenset(drive.slot for drive in now.drives if drive.state in states)
+    states = {DriveState.OUT} if cluster_map.open_epochs else {DriveState.OUT, DriveState.DRAINING}
+    return frozenset(drive.slot for drive in cluster_map.drives if drive.state in states)
 
 
-def log_copies(now: ClusterMap) -> int:
+def log_copies(cluster_map: ClusterMap) -> int:
     """Return how many copies each metadata log record needs to survive as many lost drives as
     objects do.
     """
-    return min(now.scheme.m + 1, len(now.drives))
+    return min(cluster_map.scheme.m + 1, len(cluster_map.drives))
 
 
 class StoreDrives:
@@ -109,7 +113,7 @@ class StoreDrives:
     ) -> None:
         self._settings = settings
         self._metastore = metastore
-        self._maps = MapKeeper(metastore)
+        self._maps = ServeMapStore(metastore)
         self._node = node
         self._clock = clock
         self._lock = asyncio.Lock()
@@ -121,26 +125,26 @@ class StoreDrives:
 
         Raises MetastoreUnavailable.
         """
-        await self._fit_log()
-        self._following = start_supervised(self._follow, self._clock, "watching the cluster map")
+        await self._configure_log()
+        self._following = start_supervised(self._watch_map, self._clock, "watching the cluster map")
 
     async def close(self) -> None:
         if self._following is not None:
             await cancel_and_wait(self._following)
 
-    async def _fit_log(self) -> None:
-        now, _ = await self._maps.current()
-        drives = () if now is None else now.drives
+    async def _configure_log(self) -> None:
+        cluster_map, _ = await self._maps.current()
+        drives = () if cluster_map is None else cluster_map.drives
         self._node.leaving = frozenset(d.drive_id for d in drives if d.state is not DriveState.UP)
-        if now is not None and self.metadata_log is not None:
-            self.metadata_log.copies = log_copies(now)
+        if cluster_map is not None and self.metadata_log is not None:
+            self.metadata_log.copies = log_copies(cluster_map)
 
-    async def _follow(self) -> None:
+    async def _watch_map(self) -> None:
         while True:
             try:
                 # the first event arrives at once
                 async for _ in self._metastore.watch(keys.MAP_CURRENT):
-                    await self._fit_log()
+                    await self._configure_log()
             except (Compacted, MetastoreUnavailable) as error:
                 log.info("the watch of the cluster map ended: %s", error)
             await self._clock.sleep(1.0)
@@ -150,16 +154,16 @@ class StoreDrives:
 
         async def handle(request: Request) -> None:
             async with self._lock:
-                reason = await self._follow_list()
+                reason = await self._apply_drive_list()
             request.reply(msgspec.msgpack.encode(reason))
 
         return handle
 
-    async def _follow_list(self) -> str:
-        listed, removed = listed_drives(self._settings)
-        now, _ = await self._maps.current()
+    async def _apply_drive_list(self) -> str:
+        listed, removed = read_drive_list(self._settings)
+        cluster_map, _ = await self._maps.current()
         settings = msgspec.structs.replace(self._settings, drives=listed)
-        for drive in await asyncio.to_thread(not_forgotten, settings, now):
+        for drive in await asyncio.to_thread(exclude_removed_drives, settings, cluster_map):
             if drive.slot not in self._node.slots:
                 config = DriveConfig(Slot(drive.slot), drive.path, may_adopt=drive.may_adopt)
                 if reason := await self._node.add_drive(config):
@@ -172,10 +176,10 @@ class StoreDrives:
 
     async def _change_map(self, removed: Collection[Slot]) -> bool:
         for _ in range(ATTEMPTS_MAX):
-            now, revision = await self._maps.current()
+            cluster_map, revision = await self._maps.current()
             # Balancing takes a while, and must not block client requests.
             new = await asyncio.to_thread(
-                next_map, now, self._node.slots, None, removed, sizes_of(self._node)
+                next_map, cluster_map, self._node.slots, None, removed, drive_sizes(self._node)
             )
             if new is None:
                 return True

@@ -6,8 +6,8 @@ from pathlib import Path
 
 from gateway.metadata import keys
 from ops.config.process_settings import ProcessSettings
-from ops.errors import Refused
-from ops.processes.storage.metadata_recovery import tell_supervisor
+from ops.errors import OperationFailed
+from ops.processes.storage.metadata_recovery import progress_reporter
 from ops.store.history_choice import rejection_reason, remove_choice
 from ops.store.metadata_age import supersede_incarnations
 from ops.store.survey import StoreSurvey
@@ -41,7 +41,7 @@ async def begin_run(
         )
         await owner.txn(Txn((), (Put(keys.LINEAGE, encode_lineage(runs, settings.cluster_id)),)))
     except MetastoreUnavailable as error:
-        raise Refused(f"cannot record this start in the metadata: {error}") from error
+        raise OperationFailed(f"cannot record this start in the metadata: {error}") from error
     return incarnation, LineageAdmission(
         RealFiles(),
         settings.cluster_id,
@@ -61,9 +61,9 @@ def finish_choice(settings: ProcessSettings, survey: StoreSurvey) -> None:
     try:
         remove_choice(Path(settings.directory))
     except OSError as error:
-        raise Refused(f"{error.filename} cannot be removed: {error.strerror}") from error
+        raise OperationFailed(f"{error.filename} cannot be removed: {error.strerror}") from error
     if survey.is_chosen:
-        tell_supervisor(settings)(
+        progress_reporter(settings)(
             "the store continues from the state that you chose. Nothing is deleted from the drives until you"
             f" have checked it and run `ostraka admin rebuild confirm --dir {settings.directory}`"
         )

@@ -2,12 +2,12 @@
 
 from pathlib import Path
 
-from ops.machine.directory import MachineFolder, MachineSettings
-from ops.machine.set_up import found_cluster
+from ops.machine.directory import MachineDirectory, MachineSettings
+from ops.machine.set_up import create_cluster
 from tests.support.local_cluster import free_ports
 
 
-def first_machine(path: Path) -> tuple[MachineFolder, MachineSettings]:
+def first_machine(path: Path) -> tuple[MachineDirectory, MachineSettings]:
     (path / "drive").mkdir(parents=True)
     settings = MachineSettings(
         name="m1",
@@ -17,7 +17,7 @@ def first_machine(path: Path) -> tuple[MachineFolder, MachineSettings]:
         cluster_port=free_ports(1)[0] - 1,
         machines=3,
     )
-    folder = MachineFolder(path / "state")
-    folder.make()
-    found_cluster(folder, settings, None)
+    folder = MachineDirectory(path / "state")
+    folder.create()
+    create_cluster(folder, settings, None)
     return folder, settings

@@ -11,7 +11,7 @@ import pytest
 from gateway.metadata import keys
 from gateway.metadata.records import MapCurrent, encode
 from gateway.objects.topology import RETRY_SECONDS, Topology
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.keeper.jobs import Duties
 from ops.store.map_store import MapStore
 from placement.cluster_map import ClusterMap, MapDrive
@@ -83,7 +83,7 @@ def test_a_map_of_a_newer_version_makes_requests_wait_for_an_update_and_is_told(
         await metastore.txn(Txn((), (newer, Put(keys.MAP_CURRENT, encode(MapCurrent(epoch=2))))))
         with pytest.raises(MetastoreUnavailable, match="newer version"):
             await topology.refresh()
-        with pytest.raises(Refused, match="newer version"):
+        with pytest.raises(OperationFailed, match="newer version"):
             await MapStore(metastore).current()
         await metastore.txn(map_of(3))
         await topology.refresh()

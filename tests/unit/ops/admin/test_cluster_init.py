@@ -12,7 +12,7 @@ from ops.admin import cluster as cluster_admin
 from ops.cli.admin.main import admin
 from ops.config.credentials import Credentials, Secret
 from ops.config.process_settings import ClusterSettings
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from placement.cluster_map import ClusterMap
 from placement.membership.registrar import Registrar
 from placement.metastore.memory import MemoryMetastore
@@ -32,7 +32,9 @@ def test_who_waits_in_vain_is_told_what_is_missing(monkeypatch: pytest.MonkeyPat
         await registrar.start([drive()])
         settings = ClusterSettings(etcd=[], cluster_key=bytes(32))
         credentials = Credentials("an-access-key", Secret("a-secret-of-some-length"))
-        with pytest.raises(Refused, match=r"^1 of 3 drives .* 0\.1 s \(nodes: n1:9100 with 1\)$"):
+        with pytest.raises(
+            OperationFailed, match=r"^1 of 3 drives .* 0\.1 s \(nodes: n1:9100 with 1\)$"
+        ):
             await cluster_admin.init(settings, credentials, scheme=None, drives=3, wait_seconds=0.1)
         await registrar.close()
 
@@ -93,7 +95,9 @@ def test_drives_that_hold_data_get_no_new_map_unless_it_may_go(
                 discard_data=discard_data,
             )
 
-        with pytest.raises(Refused, match="1 drives hold data of a cluster whose metadata is gone"):
+        with pytest.raises(
+            OperationFailed, match="1 drives hold data of a cluster whose metadata is gone"
+        ):
             await init(discard_data=False)
         assert (await init(discard_data=True)).epoch == 1
         await registrar.close()

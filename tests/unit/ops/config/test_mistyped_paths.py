@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from ops.config.mistyped_paths import expand_ranges, is_slip, missing_mount
+from ops.config.mistyped_paths import expand_ranges, find_missing_mount, is_typo
 
 
 def test_ranges_of_drives_are_written_out_as_minio_does(tmp_path: Path) -> None:
@@ -35,12 +35,12 @@ def test_ranges_of_drives_are_written_out_as_minio_does(tmp_path: Path) -> None:
     ],
 )
 def test_a_slip_is_told_from_another_name(typed: str, meant: str, slip: bool) -> None:
-    assert is_slip(typed, meant) is slip
+    assert is_typo(typed, meant) is slip
 
 
 def test_a_mount_that_is_not_there_is_noticed(tmp_path: Path) -> None:
     table = tmp_path / "fstab"
     table.write_text(f"# drives\nUUID=1 / ext4\nUUID=2 {tmp_path}/my\\040disk xfs defaults 0 0\n")
-    assert missing_mount(tmp_path / "my disk" / "store", table) == f"{tmp_path}/my disk"
-    assert missing_mount(tmp_path / "other", table) is None
-    assert missing_mount(tmp_path / "other", tmp_path / "none") is None
+    assert find_missing_mount(tmp_path / "my disk" / "store", table) == f"{tmp_path}/my disk"
+    assert find_missing_mount(tmp_path / "other", table) is None
+    assert find_missing_mount(tmp_path / "other", tmp_path / "none") is None

@@ -3,7 +3,7 @@
 import pytest
 
 from ops.config.errors import ConfigError
-from ops.config.gateway import check_address
+from ops.config.gateway import check_base_url
 from ops.console.forms import own_page
 from ops.console.responses import folder_in, setting_in
 from ops.console.session import SESSION_SECONDS, Session, Sessions
@@ -76,7 +76,7 @@ def test_links_lead_to_where_the_browser_finds_the_store(
 
 @pytest.mark.parametrize("url", ["", "https://s3.example.com/", "http://[::1]:9000", "http://h"])
 def test_addresses_of_servers_are_taken(url: str) -> None:
-    check_address("--endpoint", url)
+    check_base_url("--endpoint", url)
 
 
 @pytest.mark.parametrize(
@@ -86,4 +86,4 @@ def test_addresses_of_servers_are_taken(url: str) -> None:
 )  # fmt: skip
 def test_what_is_no_address_of_a_server_is_refused_at_the_start(url: str) -> None:
     with pytest.raises(ConfigError, match="endpoint must be like"):
-        check_address("--endpoint", url)
+        check_base_url("--endpoint", url)

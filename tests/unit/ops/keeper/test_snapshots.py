@@ -21,7 +21,7 @@ from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
 from ops.cli.admin.status import snapshot_line
 from ops.config.environment import SNAPSHOT_SECONDS
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.keeper import metadata_snapshots as duty
 from ops.keeper.blob_usage import Usage, usage_of
 from ops.keeper.jobs import Duties
@@ -347,7 +347,7 @@ def test_up_to_m_damaged_shards_of_each_part_do_no_harm(monkeypatch: pytest.Monk
         assert (await store.rebuilt())[0] == await store.content()
         for _, shards in store.parts().values():
             _damage(store, shards[2:])
-        with pytest.raises(Refused, match="no complete, readable snapshot"):
+        with pytest.raises(OperationFailed, match="no complete, readable snapshot"):
             await store.rebuilt()
 
     run(story, monkeypatch)
@@ -568,18 +568,18 @@ def test_a_rebuild_wants_an_empty_store_and_the_right_key(monkeypatch: pytest.Mo
     async def story(store: Store) -> None:
         await store.fill(50)
         await store.work()
-        with pytest.raises(Refused, match="already has metadata"):
+        with pytest.raises(OperationFailed, match="already has metadata"):
             await claim_store(store.metastore, IDENTITY)
         empty = MemoryMetastore(store.clock)
         other, same = (
             RebuildIdentity(CLUSTER_ID, 2, b"x" * 32),
             RebuildIdentity(CLUSTER_ID, 1, CLUSTER_KEY),
         )
-        with pytest.raises(Refused, match="cluster key"):
+        with pytest.raises(OperationFailed, match="cluster key"):
             await restore(empty, store.nodes, other, lambda _: None)
-        with pytest.raises(Refused, match="incarnation 1"):
+        with pytest.raises(OperationFailed, match="incarnation 1"):
             await restore(empty, store.nodes, same, lambda _: None)
-        with pytest.raises(Refused, match="no rebuild"):
+        with pytest.raises(OperationFailed, match="no rebuild"):
             await confirm_rebuild(store.metastore)
 
     run(story, monkeypatch)
@@ -592,7 +592,7 @@ def test_a_rebuild_that_broke_off_begins_again(monkeypatch: pytest.MonkeyPatch) 
         fresh = MemoryMetastore(store.clock)
         await claim_store(fresh, IDENTITY)
         await fresh.txn(Txn((), (Put(b"j/left-over", b"x"), Put(b"z/left-over", b"x"))))
-        with pytest.raises(Refused, match="not finished"):
+        with pytest.raises(OperationFailed, match="not finished"):
             await confirm_rebuild(fresh)
         await claim_store(fresh, IDENTITY)
         await restore(fresh, store.nodes, IDENTITY, lambda _: None)

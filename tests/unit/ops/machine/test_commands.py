@@ -21,7 +21,7 @@ from ops.config.port_options import S3Options
 from ops.machine import preflight as demands
 from ops.machine import service
 from ops.machine.agent import find_ready_url
-from ops.machine.directory import MachineFolder, MachineSettings
+from ops.machine.directory import MachineDirectory, MachineSettings
 from ops.machine.etcd.program import find_etcd
 from ops.machine.options import (
     GivenS3Options,
@@ -76,21 +76,21 @@ def test_a_first_start_says_what_it_lacks(tmp_path: Path) -> None:
 def test_what_others_know_a_machine_by_stays(tmp_path: Path) -> None:
     folder, _ = first_machine(tmp_path)
     assert "--name cannot be changed" in refusal("up", "--dir", str(folder.path), "--name", "m2")
-    folder.leave()
+    folder.mark_left()
     assert "has left its cluster" in refusal("up", "--dir", str(folder.path))
 
 
 def test_a_machine_that_could_not_tell_that_it_left_may_leave_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def leave_cluster(folder: MachineFolder, *_: object) -> None:
+    async def leave_cluster(folder: MachineDirectory, *_: object) -> None:
         assert folder.has_left()
 
     monkeypatch.setattr("ops.machine.leaving.leave_cluster", leave_cluster)
-    folder = MachineFolder(tmp_path / "state")
-    folder.make()
+    folder = MachineDirectory(tmp_path / "state")
+    folder.create()
     folder.write_settings(MachineSettings(name="m1", address="m1", drives=[str(tmp_path)]))
-    folder.leave()
+    folder.mark_left()
     done = CliRunner().invoke(app, ["leave", "--dir", str(folder.path)])
     assert done.exit_code == 0, done.output
 
@@ -129,8 +129,8 @@ def changed(
 
 
 def test_an_option_that_is_said_later_changes_nothing_else(tmp_path: Path) -> None:
-    folder = MachineFolder(tmp_path / "state")
-    folder.make()
+    folder = MachineDirectory(tmp_path / "state")
+    folder.create()
     first = changed(
         new_machine([str(tmp_path)]),
         {"port": 9010},
@@ -169,7 +169,7 @@ def test_a_new_machine_waits_until_the_disk_of_its_folder_is_mounted(
 ) -> None:
     state = tmp_path / "state"
     monkeypatch.setattr(
-        demands, "missing_mount", lambda path: str(state) if state in path.parents else None
+        demands, "find_missing_mount", lambda path: str(state) if state in path.parents else None
     )
     words = ["up", "--foreground", "--dir", str(state), "--drive", str(tmp_path)]
     assert f"nothing is mounted at {state}. Run `mount {state}` first" in refusal(*words)
@@ -178,7 +178,7 @@ def test_a_new_machine_waits_until_the_disk_of_its_folder_is_mounted(
 
 def test_the_service_may_write_to_the_machines_folders_alone(tmp_path: Path) -> None:
     settings = MachineSettings(name="m1", address="m1", drives=["/mnt/d1", "/mnt/d2"])
-    text = service.unit(MachineFolder(Path("/var/lib/ostraka")), settings, "/bin/true")
+    text = service.render_unit(MachineDirectory(Path("/var/lib/ostraka")), settings, "/bin/true")
     assert "ReadWritePaths=/var/lib/ostraka -/mnt/d1 -/mnt/d2\n" in text
     assert "ExecReload=/bin/kill -HUP $MAINPID\n" in text
     assert "User=ostraka\n" in text
@@ -192,11 +192,11 @@ def test_the_service_may_write_to_the_machines_folders_alone(tmp_path: Path) -> 
         )
         assert "ostraka-up" not in done.stderr
     logging = msgspec.structs.replace(settings, s3=S3Options(audit_log="/srv/logs/audit"))
-    text = service.unit(MachineFolder(Path("/var/lib/ostraka")), logging, "/bin/true")
+    text = service.render_unit(MachineDirectory(Path("/var/lib/ostraka")), logging, "/bin/true")
     assert "ReadWritePaths=/var/lib/ostraka -/mnt/d1 -/mnt/d2 -/srv/logs\n" in text
     with pytest.raises(ConfigError, match="cannot use the path '/mnt/my drive'"):
-        service.unit(
-            MachineFolder(tmp_path),
+        service.render_unit(
+            MachineDirectory(tmp_path),
             MachineSettings(name="m1", address="m1", drives=["/mnt/my drive"]),
             "/bin/true",
         )
@@ -207,21 +207,21 @@ def test_the_service_belongs_to_who_had_the_store(tmp_path: Path) -> None:
     nobody = pwd.getpwnam("nobody")
     os.chown(tmp_path, nobody.pw_uid, nobody.pw_gid)
     settings = MachineSettings(name="m1", address="m1", drives=["/mnt/d1"])
-    assert "User=nobody\n" in service.unit(MachineFolder(tmp_path), settings, "/bin/true")
+    assert "User=nobody\n" in service.render_unit(MachineDirectory(tmp_path), settings, "/bin/true")
     key = tmp_path / "tls.key"
     key.touch(mode=0o600)
     with pytest.raises(ConfigError, match=f"nobody cannot read {key}"):
-        service._demand_readable(S3Options(tls_key=key), nobody)
+        service._require_readable(S3Options(tls_key=key), nobody)
 
 
 def test_a_machine_that_has_left_does_not_start_with_the_system(tmp_path: Path) -> None:
     """`leave` could not tell systemd: it has become the user whose the folder is."""
-    folder = MachineFolder(tmp_path)
+    folder = MachineDirectory(tmp_path)
     settings = MachineSettings(name="m1", address="m1", drives=["/mnt/d1"])
-    text = service.unit(folder, settings, "/bin/true")
+    text = service.render_unit(folder, settings, "/bin/true")
     (condition,) = re.findall(r"(?m)^ConditionPathExists=!(.*)$", text)
     assert not Path(condition).exists()
-    folder.leave()
+    folder.mark_left()
     assert Path(condition).exists()
 
 
@@ -234,5 +234,7 @@ def test_the_service_gets_the_logging_options(tmp_path: Path) -> None:
             " --log-level=info --log-format=json",
         ),
     ):
-        text = service.unit(MachineFolder(tmp_path), settings, "/bin/true", logs.to_argv())
+        text = service.render_unit(
+            MachineDirectory(tmp_path), settings, "/bin/true", logs.to_argv()
+        )
         assert f"ExecStart=/bin/true up --foreground --dir {tmp_path}{suffix}\n" in text

@@ -9,15 +9,15 @@ from typing import Any
 import pytest
 
 from ops.machine import leaving
-from ops.machine.agent import machine_key, machines_of
-from ops.machine.directory import MachineFolder, MachineSettings
+from ops.machine.agent import machine_key, read_machines
+from ops.machine.directory import MachineDirectory, MachineSettings
 from ops.machine.etcd.membership import (
-    Action,
-    Step,
+    MemberAction,
+    MembershipStep,
     initial_cluster,
     next_removal,
     next_step,
-    wanted_members,
+    target_member_count,
 )
 from placement.errors import OutcomeUnknown
 from placement.membership.records import MachineRecord, encode
@@ -49,7 +49,7 @@ class Cluster:
     members: list[EtcdMember]
     lost: set[str] = field(default_factory=set)
 
-    def step(self, number: int, *, runs: bool = False, members_max: int = 3) -> Step:
+    def step(self, number: int, *, runs: bool = False, members_max: int = 3) -> MembershipStep:
         (own,) = [m for m in self.machines if m.name == f"m{number}"]
         return next_step(
             own,
@@ -67,27 +67,27 @@ class Cluster:
         )
 
 
-NOTHING = Step(Action.NOTHING)
+NOTHING = MembershipStep(MemberAction.NOTHING)
 
 
 def test_an_even_number_of_members_tolerates_no_more_than_the_odd_one_below() -> None:
-    assert [wanted_members(count, 5) for count in range(1, 8)] == [1, 1, 3, 3, 5, 5, 5]
-    assert wanted_members(9, 3) == 3
+    assert [target_member_count(count, 5) for count in range(1, 8)] == [1, 1, 3, 3, 5, 5, 5]
+    assert target_member_count(9, 3) == 3
 
 
 def test_machines_become_members_one_after_the_other_and_vote_once_they_have_learned() -> None:
     two = Cluster([machine(1), machine(2)], [member(1)])
     assert two.step(2) == NOTHING
     three = Cluster([machine(1), machine(2), machine(3)], [member(1)])
-    assert three.step(2) == Step(Action.ADD)
+    assert three.step(2) == MembershipStep(MemberAction.ADD)
     three.members = [member(1), member(2, learner=True, started=False)]
     assert three.step(3) == NOTHING
-    assert three.step(2) == Step(Action.START)
+    assert three.step(2) == MembershipStep(MemberAction.START)
     assert three.step(2, runs=True) == NOTHING
     three.members = [member(1), member(2, learner=True)]
-    assert three.step(2, runs=True) == Step(Action.PROMOTE)
+    assert three.step(2, runs=True) == MembershipStep(MemberAction.PROMOTE)
     three.members = [member(1), member(2)]
-    assert three.step(3) == Step(Action.ADD)
+    assert three.step(3) == MembershipStep(MemberAction.ADD)
     assert three.step(3, members_max=1) == NOTHING
 
 
@@ -95,7 +95,7 @@ def test_the_place_of_a_lost_machine_is_taken_by_one_without_a_member() -> None:
     four = Cluster([machine(n) for n in (1, 2, 3, 4)], [member(n) for n in (1, 2, 3)])
     assert four.step(4) == NOTHING
     four.lost = {"m3"}
-    assert four.step(4) == Step(Action.ADD, remove=3)
+    assert four.step(4) == MembershipStep(MemberAction.ADD, remove=3)
     three = Cluster(four.machines[:3], four.members, {"m3"})
     assert three.step(1, runs=True) == three.step(2, runs=True) == NOTHING
 
@@ -105,7 +105,7 @@ def test_of_four_members_a_lost_one_goes_lest_the_next_loss_costs_the_majority()
     four = Cluster(machines, [member(n) for n in (1, 2, 3, 4)])
     assert four.step(1, runs=True, members_max=5) == NOTHING
     four.lost = {"m4"}
-    assert four.step(1, runs=True, members_max=5) == Step(Action.REMOVE, remove=4)
+    assert four.step(1, runs=True, members_max=5) == MembershipStep(MemberAction.REMOVE, remove=4)
     four.members.append(member(5, learner=True))  # that will make them five
     assert four.step(1, runs=True, members_max=5) == NOTHING
 
@@ -115,16 +115,16 @@ def test_a_machine_that_is_gone_before_it_votes_keeps_no_other_from_it() -> None
     four = Cluster(machines, [member(1), member(2), member(3, learner=True)])
     assert four.step(4) == NOTHING
     four.lost = {"m3"}
-    assert four.step(4) == Step(Action.ADD, remove=3)
+    assert four.step(4) == MembershipStep(MemberAction.ADD, remove=3)
     four.lost, four.machines = set(), [*machines[:2], machine(3, leaving=True), machines[3]]
-    assert four.step(4) == Step(Action.ADD, remove=3)
+    assert four.step(4) == MembershipStep(MemberAction.ADD, remove=3)
 
 
 def test_a_machine_that_lost_its_data_or_was_removed_begins_anew() -> None:
     three = Cluster([machine(n) for n in (1, 2, 3)], [member(n) for n in (1, 2, 3)])
-    assert three.step(3) == Step(Action.ADD, remove=3)
+    assert three.step(3) == MembershipStep(MemberAction.ADD, remove=3)
     three.members = three.members[:2]
-    assert three.step(3, runs=True) == Step(Action.FORGET)
+    assert three.step(3, runs=True) == MembershipStep(MemberAction.FORGET)
     three.members = [member(3), member(2, learner=True)]
     assert three.step(3) == NOTHING  # etcd answers: it runs on, and nobody else knows all
 
@@ -132,7 +132,7 @@ def test_a_machine_that_lost_its_data_or_was_removed_begins_anew() -> None:
 def test_a_machine_that_leaves_is_replaced_before_it_is_removed() -> None:
     machines = [machine(1), machine(2), machine(3, leaving=True), machine(4)]
     four = Cluster(machines, [member(n) for n in (1, 2, 3)])
-    assert four.step(4) == Step(Action.ADD, remove=0)
+    assert four.step(4) == MembershipStep(MemberAction.ADD, remove=0)
     assert four.step(3, runs=True) == NOTHING
 
 
@@ -163,7 +163,7 @@ def test_a_machine_leaves_though_another_one_is_lost_and_takes_the_lost_member_a
 def test_a_machine_that_was_lost_while_it_left_is_replaced_like_any_other() -> None:
     machines = [machine(1), machine(2), machine(3, leaving=True), machine(4)]
     four = Cluster(machines, [member(n) for n in (1, 2, 3)], {"m3"})
-    assert four.step(4) == Step(Action.ADD, remove=3)
+    assert four.step(4) == MembershipStep(MemberAction.ADD, remove=3)
 
 
 def test_a_new_member_is_told_all_members_by_name() -> None:
@@ -176,7 +176,7 @@ def test_a_new_member_is_told_all_members_by_name() -> None:
 def test_who_leaves_tries_on_until_etcd_lets_its_member_go_and_knows_the_others_then(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(leaving, "LOOK_SECONDS", 0.0)
+    monkeypatch.setattr(leaving, "POLL_SECONDS", 0.0)
     members = [member(1), member(2)]
     refusals = [OutcomeUnknown("unhealthy cluster")] * 2
 
@@ -200,10 +200,10 @@ def test_who_leaves_tries_on_until_etcd_lets_its_member_go_and_knows_the_others_
         view = SimpleNamespace(nodes={"m1:9100": SimpleNamespace(host="m1")})
         clients: Any = SimpleNamespace(clock=SystemClock(), member=SimpleNamespace(view=view))
         settings = MachineSettings(name="m2", address="10.0.0.2", drives=[])
-        await leaving._hand_on(clients, store, own, folder, settings, print)
-        assert (await machines_of(store))["m2"].leaving
+        await leaving._hand_over_member(clients, store, own, folder, settings, print)
+        assert (await read_machines(store))["m2"].leaving
 
-    folder = MachineFolder(tmp_path)
+    folder = MachineDirectory(tmp_path)
     folder.write_endpoints(["https://10.0.0.2:9104"])
     asyncio.run(scene())
     assert members == [member(1)]

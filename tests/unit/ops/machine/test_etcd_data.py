@@ -9,12 +9,12 @@ from typing import Any
 import msgspec
 import pytest
 
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.machine import agent
 from ops.machine import directory as machine_folder
 from ops.machine.children import Machine
-from ops.machine.directory import MachineFolder
-from ops.machine.set_up import begin_cluster
+from ops.machine.directory import MachineDirectory
+from ops.machine.set_up import bootstrap_etcd
 from placement.membership.records import MachineRecord
 from placement.metastore.etcd import EtcdMember
 from placement.metastore.memory import MemoryMetastore
@@ -22,7 +22,7 @@ from placement.runtime.clock import SystemClock
 from tests.support.doubles.machine_directories import first_machine
 
 
-def put_etcd_data(folder: MachineFolder, content: str) -> None:
+def put_etcd_data(folder: MachineDirectory, content: str) -> None:
     """As etcd does."""
     (folder.etcd_data / "member" / "wal").mkdir(parents=True)
     (folder.etcd_data / "member" / "wal" / "0-0.wal").touch()
@@ -36,7 +36,7 @@ def test_of_the_data_of_removed_members_the_last_is_kept(tmp_path: Path) -> None
     (folder.path / "etcd.removed-1").mkdir()  # where the first versions put them
     for number in (1, 2):
         put_etcd_data(folder, str(number))
-        keeping._put_data_aside()
+        keeping._archive_etcd_data()
         assert not folder.has_etcd_data()
         (removed,) = folder.path.rglob("*removed-*")
         assert (removed / "db").read_text() == str(number)
@@ -46,7 +46,7 @@ def test_a_cluster_begins_with_nothing_of_an_attempt_that_was_broken_off(tmp_pat
     """Such as `up --restore` that was killed when all keys were written: etcd would not take them again."""
     folder, settings = first_machine(tmp_path)
     put_etcd_data(folder, "all keys")
-    begin_cluster(folder, settings)
+    bootstrap_etcd(folder, settings)
     assert not folder.has_etcd_data()
     (removed,) = folder.etcd_data.iterdir()
     assert (removed / "db").read_text() == "all keys"
@@ -61,19 +61,19 @@ def test_a_member_of_etcd_whose_data_are_gone_does_not_begin_an_empty_cluster(
     here = agent.Agent(folder, settings, metastore, b"")
     machine = Machine(folder, settings)
     assert here._has_member()  # that has not run yet
-    assert "etcd" in machine._wanted()
+    assert "etcd" in machine._wanted_programs()
     put_etcd_data(folder, "all keys")
     assert here._has_member()
-    assert "etcd" in machine._wanted()
+    assert "etcd" in machine._wanted_programs()
     shutil.rmtree(folder.etcd_data / "member" / "wal")
     assert not here._has_member()
-    assert "etcd" not in machine._wanted()
+    assert "etcd" not in machine._wanted_programs()
     assert "no other machine has a copy. Put it back or mount its disk" in capsys.readouterr().err
-    assert "etcd" not in machine._wanted()
+    assert "etcd" not in machine._wanted_programs()
     assert not capsys.readouterr().err
-    folder.put_etcd_aside(0)
+    folder.archive_etcd_data(0)
     put_etcd_data(folder, "all keys")
-    assert "etcd" in machine._wanted()
+    assert "etcd" in machine._wanted_programs()
 
 
 def test_etcd_runs_on_without_its_data_while_others_may_need_it(
@@ -87,10 +87,10 @@ def test_etcd_runs_on_without_its_data_while_others_may_need_it(
     machine = Machine(folder, settings)
     running: Any = SimpleNamespace(process=object())
     machine._supervisor._states["etcd"] = running
-    assert "etcd" in machine._wanted()
+    assert "etcd" in machine._wanted_programs()
     assert "`ostraka admin backup create FILE` now" in capsys.readouterr().err
     running.process = None
-    assert "etcd" not in machine._wanted()
+    assert "etcd" not in machine._wanted_programs()
     assert "`ostraka up --restore FILE" in capsys.readouterr().err
 
 
@@ -127,19 +127,19 @@ def test_a_machine_waits_for_the_disk_of_etcds_data(
         member_api = maintenance = Api()
 
     folder, settings = first_machine(tmp_path)
-    monkeypatch.setattr("ops.machine.etcd.program.version_of", lambda _: "3.6.18")
+    monkeypatch.setattr("ops.machine.etcd.program.read_etcd_version", lambda _: "3.6.18")
     store: Any = Store(SystemClock())
     here = agent.Agent(folder, settings, store, b"")
     put_etcd_data(folder, "all keys")
-    assert not asyncio.run(here._keep_member(own, {"m1": own}))
+    assert not asyncio.run(here._reconcile_member(own, {"m1": own}))
     shutil.rmtree(folder.etcd_data / "member")
-    monkeypatch.setattr(machine_folder, "missing_mount", lambda _: "/etcd")
-    with pytest.raises(Refused, match="/etcd is not mounted"):
-        asyncio.run(here._keep_member(own, {"m1": own}))
-    assert "etcd" not in Machine(folder, settings)._wanted()
+    monkeypatch.setattr(machine_folder, "find_missing_mount", lambda _: "/etcd")
+    with pytest.raises(OperationFailed, match="/etcd is not mounted"):
+        asyncio.run(here._reconcile_member(own, {"m1": own}))
+    assert "etcd" not in Machine(folder, settings)._wanted_programs()
     assert "/etcd is not mounted" in capsys.readouterr().err
     assert not changes
-    monkeypatch.setattr(machine_folder, "missing_mount", lambda _: None)
-    assert asyncio.run(here._keep_member(own, {"m1": own}))
+    monkeypatch.setattr(machine_folder, "find_missing_mount", lambda _: None)
+    assert asyncio.run(here._reconcile_member(own, {"m1": own}))
     assert changes == ["remove 1", "add https://127.0.0.1:9105"]
     assert here._has_member()  # the new one, that has not run yet

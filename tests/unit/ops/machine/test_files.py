@@ -15,7 +15,7 @@ from ops.machine import agent, certificates, file_repair
 from ops.machine import directory as folder_module
 from ops.machine.etcd.crashes import read_crashes
 from ops.machine.file_repair import FileWatch, repair_files
-from ops.machine.set_up import cut_off
+from ops.machine.set_up import replace_ca
 from tests.support.doubles.machine_directories import first_machine
 
 RESTORED = ["machine.json", "state.json", "cluster.key", "tls/ca.crt", "tls/ca.key", "etcd.members"]
@@ -100,15 +100,15 @@ def test_state_and_endpoints_are_rebuilt_without_any_copy(folder):
 
 def test_deliberate_changes_are_not_undone(folder):
     settings = folder.settings()
-    cut_off(folder, settings)
-    authority = certificates.fingerprint(folder.authority.read_bytes())
+    replace_ca(folder, settings)
+    authority = certificates.fingerprint(folder.ca_certificate.read_bytes())
     folder.write_endpoints(["https://m2:9104"])
     folder.credentials.unlink()
     # An earlier release writes its settings without a checksum.
     changed = msgspec.structs.replace(settings, port=9900)
     folder.settings_file.write_bytes(msgspec.json.encode(changed))
     repair_files(folder, pytest.fail)
-    assert certificates.fingerprint(folder.authority.read_bytes()) == authority
+    assert certificates.fingerprint(folder.ca_certificate.read_bytes()) == authority
     assert folder.endpoints.read_text() == "https://m2:9104\n"
     assert folder.settings() == changed
     assert '"checksum"' in folder.settings_file.read_text()
@@ -135,6 +135,6 @@ def test_etcd_that_stops_by_itself_counts_as_crashed(folder, ending, crashes):
     script = "import sys; from pathlib import Path; from ops.machine import directory;"
     script += "from ops.machine.etcd import runner;"
     script += f"runner._prepare = lambda *_: ['sh', '-c', {ending!r}];"
-    script += "f = directory.MachineFolder(Path(sys.argv[1])); runner.run_member(f, f.settings(), f.state())"
+    script += "f = directory.MachineDirectory(Path(sys.argv[1])); runner.run_member(f, f.settings(), f.state())"
     subprocess.run([sys.executable, "-c", script, folder.path], check=True)
     assert read_crashes(folder).count == crashes

@@ -16,10 +16,10 @@ from gateway.metadata import keys
 from gateway.metadata.records import MapCurrent
 from gateway.metadata.records import encode as encode_record
 from ops.machine import agent, certificates, tokens
-from ops.machine.directory import MachineFolder, MachineSettings
-from ops.machine.joining import Answer, Ask, Door, NotYet, ask_to_join
-from ops.machine.set_up import ask_for_members, new_token
-from ops.machine.tokens import Token, TokenRefused
+from ops.machine.directory import MachineDirectory, MachineSettings
+from ops.machine.joining import JoinDeferred, JoinRequest, JoinResponse, JoinServer, request_join
+from ops.machine.set_up import new_token, refresh_members
+from ops.machine.tokens import JoinToken, TokenRejected
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.errors import OutcomeUnknown
 from placement.ids import DriveId, Epoch, Slot
@@ -33,21 +33,25 @@ from tests.support.doubles.machine_directories import first_machine
 HOUR_NS = 3600 * 10**9
 
 
-async def anybody(ask: Ask) -> None:
+async def anybody(ask: JoinRequest) -> None:
     if ask.name == "late":
-        raise NotYet("etcd does not answer")
+        raise JoinDeferred("etcd does not answer")
     if ask.name == "taken":
-        raise TokenRefused("choose another --name")
+        raise TokenRejected("choose another --name")
 
 
-def asked(folder: MachineFolder, settings: MachineSettings, token: Token, name: str) -> Answer:
+def asked(
+    folder: MachineDirectory, settings: MachineSettings, token: JoinToken, name: str
+) -> JoinResponse:
     """The answer of a door that is open for one question."""
 
-    async def exchange() -> Answer:
-        door = Door(folder, SystemClock(), anybody)
-        await door.open("127.0.0.1", settings.inner_port("join"))
+    async def exchange() -> JoinResponse:
+        door = JoinServer(folder, SystemClock(), anybody)
+        await door.open("127.0.0.1", settings.internal_port("join"))
         try:
-            return await asyncio.to_thread(ask_to_join, token, Ask(name=name, address="10.0.0.2"))
+            return await asyncio.to_thread(
+                request_join, token, JoinRequest(name=name, address="10.0.0.2")
+            )
         finally:
             await door.close()
 
@@ -56,15 +60,15 @@ def asked(folder: MachineFolder, settings: MachineSettings, token: Token, name: 
 
 def test_a_token_lets_one_machine_in_and_that_again(tmp_path: Path) -> None:
     folder, settings = first_machine(tmp_path)
-    token = Token.parse(str(new_token(folder, settings)))
-    with pytest.raises(NotYet, match="etcd does not answer"):
+    token = JoinToken.parse(str(new_token(folder, settings)))
+    with pytest.raises(JoinDeferred, match="etcd does not answer"):
         asked(folder, settings, new_token(folder, settings), "late")
     answer = asked(folder, settings, token, "m2")
     assert answer.cluster_key == folder.cluster_key.read_bytes()
-    assert answer.authority_key == folder.authority_key.read_bytes()
+    assert answer.authority_key == folder.ca_key.read_bytes()
     assert answer.endpoints == [settings.etcd_url()]
     assert asked(folder, settings, token, "m2") == answer
-    with pytest.raises(TokenRefused, match="has let m2"):
+    with pytest.raises(TokenRejected, match="has let m2"):
         asked(folder, settings, token, "m3")
 
 
@@ -72,18 +76,18 @@ def test_a_machine_that_missed_all_changes_of_etcds_members_learns_them_from_a_t
     tmp_path: Path,
 ) -> None:
     folder, settings = first_machine(tmp_path)
-    away = MachineFolder(tmp_path / "away")
-    away.make()
-    shutil.copy(folder.authority, away.authority)
+    away = MachineDirectory(tmp_path / "away")
+    away.create()
+    shutil.copy(folder.ca_certificate, away.ca_certificate)
     away.write_endpoints(["https://gone:9104"])
     known = MachineSettings(name="m2", address="10.0.0.2", drives=[])
     said: list[str] = []
 
     async def exchange(token: str) -> list[str]:
-        door = Door(folder, SystemClock(), anybody)
-        await door.open("127.0.0.1", settings.inner_port("join"))
+        door = JoinServer(folder, SystemClock(), anybody)
+        await door.open("127.0.0.1", settings.internal_port("join"))
         try:
-            await asyncio.to_thread(ask_for_members, away, known, token, said.append)
+            await asyncio.to_thread(refresh_members, away, known, token, said.append)
         finally:
             await door.close()
         return away.endpoints.read_text().split()
@@ -98,12 +102,12 @@ def test_a_machine_that_missed_all_changes_of_etcds_members_learns_them_from_a_t
 def test_a_machine_that_was_not_let_in_leaves_the_token_to_another(tmp_path: Path) -> None:
     folder, settings = first_machine(tmp_path)
     token = new_token(folder, settings)
-    with pytest.raises(TokenRefused, match="choose another --name"):
+    with pytest.raises(TokenRejected, match="choose another --name"):
         asked(folder, settings, token, "taken")
-    with pytest.raises(NotYet):
+    with pytest.raises(JoinDeferred):
         asked(folder, settings, token, "late")
     assert asked(folder, settings, token, "m2").cluster_key
-    with pytest.raises(TokenRefused, match="has let m2"):
+    with pytest.raises(TokenRejected, match="has let m2"):
         asked(folder, settings, token, "taken")
 
 
@@ -111,10 +115,10 @@ def test_nothing_is_told_to_a_stranger_nor_believed_of_one(tmp_path: Path) -> No
     folder, settings = first_machine(tmp_path / "ours")
     other, _ = first_machine(tmp_path / "other")
     token = new_token(folder, settings)
-    with pytest.raises(TokenRefused, match="does not belong to this token's cluster"):
+    with pytest.raises(TokenRejected, match="does not belong to this token's cluster"):
         asked(other, settings, token, "m2")
-    guess = Token(token.version, token.host, token.port, token.fingerprint, bytes(16))
-    with pytest.raises(TokenRefused, match="token is unknown"):
+    guess = JoinToken(token.version, token.host, token.port, token.fingerprint, bytes(16))
+    with pytest.raises(TokenRejected, match="token is unknown"):
         asked(folder, settings, guess, "m2")
 
 
@@ -128,28 +132,28 @@ def test_joining_with_a_wrong_clock_names_the_clock(tmp_path, monkeypatch, hours
     token = new_token(folder, settings)
     with monkeypatch.context() as patch:
         patch.setitem(globals(), "SystemClock", OtherClock)  # the clock of the inviting machine
-        with pytest.raises(NotYet, match=f"this machine's clock is 120 minutes {direction}"):
+        with pytest.raises(JoinDeferred, match=f"this machine's clock is 120 minutes {direction}"):
             asked(folder, settings, token, "m2")
     assert asked(folder, settings, token, "m2").cluster_key
 
 
 def test_a_token_ends_after_an_hour(tmp_path: Path) -> None:
-    token = tokens.invite(tmp_path, "m1", 9101, bytes(32), 0, SystemRandomness())
-    tokens.admit(tmp_path, token.secret, "m2", HOUR_NS)
-    with pytest.raises(TokenRefused, match="older than an hour"):
-        tokens.admit(tmp_path, token.secret, "m2", HOUR_NS + 1)
-    tokens.invite(tmp_path, "m1", 9101, bytes(32), 2 * HOUR_NS, SystemRandomness())
+    token = tokens.issue_token(tmp_path, "m1", 9101, bytes(32), 0, SystemRandomness())
+    tokens.redeem_token(tmp_path, token.secret, "m2", HOUR_NS)
+    with pytest.raises(TokenRejected, match="older than an hour"):
+        tokens.redeem_token(tmp_path, token.secret, "m2", HOUR_NS + 1)
+    tokens.issue_token(tmp_path, "m1", 9101, bytes(32), 2 * HOUR_NS, SystemRandomness())
     assert len(list(tmp_path.iterdir())) == 1
 
 
 @pytest.mark.parametrize("text", ["", "m1:9101", "AAAA", "%%%"])
 def test_what_is_no_token_is_told_so(text: str) -> None:
-    with pytest.raises(TokenRefused, match="incomplete or malformed"):
-        Token.parse(text)
+    with pytest.raises(TokenRejected, match="incomplete or malformed"):
+        JoinToken.parse(text)
 
 
 def test_a_token_shows_no_secret_where_it_is_printed_by_chance() -> None:
-    assert repr(Token(1, "m1", 9101, bytes(32), b"secret")) == "Token(m1:9101)"
+    assert repr(JoinToken(1, "m1", 9101, bytes(32), b"secret")) == "Token(m1:9101)"
 
 
 @contextmanager
@@ -163,7 +167,7 @@ def test_certificates_satisfy_the_strictest_client(tmp_path: Path) -> None:
     folder, _ = first_machine(tmp_path)
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     server.load_cert_chain(folder.certificate, folder.key)
-    with strictly_trusting(folder.authority) as client:
+    with strictly_trusting(folder.ca_certificate) as client:
         to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
         dialling = client.wrap_bio(to_client, to_server, server_hostname="127.0.0.1")
         listening = server.wrap_bio(to_server, to_client, server_side=True)
@@ -177,10 +181,10 @@ def test_certificates_satisfy_the_strictest_client(tmp_path: Path) -> None:
 
 def test_a_certificate_is_renewed_after_a_third_of_its_life() -> None:
     key = certificates.new_key()
-    authority = certificates.new_authority(key)
+    authority = certificates.new_ca(key)
     made = certificates.new_certificate(authority, key, certificates.new_key(), "m1", "m1", 0)
     day_ns = 24 * HOUR_NS
-    assert [certificates.is_due(made, day * day_ns) for day in (0, 29, 31, 100)] == [
+    assert [certificates.needs_renewal(made, day * day_ns) for day in (0, 29, 31, 100)] == [
         False,
         False,
         True,
@@ -193,19 +197,19 @@ def test_the_authority_is_good_whatever_the_clock_of_the_first_machine_said(
 ) -> None:
     monkeypatch.setattr(SystemClock, "now_ns", lambda _: 100 * 365 * 24 * HOUR_NS)
     folder, _ = first_machine(tmp_path)
-    authority = x509.load_pem_x509_certificate(folder.authority.read_bytes())
+    authority = x509.load_pem_x509_certificate(folder.ca_certificate.read_bytes())
     assert authority.not_valid_before_utc.year < 2000
     assert authority.not_valid_after_utc.year > 2200
 
 
 def test_a_certificate_that_was_made_while_the_clock_was_ahead_is_renewed() -> None:
     key = certificates.new_key()
-    authority = certificates.new_authority(key)
+    authority = certificates.new_ca(key)
     made = certificates.new_certificate(
         authority, key, certificates.new_key(), "m1", "m1", 8 * HOUR_NS
     )
-    assert certificates.is_due(made, 0)
-    assert not certificates.is_due(made, 7 * HOUR_NS)
+    assert certificates.needs_renewal(made, 0)
+    assert not certificates.needs_renewal(made, 7 * HOUR_NS)
 
 
 def test_a_certificate_is_renewed_while_etcd_is_waited_for(
@@ -223,8 +227,8 @@ def test_a_certificate_is_renewed_while_etcd_is_waited_for(
         return folder.certificate.exists()
 
     monkeypatch.setattr(agent, "open_cluster", open_cluster)
-    monkeypatch.setattr(agent, "REACH_SECONDS", 0.01)
-    assert asyncio.run(agent._reach_cluster(folder, settings, SystemClock()))
+    monkeypatch.setattr(agent, "CONNECT_SECONDS", 0.01)
+    assert asyncio.run(agent._connect_to_cluster(folder, settings, SystemClock()))
 
 
 def test_a_machine_that_was_to_leave_may_join_anew(tmp_path: Path) -> None:
@@ -237,10 +241,10 @@ def test_a_machine_that_was_to_leave_may_join_anew(tmp_path: Path) -> None:
         for leaving in (False, True):
             record = encode(msgspec.structs.replace(known, leaving=leaving))
             await metastore.txn(Txn((), (Put(agent.machine_key("m2"), record),)))
-            with pytest.raises(TokenRefused, match="choose another --name"):
-                await here.check_machine(Ask(name="m2", address="10.0.0.3"))
-            await here.check_machine(Ask(name="m2", address="10.0.0.2"))
-            assert bool(await agent.machines_of(metastore)) is not leaving
+            with pytest.raises(TokenRejected, match="choose another --name"):
+                await here.check_machine(JoinRequest(name="m2", address="10.0.0.3"))
+            await here.check_machine(JoinRequest(name="m2", address="10.0.0.2"))
+            assert bool(await agent.read_machines(metastore)) is not leaving
 
     asyncio.run(scene())
 
@@ -263,13 +267,13 @@ def test_a_start_takes_back_a_machine_whose_leave_was_broken_off(
             await metastore.txn(Txn((), (Put(key, leaving),)))
             for duty in ("_keep_member", "_place_drives", "_tell_ready"):
                 monkeypatch.setattr(here, duty, nothing)
-            await here._look()
-            return (await agent.machines_of(metastore))["m1"].leaving
+            await here._reconcile()
+            return (await agent.read_machines(metastore))["m1"].leaving
 
         here = agent.Agent(folder, settings, metastore, b"")
         assert not await is_leaving(here)
         assert await is_leaving(here)  # `leave` has begun since
-        folder.leave()
+        folder.mark_left()
         assert await is_leaving(agent.Agent(folder, settings, metastore, b""))
 
     asyncio.run(scene())
@@ -297,12 +301,12 @@ def test_drives_are_placed_while_etcd_refuses_a_member(
         puts = Put(keys.map_epoch(cluster.epoch), cluster.encode()), Put(keys.MAP_CURRENT, current)
         await metastore.txn(Txn((), puts))
         here = agent.Agent(folder, settings, metastore, b"")
-        monkeypatch.setattr(here, "_keep_member", refused)
+        monkeypatch.setattr(here, "_reconcile_member", refused)
         with pytest.raises(OutcomeUnknown):
-            await here._look()
+            await here._reconcile()
         assert folder.state().mapped
-        monkeypatch.setattr(here, "_keep_member", fine)
+        monkeypatch.setattr(here, "_reconcile_member", fine)
         monkeypatch.setattr(agent, "find_ready_url", ready)
-        assert not await here._look()  # though a drive is missing: it may be so for days
+        assert not await here._reconcile()  # though a drive is missing: it may be so for days
 
     asyncio.run(scene())

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from typer.testing import CliRunner
 
 from ops.cli.admin.main import admin
-from ops.machine.directory import EtcdStart, MachineFolder, MachineSettings, MachineState
+from ops.machine.directory import EtcdBootstrap, MachineDirectory, MachineSettings, MachineState
 from ops.machine.etcd.membership import initial_cluster
 from ops.machine.leaving import DrainProgress
 from ops.machine.moving import MemberChange, parse_peers, plan_member_changes, prepare_move
@@ -49,11 +49,11 @@ def test_a_replacement_does_not_share_its_name_with_the_lost_member():
 
 
 def test_a_member_that_never_started_begins_at_the_new_address(tmp_path):
-    folder = MachineFolder(tmp_path)
+    folder = MachineDirectory(tmp_path)
     folder.write_endpoints([BEFORE.etcd_url()])
-    first = EtcdStart(state="new", members="m1=https://10.0.0.2:9105")
+    first = EtcdBootstrap(state="new", members="m1=https://10.0.0.2:9105")
     for kind, expected in (("new", first), ("existing", None)):
-        start = EtcdStart(state=kind, members="m1=https://10.0.0.1:9105")
+        start = EtcdBootstrap(state=kind, members="m1=https://10.0.0.1:9105")
         folder.write_state(MachineState(etcd=start))
         prepare_move(folder, MOVED)
         assert folder.state().etcd == expected

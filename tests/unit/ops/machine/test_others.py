@@ -6,8 +6,8 @@ from collections.abc import Iterator
 import pytest
 
 from ops.config.cluster_ports import PORTS, machine_addresses
-from ops.errors import Refused
-from ops.machine.peers import Absences, demand_gone
+from ops.errors import OperationFailed
+from ops.machine.peers import OfflineMachines, require_stopped
 from placement.membership.records import MachineRecord
 from placement.runtime.clock import SystemClock
 from tests.support.local_cluster import free_ports
@@ -36,36 +36,36 @@ def test_a_machine_is_lost_when_nobody_has_seen_it_for_the_grace_time() -> None:
     now = 100.0
     clock = SystemClock()
     clock.monotonic = lambda: now
-    absences = Absences(clock, 10)
-    assert absences.lost(["m1", "m2"], ["m1"]) == set()
+    absences = OfflineMachines(clock, 10)
+    assert absences.find_lost(["m1", "m2"], ["m1"]) == set()
     now += 11
-    assert absences.lost(["m1", "m2", "m3"], []) == {"m1", "m2"}
-    assert absences.lost(["m1", "m2", "m3"], ["m2"]) == {"m1"}
+    assert absences.find_lost(["m1", "m2", "m3"], []) == {"m1", "m2"}
+    assert absences.find_lost(["m1", "m2", "m3"], ["m2"]) == {"m1"}
 
 
 def test_no_machine_is_lost_for_the_time_in_which_nobody_could_look() -> None:
     now = 100.0
     clock = SystemClock()
     clock.monotonic = lambda: now
-    absences = Absences(clock, 10)
-    assert absences.lost(["m1", "m2"], ["m1", "m2"]) == set()
+    absences = OfflineMachines(clock, 10)
+    assert absences.find_lost(["m1", "m2"], ["m1", "m2"]) == set()
     now += 1000
-    assert absences.lost(["m1", "m2"], ["m1"]) == set()
+    assert absences.find_lost(["m1", "m2"], ["m1"]) == set()
     now += 11
-    assert absences.lost(["m1", "m2"], ["m1"]) == {"m2"}
+    assert absences.find_lost(["m1", "m2"], ["m1"]) == {"m2"}
 
 
 def test_a_machine_lives_while_any_of_its_ports_answers(listening: int) -> None:
     (free,) = free_ports(1)
     for place in (0, len(PORTS) - 1):
         machines = {"m2": f"127.0.0.2:{free}", "m3": f"127.0.0.1:{listening - place}"}
-        with pytest.raises(Refused) as refused:
-            demand_gone(machines, "start this one")
+        with pytest.raises(OperationFailed) as refused:
+            require_stopped(machines, "start this one")
         assert str(refused.value) == f"m3 ({machines['m3']}) still runs: start this one"
-    demand_gone({"m2": f"127.0.0.2:{free}"}, "")
+    require_stopped({"m2": f"127.0.0.2:{free}"}, "")
 
 
 def test_many_that_live_are_told_in_one_line(listening: int) -> None:
     address = f"127.0.0.1:{listening}"
-    with pytest.raises(Refused, match=r"m5 \(\S+\) and 2 more still run: stop them"):
-        demand_gone({f"m{number}": address for number in range(1, 8)}, "stop them")
+    with pytest.raises(OperationFailed, match=r"m5 \(\S+\) and 2 more still run: stop them"):
+        require_stopped({f"m{number}": address for number in range(1, 8)}, "stop them")

@@ -12,7 +12,7 @@ from ops.health.result import Health, State, Tolerance
 from ops.monitoring.drive_counts import CommitTotals
 from ops.monitoring.metrics import CommitCounts, DriveCounts, StoreCounts, render
 from ops.monitoring.process_counters import Growing, RequestTotals
-from ops.runtime.process_metrics import CommitFacts, MetadataFacts, ProcessWatch
+from ops.runtime.process_metrics import CommitStats, MetadataStats, ProcessWatch
 from placement.ids import DriveId
 from storage_node.interface import DriveCondition, DriveReport
 
@@ -34,7 +34,7 @@ def test_how_many_objects_still_fit_is_told_where_the_quota_is_known(
     in_use: int, quota: int, left: int | None
 ) -> None:
     counts = StoreCounts(
-        counts_of(b"a", 0), metadata=MetadataFacts(in_use + 1000, in_use, quota, full=False)
+        counts_of(b"a", 0), metadata=MetadataStats(in_use + 1000, in_use, quota, full=False)
     )
     shown = {
         sample.name: sample.value
@@ -105,10 +105,10 @@ def test_counters_of_sources_that_restart_only_grow() -> None:
 
 def test_commits_of_several_processes_are_added_up_and_only_grow() -> None:
     totals = CommitTotals()
-    totals.take("worker-0", {"metadata": CommitFacts(2, 5, 0.5), "reads": CommitFacts(1, 1, 0.1)})
-    totals.take("worker-1", {"metadata": CommitFacts(10, 20, 1.0)})
+    totals.take("worker-0", {"metadata": CommitStats(2, 5, 0.5), "reads": CommitStats(1, 1, 0.1)})
+    totals.take("worker-1", {"metadata": CommitStats(10, 20, 1.0)})
     assert totals.total("metadata") == CommitCounts("metadata", 12, 25, 1.5)
-    totals.take("worker-0", {"metadata": CommitFacts(1, 1, 0.25)})  # another took its place
+    totals.take("worker-0", {"metadata": CommitStats(1, 1, 0.25)})  # another took its place
     assert totals.total("metadata") == CommitCounts("metadata", 13, 26, 1.75)
     assert totals.total("reads") == CommitCounts("reads", 1, 1, 0.1)
 

@@ -13,8 +13,8 @@ from gateway.metadata.records import BlobRef, MapCurrent, encode
 from gateway.metadata.snapshots import PAGES, SnapshotPart, digest_of, encode_changes
 from ops.cli.admin.backup import write_tried
 from ops.cli.admin.main import admin
-from ops.errors import Refused
-from ops.machine.directory import MachineFolder, MachineSettings
+from ops.errors import OperationFailed
+from ops.machine.directory import MachineDirectory, MachineSettings
 from ops.rebuild.backup_file import KEY_NAME, BackupFile, BackupManifest, BackupPart, write_backup
 from ops.rebuild.from_backup import put_backup
 from ops.store.directory import open_directory, write_marker
@@ -53,7 +53,7 @@ def written(folder: Path) -> Path:
         cluster_id=CLUSTER_ID.hex(), incarnation=4, revision=9, as_of_ms=5, parts=[named]
     )
     file = folder / "backup.tar"
-    with pytest.raises(Refused, match="damaged in transfer"):
+    with pytest.raises(OperationFailed, match="damaged in transfer"):
         write_backup(file, about, [data + b"x"], {KEY_NAME: KEY})
     assert list(folder.iterdir()) == [], "whole, or not at all"
     write_backup(file, about, [data], {KEY_NAME: KEY})
@@ -69,7 +69,7 @@ def test_a_cluster_gets_its_metadata_back_and_deletes_nothing(tmp_path: Path) ->
             [b"b/bucket", keys.MAP_CURRENT, keys.REBUILT, keys.snapshot_part(7, 0), CLUSTER]
         )
         assert all(found)
-        with pytest.raises(Refused, match="already has metadata"):
+        with pytest.raises(OperationFailed, match="already has metadata"):
             await put_backup(backup, metastore, KEY)
         backup.close()
 
@@ -81,7 +81,7 @@ def test_a_backup_that_would_not_open_is_refused(tmp_path: Path) -> None:
     target = str(tmp_path / "metadata.sqlite")
     backup = BackupFile(file)
     assert backup.restore(target, KEY, keep=False) == 5
-    with pytest.raises(Refused, match="cluster key is not the one"):
+    with pytest.raises(OperationFailed, match="cluster key is not the one"):
         backup.restore(target, b"o" * 32, keep=False)
     backup.close()
     assert [path.name for path in tmp_path.iterdir()] == ["backup.tar"]
@@ -89,11 +89,11 @@ def test_a_backup_that_would_not_open_is_refused(tmp_path: Path) -> None:
     content[content.index(b"\x78\x01", 1500) + 20] ^= 1  # within the compressed part
     file.write_bytes(content)
     backup = BackupFile(file)
-    with pytest.raises(Refused, match="damaged"):
+    with pytest.raises(OperationFailed, match="damaged"):
         backup.restore(target, KEY, keep=True)
     backup.close()
     file.write_bytes(b"no archive")
-    with pytest.raises(Refused, match=r"not an Ostraka backup[^\n]+$"):
+    with pytest.raises(OperationFailed, match=r"not an Ostraka backup[^\n]+$"):
         BackupFile(file)
 
 
@@ -102,7 +102,7 @@ def test_a_backup_that_cannot_be_restored_does_not_stay(tmp_path: Path) -> None:
     about, parts = backup.manifest, [backup.read("parts/0")]
     backup.close()
     file = tmp_path / "new.tar"
-    with pytest.raises(Refused, match="cluster key is not the one"):
+    with pytest.raises(OperationFailed, match="cluster key is not the one"):
         write_tried(file, about, parts, {KEY_NAME: b"o" * 32})
     assert not file.exists()
     assert write_tried(file, about, parts, {KEY_NAME: KEY}) == 5
@@ -154,8 +154,12 @@ def test_a_key_that_was_damaged_in_the_backup_is_not_restored(tmp_path):
 
 
 def test_a_machine_of_a_cluster_gets_only_its_key_back(tmp_path):
-    file, folder, drive = written(tmp_path), MachineFolder(tmp_path / "machine"), tmp_path / "drive"
-    folder.make()
+    file, folder, drive = (
+        written(tmp_path),
+        MachineDirectory(tmp_path / "machine"),
+        tmp_path / "drive",
+    )
+    folder.create()
     folder.write_settings(MachineSettings(name="m", address="127.0.0.1", drives=[str(drive)]))
     format_drive(drive, b"o" * 16, 0)
     assert "another store" in restore(file, folder.path).stderr

@@ -14,7 +14,7 @@ import pytest
 from gateway.metadata import keys
 from gateway.metadata.records import MapCurrent, encode
 from ops.config.process_settings import ClusterSettings
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.rebuild import migration
 from ops.rebuild.migration import MIGRATION, FailureDomains, MigrationRecord
 from ops.rebuild.restore import BATCH_KEYS
@@ -178,10 +178,10 @@ def test_a_copy_that_differs_is_not_finished(tmp_path: Path) -> None:
 
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(migration._Migration, "_copy", spoiled)
-            with pytest.raises(Refused, match="differs"):
+            with pytest.raises(OperationFailed, match="differs"):
                 await move.once().run()
             spoil = Txn((), (Put(b"o/0007x", b"one too many"),))
-            with pytest.raises(Refused, match="differs"):
+            with pytest.raises(OperationFailed, match="differs"):
                 await move.once().run()
         assert keys.MAP_CURRENT not in await move.everything()
 
@@ -193,11 +193,11 @@ def test_a_store_that_was_written_to_meanwhile_is_copied_anew(tmp_path: Path) ->
         finish = migration._Migration._finish
 
         async def cut_off(self: migration._Migration, now: ClusterMap) -> int:
-            raise Refused("cut off")
+            raise OperationFailed("cut off")
 
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(migration._Migration, "_finish", cut_off)
-            with pytest.raises(Refused, match="cut off"):
+            with pytest.raises(OperationFailed, match="cut off"):
                 await move.once().run()
         assert migration._Migration._finish is finish
         await move.source.txn(Txn((), (DeleteRange(b"o/0001"), Put(b"o/new", b"new"))))
@@ -213,13 +213,13 @@ def test_a_store_that_was_written_to_meanwhile_is_copied_anew(tmp_path: Path) ->
 def test_only_an_etcd_of_its_own_takes_a_store(tmp_path: Path) -> None:
     async def story(move: Move) -> None:
         await move.target.txn(Txn((), (Put(b"q/other", b"x"),)))
-        with pytest.raises(Refused, match="not empty"):
+        with pytest.raises(OperationFailed, match="not empty"):
             await move.once().run()
         assert move.directory.stage is MigrationStage.SERVED
         assert (move.folder / "ostraka.json").exists()
         other = MigrationRecord(cluster_id=b"o" * 16, revision=3)
         await move.target.txn(Txn((), (Put(MIGRATION, encode(other)),)))
-        with pytest.raises(Refused, match="another store"):
+        with pytest.raises(OperationFailed, match="another store"):
             await move.once().run()
 
     run(tmp_path, story)
@@ -243,7 +243,7 @@ def test_an_etcd_that_is_not_there_is_told_soon_and_in_one_sentence(
             if command == "migrate"
             else migration.cancel_migration(move.folder, settings)
         )
-        with pytest.raises(Refused, match=f"etcd cannot be reached at {url}"):
+        with pytest.raises(OperationFailed, match=f"etcd cannot be reached at {url}"):
             await work
         assert (move.folder / "ostraka.json").exists()  # nothing has happened to it
         move.directory = open_for_migration(move.folder)

@@ -6,7 +6,7 @@ import subprocess
 import pytest
 
 from ops.config.gateway import GatewayConfig
-from ops.config.mistyped_paths import missing_mount
+from ops.config.mistyped_paths import find_missing_mount
 from ops.runtime.cpu_limit import usable_cpus
 
 
@@ -15,13 +15,13 @@ def test_a_bind_mount_within_one_filesystem_counts_as_mounted(tmp_path):
     source.mkdir()
     point.mkdir()
     table.write_text(f"{source} {tmp_path}/my\\040store none bind 0 0\n")
-    assert missing_mount(point / "inner", table) == str(point)
+    assert find_missing_mount(point / "inner", table) == str(point)
     if subprocess.run(
         ["mount", "--bind", source, point], capture_output=True, check=False
     ).returncode:
         pytest.skip("a filesystem cannot be mounted here")
     try:
-        assert missing_mount(point / "inner", table) is None
+        assert find_missing_mount(point / "inner", table) is None
     finally:
         subprocess.run(["umount", "-l", point], check=True)
 

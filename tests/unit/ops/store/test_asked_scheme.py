@@ -7,7 +7,7 @@ import pytest
 
 from ops.admin.drives.plans import plan_change
 from ops.admin.drives.stored_size import stored_bytes_of
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.store.map_store import MapStore
 from ops.store.requested_scheme import apply_scheme
 from placement.map_changes import first_map, replace
@@ -22,7 +22,9 @@ def test_less_protection_is_not_given_without_a_word() -> None:
     async def scene() -> None:
         maps = MapStore(MemoryMetastore(SystemClock()))
         await maps.replace(first_map([record(n) for n in range(6)], Scheme(3, 2), 4096), 0)
-        with pytest.raises(Refused, match=r"--scheme 2\+1 only of 1 drive.*--less-redundancy"):
+        with pytest.raises(
+            OperationFailed, match=r"--scheme 2\+1 only of 1 drive.*--less-redundancy"
+        ):
             await apply_scheme(maps, Scheme(2, 1), less_redundancy=False)
         now, _ = await maps.current()
         assert now is not None

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from ops.config.credentials import Secret, credentials_from
+from ops.config.credentials import Secret, credentials_from_environment
 from ops.config.errors import ConfigError
 from ops.config.gateway import GatewayConfig, own_url
-from ops.config.serve import drive_settings, scheme_for
+from ops.config.serve import choose_scheme, drive_settings
 from ops.store.directory import StoreDirectoryError, open_directory, write_marker
 from ops.store.root_credentials import root_credentials
 from placement.runtime.clock import SystemRandomness
@@ -22,15 +22,15 @@ RANDOM = SystemRandomness()
 
 def test_unknown_variables_with_our_prefix_are_errors() -> None:
     with pytest.raises(ConfigError, match="OSTRAKA_ROOT_ACESS_KEY"):
-        credentials_from({"OSTRAKA_ROOT_ACESS_KEY": "x"})
+        credentials_from_environment({"OSTRAKA_ROOT_ACESS_KEY": "x"})
     with pytest.raises(ConfigError, match="ostraka_region"):
-        credentials_from({"ostraka_region": "x"})
+        credentials_from_environment({"ostraka_region": "x"})
 
 
 def test_root_credentials_of_the_environment_come_in_pairs() -> None:
     with pytest.raises(ConfigError, match="must be set together"):
-        credentials_from({"OSTRAKA_ROOT_ACCESS_KEY": "ROOT"})
-    pair = credentials_from(
+        credentials_from_environment({"OSTRAKA_ROOT_ACCESS_KEY": "ROOT"})
+    pair = credentials_from_environment(
         {"OSTRAKA_ROOT_ACCESS_KEY": "ROOTKEY", "OSTRAKA_ROOT_SECRET_KEY": "long-enough"}
     )
     assert pair is not None
@@ -73,10 +73,10 @@ def test_drives_by_number_and_by_path_exclude_each_other(tmp_path: Path) -> None
 
 
 def test_a_scheme_wider_than_the_drives_is_refused() -> None:
-    assert scheme_for(None, 6) == Scheme(4, 2)
-    assert scheme_for(Scheme(2, 1), 6) == Scheme(2, 1)
+    assert choose_scheme(None, 6) == Scheme(4, 2)
+    assert choose_scheme(Scheme(2, 1), 6) == Scheme(2, 1)
     with pytest.raises(ConfigError, match="needs 6 drives"):
-        scheme_for(Scheme(4, 2), 5)
+        choose_scheme(Scheme(4, 2), 5)
 
 
 def test_a_new_folder_gets_six_drives_and_random_credentials(tmp_path: Path) -> None:

@@ -7,7 +7,7 @@ from typing import Any, cast
 
 import pytest
 
-from ops.processes.node.process import _remember
+from ops.processes.node.process import _record_drive_paths
 from placement.cluster_map import DriveState
 from placement.ids import DriveId, Slot
 from placement.map_changes import close_epochs, first_map, mark_out, remove
@@ -118,7 +118,7 @@ def test_a_node_remembers_every_drive_that_is_there(condition: DriveCondition) -
         node = cast("Node", SimpleNamespace(reports=lambda: (report,)))
         drives = [DriveConfig(Slot(4), "/a", may_adopt=False)]
         with pytest.raises(TimeoutError):
-            await asyncio.wait_for(_remember(store, "n1", node, drives), 0.05)
+            await asyncio.wait_for(_record_drive_paths(store, "n1", node, drives), 0.05)
         is_there = condition not in (DriveCondition.FAILED, DriveCondition.MISSING)
         assert ("/a" in await expected_drives(store, MAP, "n1", ["/a"])) is is_there
 

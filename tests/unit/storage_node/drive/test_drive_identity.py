@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from ops.config.process_settings import DriveEntry
-from ops.processes.storage.metadata_opening import never_used
+from ops.processes.storage.metadata_opening import are_drives_unused
 from placement.ids import DriveId, Slot
 from placement.runtime.clock import SystemClock, SystemRandomness
 from storage_node.drive import supervisor as drive_supervisor
@@ -211,11 +211,13 @@ def test_metadata_is_given_up_only_where_every_drive_was_seen_empty(tmp_path: Pa
     (tmp_path / "a").mkdir()
     (tmp_path / "b").mkdir()
     seen = DriveReport(DRIVE, mount.path, DriveCondition.UP, 1, 1, 0, 0, 0)
-    assert never_used([made_here, mount], {mount.path: seen})
-    assert not never_used([made_here, mount], {mount.path: msgspec.structs.replace(seen, shards=1)})
-    assert not never_used([made_here, mount], {})  # it may not be mounted
+    assert are_drives_unused([made_here, mount], {mount.path: seen})
+    assert not are_drives_unused(
+        [made_here, mount], {mount.path: msgspec.structs.replace(seen, shards=1)}
+    )
+    assert not are_drives_unused([made_here, mount], {})  # it may not be mounted
     (tmp_path / "a" / IDENTITY_NAME).write_bytes(b"damaged")
-    assert not never_used([made_here, mount], {mount.path: seen})
+    assert not are_drives_unused([made_here, mount], {mount.path: seen})
 
 
 def test_a_drive_that_cannot_tell_who_it_is_stays_out_alone(tmp_path: Path) -> None:

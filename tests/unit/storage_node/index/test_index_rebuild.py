@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from ops.errors import Refused
-from ops.processes.storage.process import _refuse_lost_metadata
+from ops.errors import OperationFailed
+from ops.processes.storage.process import _reject_lost_metadata
 from placement.ids import DriveId
 from placement.runtime.clock import SystemClock, SystemRandomness
 from storage_node.drive import supervisor as drive_supervisor
@@ -92,15 +92,15 @@ def test_a_store_whose_metadata_is_gone_does_not_begin_anew_before_drives_know_w
 
     async def scene() -> None:
         node = await opened(tmp_path)
-        _refuse_lost_metadata(None, node.reports())  # the first start of all
+        _reject_lost_metadata(None, node.reports())  # the first start of all
         await put(node, [report.drive for report in node.reports()])
         await node.close()
         lose_indexes(tmp_path)
         monkeypatch.setattr(drive_supervisor, "rebuild_index", held)
         node = await opened(tmp_path)
         assert not any(report.shards for report in node.reports())
-        with pytest.raises(Refused, match="the drives hold data"):
-            _refuse_lost_metadata(None, node.reports())
+        with pytest.raises(OperationFailed, match="the drives hold data"):
+            _reject_lost_metadata(None, node.reports())
         goes_on.set()
         await node.close()
 

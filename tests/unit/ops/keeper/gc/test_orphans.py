@@ -8,7 +8,7 @@ import pytest
 from gateway.metadata import keys
 from gateway.metadata.limit_records import StoreSettings
 from gateway.metadata.records import encode
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.keeper.gc import orphan_rules
 from ops.keeper.gc.orphan_ledger import resume_sweep
 from ops.keeper.gc.sweep import EARLY_PASS_GAP_SECONDS, Sweep
@@ -187,7 +187,7 @@ def test_many_records_that_vanish_halt_the_sweep_until_they_return_or_an_operato
         before, sweep = cluster.bodies(), start_sweep(cluster)
         await lose_records(cluster, 39)
         await sweep.work()
-        with pytest.raises(Refused):
+        with pytest.raises(OperationFailed):
             await resume_sweep(cluster.metastore)
 
         restore = await lose_records(cluster, *range(35))

@@ -10,7 +10,7 @@ import pytest
 
 from gateway.metadata import keys
 from ops.admin.drives.out import declare_out
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.keeper.gc.history_compaction import History
 from ops.keeper.repair.absent_drives import Absences, AbsentDrives
 from ops.keeper.repair.epoch_closing import EpochClosing, registered_conditions, reported_conditions
@@ -430,7 +430,7 @@ def test_an_epoch_stays_open_when_another_has_led_since_the_inventory_began() ->
 def test_a_change_of_the_map_is_made_once_and_on_the_newest() -> None:
     async def scene() -> None:
         empty = MapStore(MemoryMetastore(SystemClock()))
-        with pytest.raises(Refused, match="admin init"):
+        with pytest.raises(OperationFailed, match="admin init"):
             await empty.change(lambda now: now)
         rig = await Rig().open()
         results = await asyncio.gather(

@@ -17,15 +17,21 @@ from typing import Any
 import pytest
 
 from ops.config.errors import ConfigError
-from ops.errors import Refused
-from ops.machine.directory import MachineFolder, MachineSettings
+from ops.errors import OperationFailed
+from ops.machine.directory import MachineDirectory, MachineSettings
 from ops.machine.etcd import program as etcd_program
 from ops.machine.etcd.comparison import decide_by_majority
-from ops.machine.etcd.crashes import Cause, CrashRecord, fatal_reason, record_exit, write_crashes
+from ops.machine.etcd.crashes import (
+    CrashRecord,
+    ExitCause,
+    fatal_reason,
+    record_exit,
+    write_crashes,
+)
 from ops.machine.etcd.program import describe_mismatch, etcd_environment, find_etcd, install_steps
 from ops.machine.etcd.repair import MemberRepair
 from ops.machine.etcd.space import SpaceMaintenance
-from ops.machine.set_up import found_cluster
+from ops.machine.set_up import create_cluster
 from placement.metastore.etcd import Alarm, AlarmKind, MemberStatus
 from placement.metastore.etcd.maintenance import KeyValueHash
 from placement.runtime.clock import SystemClock
@@ -100,17 +106,17 @@ def test_only_crashes_that_new_data_could_cure_are_counted():
         return json.dumps(entry, separators=(",", ":"))
 
     for line, cause in (
-        ("panic: freepages: failed to get all reachable pages", Cause.DATA),
-        (fatal("walpb: crc mismatch"), Cause.DATA),
-        (fatal("8e9e05c52164694d found data inconsistency with peers"), Cause.MISMATCH),
-        (fatal("listen tcp 10.0.0.1:9105: bind: address already in use"), Cause.OTHER),
-        (fatal("listen tcp 10.0.0.1:9105: bind: cannot assign requested address"), Cause.OTHER),
-        (fatal("write member/wal/0.tmp: no space left on device"), Cause.OTHER),
-        ("fatal error: runtime: out of memory", Cause.OTHER),
-        ("flag provided but not defined: -feature-gates", Cause.OTHER),
+        ("panic: freepages: failed to get all reachable pages", ExitCause.DATA),
+        (fatal("walpb: crc mismatch"), ExitCause.DATA),
+        (fatal("8e9e05c52164694d found data inconsistency with peers"), ExitCause.MISMATCH),
+        (fatal("listen tcp 10.0.0.1:9105: bind: address already in use"), ExitCause.OTHER),
+        (fatal("listen tcp 10.0.0.1:9105: bind: cannot assign requested address"), ExitCause.OTHER),
+        (fatal("write member/wal/0.tmp: no space left on device"), ExitCause.OTHER),
+        ("fatal error: runtime: out of memory", ExitCause.OTHER),
+        ("flag provided but not defined: -feature-gates", ExitCause.OTHER),
     ):
-        record = record_exit(CrashRecord(Cause.DATA, "", 2), fatal_reason(line))
-        assert (record.cause, record.count == 3) == (cause, cause is Cause.DATA), line
+        record = record_exit(CrashRecord(ExitCause.DATA, "", 2), fatal_reason(line))
+        assert (record.cause, record.count == 3) == (cause, cause is ExitCause.DATA), line
 
 
 OFFLINE = {"reachable": False, "has_leader": False, "version": ""}
@@ -134,7 +140,7 @@ def test_a_crashing_member_is_removed_only_if_that_is_safe_and_helps(
 ):
     disk = SimpleNamespace(free=case.get("free_bytes", GIB))
     monkeypatch.setattr("shutil.disk_usage", lambda _: disk)
-    folder = MachineFolder(tmp_path)
+    folder = MachineDirectory(tmp_path)
     (folder.etcd_data / "member").mkdir(parents=True)
     program = etcd_of(folder.etcd_data, case.get("version", "3.6.18"))
     settings = MachineSettings(name="m1", address="m1", drives=[], etcd_program=program)
@@ -145,14 +151,14 @@ def test_a_crashing_member_is_removed_only_if_that_is_safe_and_helps(
         *case.get("more", ()),
     ]
     etcd: Any = FakeEtcd(members, case.get("hashes"))
-    write_crashes(folder, CrashRecord(Cause.DATA, "panic: before the restart", 5))
+    write_crashes(folder, CrashRecord(ExitCause.DATA, "panic: before the restart", 5))
     repair = MemberRepair(folder, settings, etcd, SystemClock())
     asyncio.run(repair.check(members))
     assert etcd.changes == []
 
-    write_crashes(folder, CrashRecord(Cause.DATA, "panic: bad page", 8))
+    write_crashes(folder, CrashRecord(ExitCause.DATA, "panic: bad page", 8))
     if advice:
-        with pytest.raises(Refused, match=advice):
+        with pytest.raises(OperationFailed, match=advice):
             asyncio.run(repair.check(members))
     else:
         asyncio.run(repair.check(members))
@@ -179,15 +185,15 @@ def test_the_leader_defragments_one_member_at_a_time_and_itself_last():
 def test_the_space_alarm_is_cleared_only_when_there_is_room():
     full = member(1, leader=True, alarms=(Alarm(AlarmKind.NOSPACE, 1),), size_bytes=8 * GIB)
     assert maintain("m1", [full], turns=3) == ["compact", "defragment m1"]
-    with pytest.raises(Refused, match="--etcd-quota"):
+    with pytest.raises(OperationFailed, match="--etcd-quota"):
         maintain("m1", [full])
     assert maintain("m1", [replace(full, quota_bytes=9 * GIB)], turns=2) == ["disarm NOSPACE"]
 
 
 def test_a_quota_that_cannot_work_is_refused(tmp_path):
-    folder = MachineFolder(tmp_path)
-    folder.make()
-    found_cluster(folder, MachineSettings(name="m1", address="127.0.0.1", drives=[]), None)
+    folder = MachineDirectory(tmp_path)
+    folder.create()
+    create_cluster(folder, MachineSettings(name="m1", address="127.0.0.1", drives=[]), None)
     database = folder.etcd_data / "member" / "snap" / "db"
     database.parent.mkdir(parents=True)
     database.touch()

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.processes.node import drives as node_drives
-from ops.processes.node.drives import ServedBefore, Successor, drives_of
+from ops.processes.node.drives import DriveReplacer, PreviousDrives, configure_drives
 from ops.store.map_store import MapStore
 from placement.ids import DriveId, Slot
 from placement.map_changes import first_map
@@ -24,8 +24,8 @@ from tests.support.doubles.cluster_maps import record
 OLD = DriveId(b"o" * 16)
 
 
-def expected(folders: list[Path], before: ServedBefore) -> list[DriveId | None]:
-    drives = asyncio.run(drives_of([str(folder) for folder in folders], before))
+def expected(folders: list[Path], before: PreviousDrives) -> list[DriveId | None]:
+    drives = asyncio.run(configure_drives([str(folder) for folder in folders], before))
     assert [drive.path for drive in drives] == [str(folder) for folder in folders]
     return [drive.expected for drive in drives]
 
@@ -35,9 +35,9 @@ def test_a_new_drive_takes_over_after_a_restart_until_the_map_names_it(tmp_path:
         RealFiles(), SystemRandomness(), str(tmp_path), cluster_id=b"c" * 16, slot=Slot(3),
         incarnation=0, adopted_by_drives_flag=False, replaces=OLD,
     ).drive  # fmt: skip
-    assert expected([tmp_path], ServedBefore({}, {OLD})) == [OLD]
-    assert expected([tmp_path], ServedBefore({}, {OLD, new})) == [new]
-    assert expected([tmp_path], ServedBefore({}, {DriveId(b"x" * 16)})) == [new]
+    assert expected([tmp_path], PreviousDrives({}, {OLD})) == [OLD]
+    assert expected([tmp_path], PreviousDrives({}, {OLD, new})) == [new]
+    assert expected([tmp_path], PreviousDrives({}, {DriveId(b"x" * 16)})) == [new]
 
 
 def test_a_dead_drive_keeps_no_other_back_and_is_waited_for(
@@ -55,11 +55,14 @@ def test_a_dead_drive_keeps_no_other_back_and_is_waited_for(
     held = {
         str(path): ServedDrive(DriveId(path.name.encode() * 4), Slot(1)) for path in (gone, dead)
     }
-    before = ServedBefore(held, {served.drive for served in held.values()})
+    before = PreviousDrives(held, {served.drive for served in held.values()})
     assert expected([there, gone, dead], before) == [None, b"gone" * 4, b"dead" * 4]
-    assert asyncio.run(drives_of([str(there), str(gone)], ServedBefore({}, ())))[0].expected is None
-    with pytest.raises(Refused, match="none of the --drive directories"):
-        asyncio.run(drives_of([str(gone)], before))
+    assert (
+        asyncio.run(configure_drives([str(there), str(gone)], PreviousDrives({}, ())))[0].expected
+        is None
+    )
+    with pytest.raises(OperationFailed, match="none of the --drive directories"):
+        asyncio.run(configure_drives([str(gone)], before))
 
 
 def test_a_successor_has_the_slot_and_the_share_of_the_dead_drive() -> None:
@@ -69,9 +72,9 @@ def test_a_successor_has_the_slot_and_the_share_of_the_dead_drive() -> None:
         before = first_map([record(n) for n in range(1, 8)], Scheme(4, 2), 16)
         await maps.replace(before, 0)
         old, new = before.drives[2], DriveId(b"n" * 16)
-        successor = Successor(metastore, "n9", "h9", "z9")
+        successor = DriveReplacer(metastore, "n9", "h9", "z9")
         for _ in range(2):  # again after a crash
-            await successor.take_over(old.slot, old.drive_id, new)
+            await successor.replace_drive(old.slot, old.drive_id, new)
         now, _ = await maps.current()
         assert now is not None
         assert now.epoch == before.epoch + 1
@@ -95,7 +98,7 @@ def test_a_dead_drive_is_waited_for_although_the_mounts_were_swapped(tmp_path):
     alive = formatted(first)
     second.mkdir()
     held = {str(first): ServedDrive(OLD, Slot(0)), str(second): ServedDrive(alive, Slot(0))}
-    assert expected([first, second], ServedBefore(held, {OLD, alive})) == [alive, OLD]
+    assert expected([first, second], PreviousDrives(held, {OLD, alive})) == [alive, OLD]
 
 
 def test_a_foreign_drive_named_first_does_not_decide_the_cluster(tmp_path):
@@ -103,11 +106,11 @@ def test_a_foreign_drive_named_first_does_not_decide_the_cluster(tmp_path):
     formatted(tmp_path / "a")
     formatted(tmp_path / "b")
     paths = [str(tmp_path / name) for name in ("foreign", "a", "b")]
-    assert asyncio.run(node_drives.cluster_of(paths)) == b"c" * 16
+    assert asyncio.run(node_drives.read_cluster_id(paths)) == b"c" * 16
 
 
 def test_a_copy_of_a_drive_is_refused_before_any_drive_is_opened(tmp_path):
     formatted(tmp_path / "a")
     shutil.copytree(tmp_path / "a", tmp_path / "b")
-    with pytest.raises(Refused, match=r"one is a copy.*unmount or move the other"):
-        expected([tmp_path / "a", tmp_path / "b"], ServedBefore({}, ()))
+    with pytest.raises(OperationFailed, match=r"one is a copy.*unmount or move the other"):
+        expected([tmp_path / "a", tmp_path / "b"], PreviousDrives({}, ()))

@@ -12,11 +12,15 @@ from typing import Any
 import pytest
 
 from ops.config.process_settings import DriveEntry, ProcessSettings
-from ops.config.serve import drive_settings, numbered
-from ops.errors import Refused
-from ops.processes.storage.metadata_opening import _bring_log, _open
-from ops.processes.storage.metadata_recovery import identities, node_of, read_drives_log
-from ops.processes.storage.process import _have_repaired
+from ops.config.serve import assign_slots, drive_settings
+from ops.errors import OperationFailed
+from ops.processes.storage.metadata_opening import _apply_drives_log, _open
+from ops.processes.storage.metadata_recovery import (
+    read_drive_identities,
+    read_drives_log,
+    temporary_node,
+)
+from ops.processes.storage.process import _request_repair
 from ops.rebuild import migration
 from ops.store.directory import StoreDirectory
 from ops.store.serve_map import next_map
@@ -62,7 +66,7 @@ class Store:
     @asynccontextmanager
     async def served(self) -> AsyncIterator[MetadataLog]:
         """The drives that are there take the log."""
-        ids = {path: identity.drive for path, identity in identities(self.settings)}
+        ids = {path: identity.drive for path, identity in read_drive_identities(self.settings)}
         node = await Node.open(
             NodeConfig(
                 CLUSTER,
@@ -114,7 +118,9 @@ def test_drives_that_are_read_to_write_the_metadata_anew_keep_its_log(store: Sto
                 log.append(LogRecord(1, 5, number, number + 1, 1, [put]), (), told.set_result)
                 assert await told
         assert store.revisions() == list(range(1, 9))
-        async with node_of(store.settings, identities(store.settings), RealFiles()) as (served, _):
+        async with temporary_node(
+            store.settings, read_drive_identities(store.settings), RealFiles()
+        ) as (served, _):
             for _ in range(3):
                 await served.run_maintenance()
         assert store.revisions() == list(range(1, 9))
@@ -206,11 +212,11 @@ def test_metadata_that_a_full_disk_keeps_from_its_log_is_not_served(
         store.put_back(before)
         monkeypatch.setattr(log_recovery, "apply_records", apply_with_room)
         monkeypatch.setattr(SpaceReserve, "release", lambda self: None)
-        with pytest.raises(Refused, match="disk is full"):
-            _bring_log(store.settings, store.path)
+        with pytest.raises(OperationFailed, match="disk is full"):
+            _apply_drives_log(store.settings, store.path)
         monkeypatch.undo()
         monkeypatch.setattr(log_recovery, "apply_records", apply_with_room)
-        assert _bring_log(store.settings, store.path) is None
+        assert _apply_drives_log(store.settings, store.path) is None
         owner = SqliteOwner(store.path, SystemClock(), cluster_id=CLUSTER)
         assert await owner.get_many([b"acknowledged"]) != (None,)
         await owner.close()
@@ -228,10 +234,10 @@ def test_an_older_file_is_not_moved_to_a_cluster(store: Store) -> None:
             await owner.close()
         drives = drive_settings(Path(), None, tuple(store.roots))
         folder = Path(store.settings.directory)
-        directory = StoreDirectory(folder, CLUSTER, KEY, False, numbered(drives), -1)
+        directory = StoreDirectory(folder, CLUSTER, KEY, False, assign_slots(drives), -1)
         await migration._open_metadata(directory, SystemClock()).close()
         store.put_back(before)
-        with pytest.raises(Refused, match="did not stop cleanly"):
+        with pytest.raises(OperationFailed, match="did not stop cleanly"):
             migration._open_metadata(directory, SystemClock())
 
     asyncio.run(scene())
@@ -263,7 +269,7 @@ def test_one_of_two_drives_may_be_away_at_several_starts(tmp_path: Path) -> None
             if start == 1:
                 os.rename(store.roots[1], store.roots[1] + ".away")
             if start:
-                assert _bring_log(store.settings, store.path) is None
+                assert _apply_drives_log(store.settings, store.path) is None
             async with store.served() as log:
                 owner = SqliteOwner(store.path, SystemClock(), cluster_id=CLUSTER)
                 await owner.use_log(log, TermId(1, 5))
@@ -288,7 +294,7 @@ def test_a_start_on_a_full_disk_writes_what_it_must(
         await opened.owner.close()
         monkeypatch.setattr(SpaceReserve, "free_bytes", lambda self: 0)
         opened, _ = await _open(store.settings, RealFiles(), store.path, clock, randomness)
-        await _have_repaired(opened.owner, now, {b"b" * 16})
+        await _request_repair(opened.owner, now, {b"b" * 16})
         async with store.served() as log:
             await opened.owner.use_log(log, TermId(1, 5))
             with pytest.raises(MetastoreFull):
@@ -306,7 +312,7 @@ def test_drives_may_go_one_after_the_other_with_each_start(tmp_path: Path) -> No
         for start in range(3):
             if start:
                 os.rename(store.roots[start], store.roots[start] + ".away")
-                assert _bring_log(store.settings, store.path) is None
+                assert _apply_drives_log(store.settings, store.path) is None
             async with store.served() as log:
                 owner = SqliteOwner(store.path, SystemClock(), cluster_id=CLUSTER)
                 await owner.use_log(log, TermId(1, 5))

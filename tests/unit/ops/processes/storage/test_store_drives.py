@@ -12,7 +12,7 @@ import pytest
 
 from ops.config.process_settings import DriveEntry, ProcessSettings
 from ops.config.serve import drive_settings
-from ops.processes.storage.store_drives import StoreDrives, not_forgotten
+from ops.processes.storage.store_drives import StoreDrives, exclude_removed_drives
 from ops.store.directory import StoreDirectoryError, load_directory, open_directory, write_marker
 from ops.store.drive_list import with_drive, without_drives
 from ops.store.map_store import MapStore
@@ -90,8 +90,8 @@ def test_no_drive_is_made_in_the_place_of_a_removed_one_that_a_lost_folder_forgo
 ) -> None:
     entries = [DriveEntry(str(tmp_path / str(slot)), False, slot) for slot in range(5)]
     settings = ProcessSettings(role="storage", cluster_key=b"", drives=entries)
-    assert not_forgotten(settings, map_of(0, 1, 3)) == [*entries[:2], *entries[3:]]
-    assert not_forgotten(settings, None) == entries
+    assert exclude_removed_drives(settings, map_of(0, 1, 3)) == [*entries[:2], *entries[3:]]
+    assert exclude_removed_drives(settings, None) == entries
 
 
 def test_the_log_does_without_a_drive_from_the_moment_it_is_to_be_emptied() -> None:

@@ -15,11 +15,11 @@ from collections.abc import Callable
 import msgspec
 
 from ops.config.errors import ConfigError
-from ops.errors import Refused
+from ops.errors import OperationFailed
 from ops.machine.commands import etcd_command
-from ops.machine.directory import MachineFolder, MachineSettings
-from ops.machine.etcd.program import work_with_etcd
-from ops.machine.set_up import begin_cluster, own_address
+from ops.machine.directory import MachineDirectory, MachineSettings
+from ops.machine.etcd.program import run_with_temporary_etcd
+from ops.machine.set_up import bootstrap_etcd, detect_own_address
 from ops.rebuild.migration import FailureDomains, migrate
 from ops.store.directory import (
     MigrationStage,
@@ -30,88 +30,90 @@ from ops.store.directory import (
 from placement.metastore.etcd import write_limit_bytes
 
 
-def drives_of_store(folder: MachineFolder) -> list[str]:
+def read_store_drives(directory: MachineDirectory) -> list[str]:
     """Return the drives of the `serve` store in the directory, or an empty list if there is no
     store.
 
     Raises ConfigError if the store is migrating to an external etcd.
     """
-    if not any((folder.path / stage.value).exists() for stage in MigrationStage):
+    if not any((directory.path / stage.value).exists() for stage in MigrationStage):
         return []
-    store = _opened(folder)
+    store = _open_store(directory)
     os.close(store.lock)
-    if store.stage is not MigrationStage.SERVED and folder.planned() is None:
+    if store.stage is not MigrationStage.SERVED and directory.planned_settings() is None:
         raise ConfigError(
-            f"the store in {folder.path} is moving, or has moved, to a cluster with an external "
-            f"etcd. Continue with `ostraka admin migrate {folder.path}`"
+            f"the store in {directory.path} is moving, or has moved, to a cluster with an external "
+            f"etcd. Continue with `ostraka admin migrate {directory.path}`"
         )
     return [drive.path for drive in store.drives]
 
 
-def take_over_store(
-    folder: MachineFolder, settings: MachineSettings, say: Callable[[str], None]
+def convert_store(
+    directory: MachineDirectory, settings: MachineSettings, report: Callable[[str], None]
 ) -> MachineSettings:
     """Convert the store into a cluster's first machine, keeping its drives, buckets, users and
     keys.
 
     Raises ConfigError or Refused.
     """
-    planned = folder.planned()
+    planned = directory.planned_settings()
     if planned is None:
-        _refuse_without_room(folder, write_limit_bytes(settings.etcd_quota))
-        settings = msgspec.structs.replace(settings, address=settings.address or own_address())
-        begin_cluster(folder, settings)
-    folder.plan(settings)
-    say(
-        f"copying the metadata of the store in {folder.path}. If this is interrupted, run the "
+        _require_space(directory, write_limit_bytes(settings.etcd_quota))
+        settings = msgspec.structs.replace(
+            settings, address=settings.address or detect_own_address()
+        )
+        bootstrap_etcd(directory, settings)
+    directory.plan_conversion(settings)
+    report(
+        f"copying the metadata of the store in {directory.path}. If this is interrupted, run the "
         "command again"
     )
 
     def copy() -> None:
         place = FailureDomains(settings.name, settings.zone)
-        asyncio.run(migrate(folder.path, folder.cluster_settings(), place, say))
+        asyncio.run(migrate(directory.path, directory.cluster_settings(), place, report))
 
-    work_with_etcd(etcd_command(folder, settings, folder.state()), copy)
-    folder.carry_out()
-    say("the metadata is copied and verified. The store is now the first machine of a cluster")
+    run_with_temporary_etcd(etcd_command(directory, settings, directory.state()), copy)
+    directory.finish_conversion()
+    report("the metadata is copied and verified. The store is now the first machine of a cluster")
     return settings
 
 
-def keep_store(folder: MachineFolder) -> None:
+def cancel_store_conversion(directory: MachineDirectory) -> None:
     """Cancel an unfinished conversion, so that `serve` can run the store again. Raises Refused."""
     locks: list[int] = []
     try:
-        locks.append(folder.lock())
-        store = _opened(folder)
+        locks.append(directory.lock())
+        store = _open_store(directory)
         locks.append(store.lock)
         if store.stage is MigrationStage.MOVED:
-            raise Refused(
+            raise OperationFailed(
                 "the metadata is completely copied, so the conversion cannot be cancelled. "
-                f"Continue with `ostraka up --dir {folder.path}`"
+                f"Continue with `ostraka up --dir {directory.path}`"
             )
-        folder.drop_etcd_data()  # only a copy, which never served clients
+        directory.delete_etcd_data()  # only a copy, which never served clients
         store.set_stage(MigrationStage.SERVED)
-        folder.drop_plan()
+        directory.cancel_conversion()
     except (ConfigError, OSError) as error:
-        raise Refused(str(error)) from error
+        raise OperationFailed(str(error)) from error
     finally:
         for lock in locks:
             os.close(lock)
 
 
-def _opened(folder: MachineFolder) -> StoreDirectory:
+def _open_store(directory: MachineDirectory) -> StoreDirectory:
     try:
-        return open_for_migration(folder.path)
+        return open_for_migration(directory.path)
     except StoreDirectoryError as error:
         raise ConfigError(str(error)) from error
 
 
-def _refuse_without_room(folder: MachineFolder, limit_bytes: int) -> None:
-    size_bytes = (folder.path / "metadata" / "metadata.sqlite").stat().st_size
-    free_bytes = shutil.disk_usage(folder.path).free
+def _require_space(directory: MachineDirectory, limit_bytes: int) -> None:
+    size_bytes = (directory.path / "metadata" / "metadata.sqlite").stat().st_size
+    free_bytes = shutil.disk_usage(directory.path).free
     if size_bytes > min(limit_bytes, free_bytes):
         raise ConfigError(
             f"there is no room to copy {size_bytes / 1e9:.1f} GB of metadata: etcd can hold "
             f"{limit_bytes / 1e9:.1f} GB (--etcd-quota), and {free_bytes / 1e9:.1f} GB are free "
-            f"in {folder.path}"
+            f"in {directory.path}"
         )
