@@ -117,7 +117,7 @@ class CanaryObjects(ObjectStore):
         if not isinstance(blob, StagedBytes):
             return b""
         is_gone = True
-        # A shard may also have reached a drive that did not answer in time.
+        # A shard may also have reached a drive that did not respond in time.
         for index, drive in dict.fromkeys([*blob.stored.items(), *enumerate(blob.plan.targets)]):
             shard = (drive.drive_id, ShardId(BlobId(blob.ref.blob), index))
             try:

@@ -78,10 +78,12 @@ class _Finished:
 
 
 class Canary:
-    """The canary of one process."""
+    """Periodically writes, reads and deletes a hidden object, to check that the store serves
+    requests.
+    """
 
     def __init__(self, clients: Clients, encryption: EncryptionSettings = NO_ENCRYPTION) -> None:
-        """Raises Refused if the interval in the environment is not valid."""
+        """Create a stopped canary. Raises Refused if the interval in the environment is invalid."""
         self._clients = clients
         self._clock = clock = clients.clock
         self._interval_seconds = canary_interval(os.environ)
@@ -142,14 +144,14 @@ class Canary:
         return CanaryResult(results.get("write"), results.get("read"), results.get("delete"))
 
     async def run_once(self) -> None:
-        """Run one round for a command, unless the canary is off. Give up after the first timeout."""
+        """Run one round for a command, unless the canary is off. Stop after the first timeout."""
         if self._interval_seconds:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(TIMEOUT_SECONDS + CLEANUP_TIMEOUT_SECONDS):
                     await self.run_round()
 
     async def run_round(self) -> None:
-        """Write, read and delete once."""
+        """Write, read and delete the canary object once."""
         async with self._in_round:
             self._copy_store_state()
             data = self._clients.randomness.token(SIZE_BYTES)

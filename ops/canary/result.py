@@ -1,4 +1,4 @@
-"""The result of a canary holds the last outcome of its write, its read and its delete."""
+"""The result types of the canary: the last outcome of its write, read and delete."""
 
 from dataclasses import dataclass
 from typing import Literal
@@ -16,16 +16,17 @@ class StepResult:
 
     @property
     def ok(self) -> bool:
-        """Return whether the request succeeded."""
+        """Whether the request succeeded."""
         return not self.error
 
 
 @dataclass(frozen=True, slots=True)
 class CanaryResult:
-    """The last outcome of each step. A step is None until it has run, or if the canary is off.
+    """The last outcome of each canary step. A step is None until it has run, or if the canary is
+    off.
 
     After a failed write there is no object to read or delete. The read and the delete then only
-    show whether the metadata answers.
+    show whether the metadata store responds.
     """
 
     write: StepResult | None = None
@@ -34,7 +35,7 @@ class CanaryResult:
 
     @property
     def steps(self) -> dict[Step, StepResult]:
-        """Return the steps that have run, in the order in which they run."""
+        """The steps that have run, in the order in which they run."""
         steps: dict[Step, StepResult | None] = {
             "write": self.write,
             "read": self.read,
@@ -44,5 +45,5 @@ class CanaryResult:
 
     @property
     def failures(self) -> dict[Step, str]:
-        """Return the error of each step whose last request failed."""
+        """The error of each step whose last request failed."""
         return {step: result.error for step, result in self.steps.items() if result.error}

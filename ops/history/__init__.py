@@ -1,1 +1,1 @@
-"""What a store was like over time: kept in its metadata, in bounded space."""
+"""The history of a store's size and traffic, kept in the metadata in bounded space."""

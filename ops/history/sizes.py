@@ -1,5 +1,4 @@
-"""How full drives and buckets were: samples that thin out with their age, growth, and when the drives
-will be full. Pure."""
+"""The size history of drives and buckets, and a forecast of when the drives will be full. Pure."""
 
 from collections.abc import Sequence
 from itertools import combinations
@@ -12,16 +11,18 @@ from placement.metastore.interface import KeyValue
 DAY_SECONDS: Final = 86_400
 MONTH_SECONDS: Final = 30 * DAY_SECONDS
 STEP_SECONDS: Final = 3 * 3600
-"""Between samples of the last two days; older ones are kept one a day."""
+"""The interval between samples of the last two days. Older samples are thinned to one a day."""
 FORECAST_FACTOR: Final = 6
-"""So many times as far as one can look back, a forecast looks ahead."""
+"""The forecast horizon, as a multiple of the length of the history."""
 UNSTEADY_FACTOR: Final = 3
-"""Of the paces that are seen, the half in the middle may differ so much from the median."""
+"""Growth is too unsteady to forecast if a quartile differs from the median rate by more than this
+factor.
+"""
 FORECAST_SECONDS_MAX: Final = 2 * 365 * DAY_SECONDS
 
 
 class Sample(Record, frozen=True, kw_only=True):
-    """Bytes in use at a time; of drives also how many they have."""
+    """The bytes in use at one time. Samples of the drives also have their capacity."""
 
     at_seconds: int
     size_bytes: int
@@ -29,22 +30,24 @@ class Sample(Record, frozen=True, kw_only=True):
 
 
 class SizeHistory(Record, frozen=True, kw_only=True):
-    """Of one bucket, or of all drives together, the oldest sample first. A size held until the next."""
+    """The size samples of one bucket or of all drives, oldest first. Each holds until the next."""
 
     samples: tuple[Sample, ...] = ()
 
 
 def samples_in(found: KeyValue | None) -> tuple[Sample, ...]:
-    """What was noted there."""
+    """Decode the samples in a stored size history. Return () if it is missing or unreadable."""
     try:
         return () if found is None else decode(SizeHistory, found.value).samples
-    except RecordError:  # of a later version
+    except RecordError:  # written by a later release
         return ()
 
 
 def thinned(samples: Sequence[Sample], now_seconds: int) -> tuple[Sample, ...]:
-    """Those to be kept: of each step the first one, later of each day, and of what is older than a month
-    the newest, which says how it was then."""
+    """Return the samples to keep: one per step for two days, then one per day for a month.
+
+    Of older samples the newest is kept, because it gives the size at the start of the month.
+    """
     kept: list[Sample] = []
     for sample in samples:
         age = now_seconds - sample.at_seconds
@@ -58,12 +61,16 @@ def thinned(samples: Sequence[Sample], now_seconds: int) -> tuple[Sample, ...]:
 
 
 def is_due(last_seconds: int, now_seconds: int) -> bool:
-    """Whether it is time for another sample after one at that time. Once a clock was set back, too."""
+    """Return whether a new sample is due after the one at `last_seconds`, also if the clock was set
+    back.
+    """
     return last_seconds // STEP_SECONDS != now_seconds // STEP_SECONDS
 
 
 def size_at(samples: Sequence[Sample], created_seconds: float, at_seconds: float) -> int | None:
-    """What a bucket held then that was made at that time; None when it was not counted yet."""
+    """Return a bucket's size at `at_seconds`: 0 before its creation, or None if it was not yet
+    sampled.
+    """
     if at_seconds < created_seconds:
         return 0
     known = [sample for sample in samples if sample.at_seconds <= at_seconds]
@@ -71,11 +78,11 @@ def size_at(samples: Sequence[Sample], created_seconds: float, at_seconds: float
 
 
 def full_in_seconds(samples: Sequence[Sample]) -> float | None:
-    """When the drives will be full if they fill as they did; None where that cannot be said: they do not
-    fill, or by fits and starts, or it is too far away for what is known.
+    """Estimate the seconds until the drives are full.
 
-    The pace is the median of those between any two samples that lie a third of the time apart, or more: so
-    nightly backups are steady, and what was stored or deleted once does not change it much.
+    Return None if usage is not growing, grows too unsteadily, or the history is too short for the
+    forecast. The rate is the median over all pairs of samples that are at least a third of the
+    history apart, so nightly backups count as steady and one-time changes matter little.
     """
     if len(samples) < 3:
         return None

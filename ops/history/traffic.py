@@ -1,7 +1,7 @@
-"""Requests over time, in slots: what each slot counted, and the rates that graphs show. Pure.
+"""Request counts in time slots, and the rates that graphs show. Pure.
 
-The slots of an hour, a day and a month are kept side by side, each in its own resolution. A slot
-without requests is not kept: nothing was counted there.
+The last hour, day and month are stored separately, each at its own resolution. A slot without
+requests is not stored.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -13,12 +13,12 @@ from gateway.metrics import LATENCY_BOUNDS_SECONDS, RequestCounts
 from gateway.s3.errors import ErrorCode
 
 WRITTEN_WITHIN_SECONDS: Final = 3
-"""A slot is taken for complete so long after its end."""
+"""A slot counts as complete this long after its end."""
 _FAILURES: Final = frozenset(code.code for code in ErrorCode if code.status >= 500)
 
 
 class Span(NamedTuple):
-    """A time that is looked back on, as so many slots. `letter` names it in keys."""
+    """A period of traffic history and its resolution. `letter` identifies it in metadata keys."""
 
     letter: bytes
     slot_seconds: int
@@ -34,7 +34,9 @@ FINEST: Final = SPANS["hour"]
 
 
 class Traffic(Record, frozen=True, kw_only=True):
-    """What was counted in a slot. `latencies`: requests by the bounds of `gateway.metrics`."""
+    """The request counts of one time slot. `latencies` is a histogram with the bounds of
+    `gateway.metrics`.
+    """
 
     requests: int = 0
     failures: int = 0
@@ -44,8 +46,9 @@ class Traffic(Record, frozen=True, kw_only=True):
 
 
 class Rates(NamedTuple):
-    """Of each slot, the oldest first: what happened a second, and within how many seconds half and 99 %
-    of the requests were answered."""
+    """Per-second rates and p50 and p99 latencies in seconds, with one value per slot, oldest
+    first.
+    """
 
     requests: list[float]
     failures: list[float]
@@ -56,7 +59,7 @@ class Rates(NamedTuple):
 
 
 def traffic_of(counts: RequestCounts) -> Traffic:
-    """Of all operations, since the processes began."""
+    """Sum the cumulative request counts over all operations."""
     operations = counts.operations.values()
     codes = [item for operation in operations for item in operation.codes.items()]
     return Traffic(
@@ -69,7 +72,7 @@ def traffic_of(counts: RequestCounts) -> Traffic:
 
 
 def since(before: Traffic, now: Traffic) -> Traffic:
-    """What came between two countings."""
+    """Return the traffic between two cumulative counts."""
     return Traffic(
         requests=now.requests - before.requests,
         failures=now.failures - before.failures,
@@ -80,7 +83,7 @@ def since(before: Traffic, now: Traffic) -> Traffic:
 
 
 def together(one: Traffic, other: Traffic) -> Traffic:
-    """Both."""
+    """Return the sum of two traffic counts."""
     return Traffic(
         requests=one.requests + other.requests,
         failures=one.failures + other.failures,
@@ -91,12 +94,14 @@ def together(one: Traffic, other: Traffic) -> Traffic:
 
 
 def _sums(rows: Iterable[Sequence[int]]) -> tuple[int, ...]:
-    """Column by column. Rows without any are passed over."""
+    """Sum the rows column by column, ignoring empty rows."""
     return tuple(map(sum, zip(*filter(None, rows), strict=False)))
 
 
 def rates_of(span: Span, found: Mapping[int, Traffic], now_seconds: float) -> Rates:
-    """Of the slots up to now, by their numbers. The last one may be under way."""
+    """Compute the span's rates from its slots, which are keyed by number. The last slot may be
+    partial.
+    """
     end = int(now_seconds - WRITTEN_WITHIN_SECONDS) // FINEST.slot_seconds * FINEST.slot_seconds
     last = (end - 1) // span.slot_seconds
     rates = Rates([], [], [], [], [], [])
@@ -113,8 +118,9 @@ def rates_of(span: Span, found: Mapping[int, Traffic], now_seconds: float) -> Ra
 
 
 def answered_within(part: float, latencies: Sequence[int]) -> float:
-    """Seconds within which that part of the requests was answered, between the bounds estimated as
-    Prometheus does; 0 without requests."""
+    """Estimate a latency quantile in seconds by interpolating as Prometheus does. Return 0 without
+    requests.
+    """
     wanted = part * sum(latencies)
     if not wanted:
         return 0.0

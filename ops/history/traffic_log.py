@@ -1,7 +1,7 @@
-"""Keeps the requests of a store over time in its metadata.
+"""Records a store's request history in its metadata.
 
-Every gateway adds what it counted to the same slots, so that their number does not grow with that of
-the gateways. At most 648 slots of some 100 bytes are kept.
+All gateways add their counts to the same slots, so the number of slots does not grow with the
+number of gateways. At most 648 slots of about 100 bytes are kept.
 """
 
 import asyncio
@@ -30,7 +30,9 @@ from placement.runtime.clock import Clock, Randomness
 from placement.runtime.supervised_tasks import cancel_and_wait, start_supervised
 
 LOOK_SECONDS: Final = 5.0
-"""How often the workers are asked: they end before us, and what they counted since is lost."""
+"""How often the workers' counts are polled. Workers exit first, so counts since the last poll are
+lost.
+"""
 ATTEMPTS: Final = 8
 RETRY_SECONDS: Final = 0.2
 FINISH_SECONDS: Final = 2.0
@@ -39,7 +41,9 @@ log = logging.getLogger("ostraka.history")
 
 
 class TrafficLog:
-    """One a gateway; `counts` tells what all its workers counted since they began."""
+    """Records one gateway's traffic in the metadata. `counts` returns its workers' cumulative
+    counts.
+    """
 
     def __init__(
         self,
@@ -54,15 +58,17 @@ class TrafficLog:
         self._counts = counts
         self._before: Traffic | None = None
         self._unwritten: dict[int, Traffic] = {}
-        """By the number of the slot."""
+        """The counts that are not yet written, by slot number."""
         self._running: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Begin to count."""
+        """Start recording in the background."""
         self._running = start_supervised(self._run, self._clock, "request history")
 
     async def close(self) -> None:
-        """Keep what came since the last slot, if that is quickly done."""
+        """Stop recording, and write the remaining counts if that takes less than
+        `FINISH_SECONDS`.
+        """
         if self._running is None:
             return
         await cancel_and_wait(self._running)
@@ -85,10 +91,12 @@ class TrafficLog:
         try:
             await self.write()
         except MetastoreUnavailable as error:
-            log.debug("the history of requests waits: %s", error)
+            log.debug("writing the request history is postponed: %s", error)
 
     async def take(self) -> None:
-        """Count what came since the last time. It belongs to the slot that was under way a moment ago."""
+        """Poll the counts, and add the increase since the last poll to the slot in which it
+        happened.
+        """
         now = traffic_of(await self._counts())
         before, self._before = self._before, now
         if before is None or now.requests == before.requests:
@@ -100,7 +108,9 @@ class TrafficLog:
             del self._unwritten[min(self._unwritten)]
 
     async def write(self) -> None:
-        """Add what was counted to the slots. Raises MetastoreUnavailable: the rest waits."""
+        """Add the unwritten counts to the stored slots. On MetastoreUnavailable, the rest stay
+        buffered.
+        """
         for number in sorted(self._unwritten):
             await self._add(number * FINEST.slot_seconds, self._unwritten[number])
             del self._unwritten[number]
@@ -122,11 +132,14 @@ class TrafficLog:
             if (await self._metastore.txn(Txn(tuple(compares), tuple(changes)))).succeeded:
                 return
             await self._clock.sleep(self._randomness.uniform() * RETRY_SECONDS * (attempt + 1))
-        log.info("the requests of a slot are not in the history: others wrote all the time")
+        log.info(
+            "the counts of one slot were dropped from the request history: too many concurrent "
+            "writes"
+        )
 
 
 async def read_traffic(metastore: Metastore, span: Span) -> dict[int, Traffic]:
-    """What is kept, by the number of the slot. Raises MetastoreUnavailable."""
+    """Read a span's stored traffic, by slot number. Raises MetastoreUnavailable."""
     prefix = keys.traffic_of(span.letter)
     found = await metastore.range(Range(prefix, prefix_end(prefix)))
     return {int.from_bytes(kv.key[len(prefix) :], "big"): _traffic_in(kv) for kv in found.kvs}
@@ -135,12 +148,14 @@ async def read_traffic(metastore: Metastore, span: Span) -> dict[int, Traffic]:
 def _traffic_in(kv: KeyValue | None) -> Traffic:
     try:
         return Traffic() if kv is None else decode(Traffic, kv.value)
-    except RecordError:  # of a later version
+    except RecordError:  # written by a later release
         return Traffic()
 
 
 def _outdated(span: Span, number: int) -> tuple[DeleteRange, DeleteRange]:
-    """Slots too old to be looked at, and those that a clock that was wrong put into the future."""
+    """Return the deletions of expired slots, and of slots that a wrong clock put into the
+    future.
+    """
     prefix = keys.traffic_of(span.letter)
     oldest, newest = max(number - span.slots, 0), number + span.slots
     return (

@@ -1,1 +1,1 @@
-"""Background duties: garbage, sweep, repair, re-encoding, abandoned uploads."""
+"""The keeper's background jobs, such as repair, garbage collection, lifecycle and replication."""

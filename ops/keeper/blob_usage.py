@@ -13,7 +13,7 @@ from storage_node.formats.shard import ShardEnvelope
 
 
 def ref_of(envelope: ShardEnvelope) -> BlobRef:
-    """The blob that a shard is of."""
+    """Return a reference to the blob that a shard's envelope describes."""
     return BlobRef(
         blob=BlobId(envelope.blob),
         k=envelope.k,
@@ -24,7 +24,7 @@ def ref_of(envelope: ShardEnvelope) -> BlobRef:
 
 
 class Usage(Enum):
-    """`QUEUED`: an entry of the garbage queue will have it deleted."""
+    """Whether a blob is used by a record, queued for garbage collection, or an orphan."""
 
     USED = "used"
     QUEUED = "queued"
@@ -38,7 +38,9 @@ async def usage_of(
     now_ms: int,
     table_names: uploads.PartTableCheck | None = None,
 ) -> Usage:
-    """Ask the metadata, linearizably. What a damaged record may name is in use."""
+    """Look up a blob's usage with linearizable reads. A blob whose record is damaged counts as
+    used.
+    """
     try:
         return await _usage_of(metastore, envelope, now_ms, table_names)
     except RecordError:
@@ -56,8 +58,8 @@ async def _usage_of(
     if queued_blob is not None and blob != group:
         return Usage.QUEUED
     if queued_group is not None:
-        # The record that queued it has ended; a copy may use the group all the same, and then the
-        # entry will be dropped.
+        # The record that queued the group was deleted. If a copy still uses the group, the entry
+        # will be dropped.
         claimable = await claim(metastore, envelope.group, envelope.owner_key, now_ms=now_ms)
         return Usage.USED if claimable is None else Usage.QUEUED
     if envelope.owner_key.startswith(keys.SNAPSHOT_PARTS):
@@ -81,15 +83,19 @@ async def _usage_of_part(metastore: Metastore, envelope: ShardEnvelope) -> Usage
 
 
 async def claim_part(metastore: Metastore, envelope: ShardEnvelope) -> bool:
-    """Make sure that a part of a snapshot will never be named; False when it is, or may be."""
+    """Claim an orphaned snapshot part, so that it can never be committed. Return False if it may be
+    in use.
+    """
     claim = await _unnamed_part(metastore, envelope)
     return claim is not None and (await metastore.txn(claim)).succeeded
 
 
 async def _unnamed_part(metastore: Metastore, envelope: ShardEnvelope) -> Txn | None:
-    """The transaction after which nobody can name this part of a snapshot of the metadata: its
-    commit compares where the snapshot stands. None for one that is named, and for one that the
-    writer has not come to: this metadata may be rebuilt from it."""
+    """Return a transaction that prevents this snapshot part from being committed, or None.
+
+    The transaction touches the snapshot state, which a part's commit compares. None means that the
+    part is committed, or is ahead of the snapshot state and may be needed to rebuild this metadata.
+    """
     named, standing = await metastore.get_many([envelope.owner_key, keys.SNAPSHOT])
     if standing is None:
         return None

@@ -1,8 +1,8 @@
-"""Stores metadata snapshots and the changes since on the drives, without a gap.
+"""Writes metadata snapshots, and all changes since, to the drives.
 
-See `gateway.metadata.snapshots` for what is written. A unit of work is one part; where the copy
-stands is one key, compared with every part, so that another keeper goes on where one stopped, and of
-two that both believe to lead one counts. Memory: one part, and one batch of a watch.
+See `gateway.metadata.snapshots` for the format. A unit of work is one part. Every part's commit
+compares the key that holds the snapshot state, so another keeper can resume, and only one of two
+leaders succeeds. Memory use is one part and one watch batch.
 """
 
 import asyncio
@@ -67,21 +67,25 @@ from storage_node.interface import SNAPSHOT_ID_SUFFIX
 
 EVERY_SECONDS = 86_400.0
 LOG_SECONDS_MAX = 30.0
-"""Changes reach the drives at least so often."""
+"""The maximum delay before a metadata change reaches the drives."""
 POLL_SECONDS_MAX = 5.0
 FIRST_SHARE = 17_280
 FIRST_SECONDS_MAX = 600.0
-"""The duty begins this share of the interval after its process: five seconds of a day. What was
-changed before a crash waits for it."""
+"""The cap on the job's start delay, which is 1/`FIRST_SHARE` of the interval (5 seconds of a day).
+
+Changes from before a crash are not copied until then.
+"""
 FINISH_SECONDS = 5.0
-"""A keeper that is stopped tries for so long to write what changed last."""
+"""How long a stopping keeper tries to write the last changes."""
 GAP_SECONDS_MAX = 300.0
-"""After the metadata forgot changes before they were copied, a new snapshot waits so long since the
-last one was begun, or as long as the size of that one asks for."""
+"""The cap on the wait between snapshots that are forced by compaction of uncopied changes.
+
+The wait is proportional to the size of the last snapshot.
+"""
 GAP_BYTES_PER_SECOND = 1 << 20
 NOTE_SECONDS = 30.0
 LOOK_SECONDS = 1.0
-"""So long a piece of work waits for the look at all keys, before it copies what changed meanwhile."""
+"""How long a step waits for the key verification before it continues to copy changes."""
 PAGE_KEYS = 256
 PRUNED_AT_ONCE = 50
 _FIRST_KEY = b"\x00"
@@ -90,7 +94,7 @@ log = logging.getLogger("ostraka.keeper.snapshot")
 
 
 def every_seconds() -> float:
-    """How often a snapshot is begun: once a day, or what the environment says."""
+    """Return the interval between snapshots: one day, unless the environment overrides it."""
     try:
         said = float(os.environ.get(SNAPSHOT_SECONDS, EVERY_SECONDS))
     except ValueError:
@@ -99,13 +103,16 @@ def every_seconds() -> float:
 
 
 class _Overtaken(Exception):
-    """Another keeper went on with the snapshot."""
+    """Another keeper has taken over the snapshot."""
 
 
 @dataclass(slots=True)
 class _Pending:
-    """Changes that are read and not written: those after `first` up to `last`. The oldest may have
-    been made at `since` (monotonic); what they lead to is all there was at `as_of_ms`."""
+    """Changes after revision `first` and up to `last` that were read but not yet written.
+
+    `since` is the earliest monotonic time at which one may have happened. With them, the copy is
+    complete as of `as_of_ms`.
+    """
 
     first: int
     last: int
@@ -116,7 +123,7 @@ class _Pending:
 
 
 class Snapshot:
-    """The duty."""
+    """The background job that copies the metadata to the drives."""
 
     def __init__(
         self,
@@ -146,11 +153,14 @@ class Snapshot:
         self.parts_written = 0
         self._look: asyncio.Future[None] | None = None
         self._looked_for = b""
-        """The snapshot whose pages had all keys if that look ends well."""
+        """The chain id of the snapshot that the running key verification is for."""
 
     def told(self) -> dict[str, float]:
-        """Age, size and progress, for the admin port. `age_seconds`: since the drives told all of
-        the metadata, or, while they never did, since this process began."""
+        """Return the snapshot's age, size and progress for the admin API.
+
+        `age_seconds` is the time since the drives last held all of the metadata, or since this
+        process started if they never did.
+        """
         state = self._state
         told = {
             "age_seconds": round(max(self._clock.now_ms() - self._complete_ms, 0) / 1000, 1),
@@ -166,37 +176,42 @@ class Snapshot:
         return told
 
     async def work(self) -> bool:
-        """One part, or the deletion of a few old ones. True when more is to be done at once."""
+        """Write one part or delete a few old ones. Return True if more is due immediately."""
         try:
             return await self._step()
         except (ObjectsError, _Overtaken, OutcomeUnknown) as error:
-            log.warning("the snapshot of the metadata waits: %s", error)
+            log.warning("the metadata snapshot is postponed: %s", error)
             return False
 
     async def finish(self) -> None:
-        """Write what changed since the last part, and end what was begun: after an orderly stop the
-        drives tell all. Takes FINISH_SECONDS at the most, a stuck drive is not waited for."""
+        """Write the pending changes and finish the current snapshot, so that the drives hold all
+        metadata.
+
+        This takes at most `FINISH_SECONDS`, even if a drive hangs.
+        """
         writing = asyncio.ensure_future(self._finish())
         await asyncio.wait({writing}, timeout=FINISH_SECONDS)
         if self._look is not None:
             self._look.cancel()
         if not writing.done():
             writing.cancel()
-            log.warning("the last changes of the metadata could not be written in time")
+            log.warning("the last metadata changes could not be written to the drives in time")
             return
         try:
             writing.result()
         except (ObjectsError, _Overtaken, PlacementError) as error:
-            log.warning("the last changes of the metadata are not written: %s", error)
+            log.warning("the last metadata changes were not written to the drives: %s", error)
 
     async def _finish(self) -> None:
         more = True
         while more:
-            self._polled_at = -1e9  # look now, and write what is found
+            self._polled_at = -1e9  # force a poll
             more = await self._step(ends=True)
 
     async def _step(self, *, ends: bool = False) -> bool:
-        """`ends`: this process does, so nothing new is begun or deleted."""
+        """Do one unit of work. With `ends`, the process is stopping, so nothing is started or
+        pruned.
+        """
         state, revision = await self._load()
         if state is None:
             state, revision = await self._begin(None, revision, gap=True)
@@ -207,7 +222,9 @@ class Snapshot:
             gap_seconds = min(self._gap_seconds, state.size_bytes / GAP_BYTES_PER_SECOND)
             if age_of(state, self._clock.now_ms()) < gap_seconds:
                 return False
-            log.info("changes of the metadata were forgotten before they were copied: begin anew")
+            log.info(
+                "metadata changes were compacted before they were copied: starting a new snapshot"
+            )
             await self._begin(state, revision, gap=True)
             return True
         pending = self._pending
@@ -233,20 +250,20 @@ class Snapshot:
         await self._note(state, revision, pending)
         return False
 
-    # -- where it stands ------------------------------------------------------------------------
+    # -- snapshot state -------------------------------------------------------------------------
 
     async def _load(self) -> tuple[SnapshotState | None, int]:
         found, cluster = await self._metastore.get_many([keys.SNAPSHOT, CLUSTER])
         origin = None if cluster is None else decode_membership(ClusterRecord, cluster.value)
         if origin != self._origin:
-            # An older etcd took the place of this one: what was read before may never have happened there.
+            # An older etcd replaced this one, so the pending changes may not exist in it.
             self._origin, self._pending = origin, None
         if found is None:
             return None, 0
         try:
             state = decode(SnapshotState, found.value)
         except RecordError as error:
-            log.warning("the progress of the snapshot cannot be read, it begins anew: %s", error)
+            log.warning("the snapshot's state cannot be read, starting a new snapshot: %s", error)
             return None, found.mod_revision
         self._show(state)
         return state, found.mod_revision
@@ -261,7 +278,9 @@ class Snapshot:
     async def _begin(
         self, before: SnapshotState | None, revision: int, *, gap: bool
     ) -> tuple[SnapshotState, int]:
-        """A new snapshot. Its changes go on where those of the one before end, if none are lost."""
+        """Start a new snapshot. Unless there is a `gap`, its changes continue those of the previous
+        one.
+        """
         present = (await self._metastore.range(Range(keys.SNAPSHOT))).revision
         now_ms = self._clock.now_ms()
         if before is None:
@@ -296,12 +315,12 @@ class Snapshot:
             Txn((unchanged(keys.SNAPSHOT, revision),), (Put(keys.SNAPSHOT, encode(state)),))
         )
         if not done.succeeded:
-            raise _Overtaken("another keeper goes on with it")
+            raise _Overtaken("another keeper has taken over the snapshot")
         self._show(state)
         return done.revision
 
     async def _last_number(self) -> int:
-        """The greatest number that a part bears; 0: there is none."""
+        """Return the highest snapshot number of any part, or 0 if there are no parts."""
         number = 0
         parts = pages_under(self._metastore, keys.SNAPSHOT_PARTS, page_keys=1000, keys_only=True)
         async for page in parts:
@@ -310,13 +329,14 @@ class Snapshot:
         return number
 
     async def _note(self, state: SnapshotState, revision: int, pending: _Pending) -> None:
-        """Remember that nothing happened meanwhile: changes that are not kept any more need not be
-        read then."""
+        """Save that there was nothing to copy up to the latest revision, so that its compaction
+        causes no gap.
+        """
         now = self._clock.monotonic()
         if pending.changes or now < self._noted_at + NOTE_SECONDS:
             return
         if pending.last == state.logged or pending.last == revision == state.logged + 1:
-            return  # nothing came, or only the last note
+            return  # no new revision, other than that of the last checkpoint
         self._noted_at = now
         noted = msgspec.structs.replace(state, logged=pending.last, logged_ms=pending.as_of_ms)
         await self._put_state(noted, revision)
@@ -324,7 +344,9 @@ class Snapshot:
     # -- changes --------------------------------------------------------------------------------
 
     async def _poll(self, state: SnapshotState, revision: int) -> None:
-        """Read the changes up to now, as far as a part holds them. Raises Compacted."""
+        """Read new changes into the pending buffer, up to the size of one part. Raises
+        Compacted.
+        """
         now = self._clock.monotonic()
         pending = self._pending
         if pending is None or pending.first != state.logged:
@@ -338,23 +360,23 @@ class Snapshot:
         asked_ms = self._clock.now_ms()
         present = (await self._metastore.range(Range(keys.MAP_CURRENT))).revision
         if present < pending.last:
-            raise Compacted(present)  # the metadata is another one, restored from earlier
+            raise Compacted(present)  # the metadata was restored from an earlier state
         if not pending.changes:
-            # What is found now came after the last look. At the first look that was long ago: it
-            # waited through a restart, and is written at once.
+            # These changes happened after the last poll. Those found by the first poll have waited
+            # through a restart, and are written immediately.
             pending.since = self._polled_at
         if present > pending.last:
             try:
                 await self._read_changes(pending, present)
             except Compacted:
-                # A store of one machine forgets all changes when it stops. If only the one is missing
-                # that said where the snapshot stands, there was nothing in it to copy.
+                # The embedded store drops its history when it stops. That is harmless if the only
+                # missing revision is the write of the snapshot state.
                 if revision != pending.last + 1:
                     raise
                 pending.last = revision
                 if present > revision:
                     await self._read_changes(pending, present)
-        if pending.last >= present:  # else there is more than a part holds, which is read at once
+        if pending.last >= present:  # else the buffer is full, and the next step polls again
             self._polled_at = now
             pending.as_of_ms = asked_ms
             if not pending.changes and state.is_restorable:
@@ -366,7 +388,8 @@ class Snapshot:
         )
         try:
             async for batch in batches:
-                # What a lease holds would never end in rebuilt metadata: there it is as good as deleted.
+                # Copy leased keys as deletions, because they would never expire in rebuilt
+                # metadata.
                 read = [
                     (event.kv.key, None if event.deleted or event.kv.lease else event.kv.value)
                     for event in batch.events
@@ -381,8 +404,11 @@ class Snapshot:
             await batches.aclose()  # type: ignore[attr-defined]
 
     async def _has_all_keys(self, state: SnapshotState, pending: _Pending) -> bool:
-        """Whether the pages had: else the snapshot must not take the place of better ones. Of many keys nobody
-        knows for minutes; changes are copied on meanwhile, before the metadata forgets them."""
+        """Return whether the key verification has passed, which shows that the pages missed no key.
+
+        Until then the snapshot must not replace older ones. Verification can take minutes, so it
+        runs in the background while changes are copied.
+        """
         if self._look is None or self._looked_for != state.chain:
             if self._look is not None:
                 self._look.cancel()
@@ -395,7 +421,7 @@ class Snapshot:
         try:
             self._look.result()
         except BaseException:
-            self._look = None  # the next piece of work looks again
+            self._look = None  # the next step verifies again
             raise
         return True
 
@@ -405,7 +431,7 @@ class Snapshot:
         if has_all_keys and not state.whole:
             return pending.last >= state.paged_revision
         waited = self._clock.monotonic() - pending.since
-        # The next look comes a pause later, and would be too late.
+        # Flush if waiting for the next poll would miss the deadline.
         return bool(pending.changes) and waited > self._log_seconds - self._poll_seconds
 
     async def _write_changes(
@@ -428,12 +454,14 @@ class Snapshot:
         if after.is_restorable:
             self._complete_ms, self._knows_completeness = pending.as_of_ms, True
         if whole and not state.whole:
-            log.info("snapshot %d of the metadata is whole: %d keys", state.number, state.keys)
+            log.info("metadata snapshot %d is complete: %d keys", state.number, state.keys)
 
     # -- pages ----------------------------------------------------------------------------------
 
     async def _write_page(self, state: SnapshotState, revision: int, *, ends: bool) -> None:
-        """It rests between reads while clients are served, unless this process ends."""
+        """Write the next part of the key scan, throttling between reads unless the process is
+        stopping.
+        """
         found: list[KeyChange] = []
         cursor, size_bytes, more = state.cursor or _FIRST_KEY, 0, True
         read_at = state.logged
@@ -470,12 +498,14 @@ class Snapshot:
         last_revision: int,
         after: SnapshotState,
     ) -> None:
-        """One part, and where the snapshot stands with it, in one transaction. Raises ObjectsError,
-        OutcomeUnknown and _Overtaken."""
+        """Store one part, and commit it together with the new snapshot state.
+
+        Raises ObjectsError, OutcomeUnknown and _Overtaken.
+        """
         data = encode_changes(changes)
         origin = self._origin
         if origin is None:
-            raise _Overtaken("the metadata does not say whose it is")
+            raise _Overtaken("the metadata has no cluster record")
         after = msgspec.structs.replace(
             after,
             parts=state.parts + 1,
@@ -518,31 +548,31 @@ class Snapshot:
         self.parts_written += 1
 
     async def _explain(self, compares: Sequence[Compare]) -> None:
-        """Raise why a part was refused."""
+        """Raise the error that explains which compare of a part's commit failed."""
         found = await self._metastore.get_many([compare.key for compare in compares])
         for compare, kv in zip(compares, found, strict=True):
             if not matches(compare, kv):
                 if compare.key == keys.SNAPSHOT:
                     break
                 raise CommitPreconditionFailed(compare.key)
-        raise _Overtaken("another keeper goes on with it")
+        raise _Overtaken("another keeper has taken over the snapshot")
 
     async def _prune(self, state: SnapshotState) -> bool:
-        """Queue the parts of snapshots that are not kept any more as garbage, a few at a time."""
+        """Queue a batch of parts of expired snapshots as garbage. Return whether there were any."""
         end = keys.snapshot_parts(oldest_number_to_keep(state))
         page = await self._metastore.range(Range(keys.SNAPSHOT_PARTS, end, limit=PRUNED_AT_ONCE))
         if not page.kvs:
             return False
         (rebuilt,) = await self._metastore.get_many([keys.REBUILT])
         if rebuilt is not None:
-            return False  # nothing of what was before goes until an operator confirms
+            return False  # keep old snapshots until an operator confirms the rebuild
         writes: list[Operation] = []
         for kv in page.kvs:
             writes.append(DeleteRange(kv.key))
             try:
                 ref = decode(SnapshotPart, kv.value).data
             except RecordError:
-                continue  # no record names its blob any more: the sweep finds it
+                continue  # no record refers to the blob any more, so the sweep finds it
             entry = GarbageRecord(
                 commit_id=b"", queued_ms=self._clock.now_ms(), blobs=(ref,), claimed=True
             )

@@ -1,4 +1,4 @@
-"""What the part tables of long objects name. Each is read once, until they are forgotten."""
+"""A cache of the blobs that are listed in the part tables of large multipart objects."""
 
 from array import array
 from bisect import bisect_left
@@ -12,18 +12,17 @@ _START_SIZE_BYTES = 8
 
 
 class PartTables:
-    """Of a blob's name, which is random, only the start is kept: an object may have 10,000 parts."""
+    """Caches the blob ids in part tables.
+
+    Only a prefix of each random id is kept, because an object may have 10,000 parts.
+    """
 
     def __init__(self, objects: Objects) -> None:
         self._objects = objects
         self._starts: dict[bytes, array[int] | None] = {}
 
-    def forget(self) -> None:
-        """Read them anew when they are asked for."""
-        self._starts.clear()
-
     async def names(self, table: BlobRef, blob: bytes) -> bool:
-        """Whether the table names the blob. One that cannot be read may name any."""
+        """Return whether the part table lists the blob. An unreadable table may list any blob."""
         if table.blob not in self._starts:
             self._starts[table.blob] = await self._read(table)
         starts = self._starts[table.blob]

@@ -12,7 +12,7 @@ Count = UsageRecord | GarbageCountRecord
 
 
 class Publication(NamedTuple):
-    """A count for that key, where that was `found`."""
+    """A count to publish at `key`, replacing the entry `found` that was read there."""
 
     key: bytes
     found: KeyValue | None
@@ -20,7 +20,9 @@ class Publication(NamedTuple):
 
 
 async def publish(metastore: Metastore, publications: Iterable[Publication]) -> bool:
-    """All or none. False when something else is there by now. Raises MetastoreUnavailable."""
+    """Publish all counts atomically. Return False if any key has changed. Raises
+    MetastoreUnavailable.
+    """
     compares, puts = [], []
     for key, found, counted in publications:
         assert counted_to(type(counted), found) <= counted.revision
@@ -30,8 +32,11 @@ async def publish(metastore: Metastore, publications: Iterable[Publication]) -> 
 
 
 def counted_to(kind: type[Count], found: KeyValue | None) -> int:
-    """The revision up to which changes are in what was published; 0 for what cannot be of this
-    history of revisions (metadata that was rebuilt or moved counts its own), or cannot be read."""
+    """Return the revision up to which a published count is current.
+
+    Return 0 if the count is missing, damaged, or from before a rebuild or migration, which restart
+    revisions.
+    """
     if found is None:
         return 0
     try:

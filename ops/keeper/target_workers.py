@@ -9,11 +9,11 @@ from placement.errors import PlacementError
 from placement.runtime.clock import Clock
 
 PAUSE_SECONDS: Final = (1.0, 60.0)
-"""After the first round that failed, and at most."""
+"""The initial and the maximum back-off after a failed round."""
 LOOK_SECONDS: Final = 1.0
-"""How long the slowest are waited for before the others are looked after again."""
+"""How long `wait` blocks on running rounds before the job can start others."""
 ASIDE_MAX: Final = 64
-"""Rounds that go on beside later ones of their targets."""
+"""The most slow rounds that may continue alongside later rounds of their targets."""
 
 
 @dataclass(slots=True)
@@ -23,7 +23,9 @@ class _Pause:
 
 
 class TargetWorkers:
-    """Those of one duty, by the name of who takes."""
+    """Runs a background job's delivery rounds, one task per target name, with back-off after
+    failures.
+    """
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -32,26 +34,30 @@ class TargetWorkers:
         self._aside: list[tuple[str, asyncio.Task[bool]]] = []
 
     def may_begin(self, name: str) -> bool:
-        """Whether none is under way there, and no pause."""
+        """Return whether the target has no running round and is not backing off."""
         pause = self._pauses.get(name)
         is_pausing = pause is not None and self._clock.monotonic() < pause.until
         return name not in self._tasks and not is_pausing
 
     def begin(self, name: str, work: Coroutine[Any, Any, bool]) -> None:
-        """`work` tells whether it left more to be done at once."""
+        """Start a round for the target. `work` returns whether more is ready immediately."""
         self._tasks[name] = asyncio.create_task(work)
 
     def step_aside(self, name: str) -> bool:
-        """What is under way there takes long: it goes on, and another may begin. False: not now, since there
-        are too many such."""
+        """Let the target's slow round continue in the background, so that another round can start.
+
+        Return False if it has no round, or too many rounds are already detached.
+        """
         if name not in self._tasks or len(self._aside) >= ASIDE_MAX:
             return False
         self._aside.append((name, self._tasks.pop(name)))
         return True
 
     async def wait(self) -> bool:
-        """Until one has ended, or a moment; whether there is more to do at once, or something is under
-        way that others wait for. Raises what a round failed with."""
+        """Wait briefly for a round to end. Return whether a round is running or more work is ready.
+
+        Raises the error of a failed round.
+        """
         try:
             if self._tasks:
                 await asyncio.wait(
@@ -65,7 +71,7 @@ class TargetWorkers:
         return self._ended() or bool(self._tasks)
 
     async def close(self) -> None:
-        """Break off what is under way: whoever comes next does it again."""
+        """Cancel all rounds and wait for them to end. The next leader repeats their work."""
         tasks = (*self._tasks.values(), *(each for _, each in self._aside))
         self._tasks.clear()
         self._aside.clear()
@@ -74,12 +80,14 @@ class TargetWorkers:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     def went_well(self, name: str) -> None:
-        """The next pause there is short again."""
+        """Reset the target's back-off after a successful round."""
         self._pauses.pop(name, None)
 
     def pause(self, name: str, *, progressed: bool) -> bool:
-        """A round failed there; whether it is the first one to. It `progressed` when something got
-        through all the same."""
+        """Back off after a failed round, and return whether this is the first consecutive failure.
+
+        If the round `progressed`, the delay restarts at its minimum.
+        """
         first, longest = PAUSE_SECONDS
         before = self._pauses.get(name)
         seconds = first if before is None or progressed else min(2 * before.seconds, longest)
@@ -94,11 +102,16 @@ class TargetWorkers:
         self._aside = [(name, each) for name, each in self._aside if not each.done()]
         failures: list[BaseException] = []
         for name, each in ended:
-            failure = RuntimeError("broken off") if each.cancelled() else each.exception()
+            failure = (
+                RuntimeError("a delivery round was canceled")
+                if each.cancelled()
+                else each.exception()
+            )
             if failure is None:
                 continue
             failures.append(failure)
-            if not isinstance(failure, PlacementError):  # else it fares as the others do
+            # a placement error is not specific to this target
+            if not isinstance(failure, PlacementError):
                 self.pause(name, progressed=False)
         if failures:
             raise failures[0]

@@ -1,8 +1,8 @@
-"""Counts what buckets hold, for quotas and metrics.
+"""Counts the objects and bytes in buckets, for quotas and metrics.
 
-Such buckets are read once, then kept up by following every change of objects, versions, uploads and
-parts; what is counted is published once in `PUBLISH_SECONDS` where something changed. While no bucket
-needs it, nothing is read and nothing followed.
+Each counted bucket is scanned once, and then kept current by watching all changes of objects,
+versions, uploads and parts. Changed counts are published every `PUBLISH_SECONDS`. While no bucket
+needs counting, nothing is scanned or watched.
 """
 
 import asyncio
@@ -31,7 +31,7 @@ from placement.runtime.supervised_tasks import cancel_and_wait
 
 PUBLISH_SECONDS = 0.5
 IDLE_SECONDS_MAX = 30.0
-"""Who has not worked for so long does not lead: the changes are not followed any longer."""
+"""If the job has not run for this long, this keeper has lost leadership and stops watching."""
 _FOLLOWED = (keys.OBJECTS, prefix_end(keys.VERSIONS))
 _BUCKETS_A_TXN = 50
 _PAGE_RECORDS = 500
@@ -41,7 +41,7 @@ log = logging.getLogger("ostraka.keeper.accounting")
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """A bucket to count."""
+    """The name and owner of a bucket that needs counting."""
 
     name: str
     owner: str
@@ -49,7 +49,9 @@ class Wanted:
 
 @dataclass(slots=True)
 class AccountingProgress:
-    """`buckets` are counted, of which `reading` are being read; `recounts` since the process began."""
+    """The numbers of buckets counted, of buckets still being scanned, and of recounts since the
+    start.
+    """
 
     buckets: int = 0
     reading: int = 0
@@ -57,7 +59,7 @@ class AccountingProgress:
 
 
 class BucketAccounting:
-    """The duty: one page of one bucket a call, and what is due to be published."""
+    """The background job that counts bucket usage and publishes it."""
 
     def __init__(self, metadata: Metadata, clock: Clock, randomness: Randomness) -> None:
         self._metadata = metadata
@@ -87,14 +89,16 @@ class BucketAccounting:
         self._buckets_changed = True
 
     async def close(self) -> None:
-        """Stop following."""
+        """Stop all watches."""
         await self._stop()
         if self._watches_buckets:
             await self._watcher.close()
             self._watches_buckets = False
 
     async def work(self) -> bool:
-        """One piece; whether a bucket is still to be read."""
+        """Scan one page and publish the counts that are due. Return whether there is more to
+        scan.
+        """
         self._worked_at = self._clock.monotonic()
         quotas = self._metadata.quotas
         if not quotas.mirror.is_loaded:
@@ -113,11 +117,14 @@ class BucketAccounting:
             await self._publish()
         return more
 
-    # Which buckets
+    # Bucket selection
 
     async def _choose(self) -> None:
-        """Which buckets are to be counted; read again only when quotas, settings or buckets changed, or when
-        something is told of others: of one that has ended."""
+        """Update the set of counted buckets.
+
+        Buckets are read only if quotas, settings or buckets changed, or if usage is published for
+        an uncounted bucket.
+        """
         quotas = self._metadata.quotas
         known = (dict(quotas.buckets), frozenset(quotas.accounts), quotas.settings)
         wants_any = quotas.active or quotas.settings.bucket_metrics > 0
@@ -180,14 +187,14 @@ class BucketAccounting:
             step = which[start : start + _BUCKETS_A_TXN]
             await self._metastore.txn(Txn((), tuple(DeleteRange(key) for key in step)))
 
-    # Following
+    # Watching changes
 
     async def _begin(self) -> None:
-        """Follow the changes anew, and read every bucket again: some may have been missed."""
+        """Restart the watch and recount every bucket, because changes may have been missed."""
         await self._stop()
         if self._revision:
             self.progress.recounts += len(self._counts)
-            self._revision = 0  # an older store may have taken the place of this one
+            self._revision = 0  # the store may have been replaced by an older one
         for bucket_id in list(self._counts):
             self._recount(bucket_id)
         self._following = asyncio.create_task(self._follow(), name="accounting")
@@ -209,10 +216,10 @@ class BucketAccounting:
             async for batch in self._metastore.watch(start, end, previous=True):
                 self._take(batch)
                 if self._clock.monotonic() - self._worked_at > IDLE_SECONDS_MAX:
-                    log.info("somebody else counts now")
+                    log.info("bucket accounting stops: another keeper is the leader")
                     break
         except PlacementError as error:
-            log.info("the watch of changes ended: %s", error)
+            log.info("the watch for bucket accounting ended: %s", error)
         finally:
             self._stands = False
 
@@ -224,7 +231,7 @@ class BucketAccounting:
             try:
                 count.take(event)
             except NotCountable:
-                log.warning("bucket %s is counted anew", count.name)
+                log.warning("recounting bucket %s", count.name)
                 self.progress.recounts += 1
                 self._recount(count.bucket_id)
         self._revision = max(self._revision, batch.revision)
@@ -258,7 +265,7 @@ class BucketAccounting:
         try:
             count.read(page)
         except NotCountable:
-            log.warning("bucket %s is counted anew", count.name)
+            log.warning("recounting bucket %s", count.name)
             if self._counts.get(count.bucket_id) is count:
                 self._recount(count.bucket_id)
         return True

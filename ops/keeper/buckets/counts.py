@@ -1,9 +1,8 @@
-"""Counts a bucket's objects and bytes: one scan, then every change.
+"""Counts a bucket's objects and bytes with one scan and then a stream of changes. No I/O.
 
-No I/O here. Pages are read at the present while changes come in, each page at a revision of its own:
-a change of a key counts if that key was read already, at an earlier revision. What is read later
-shows the change by itself. Changes that come while a page is under way wait for it: only then is it
-known at which revision it was read.
+Each page is read at its own revision while changes arrive. A change is counted only if its key was
+already scanned at an earlier revision, because a later page includes the change. Changes that
+arrive while a page is being read are held until the page's revision is known.
 """
 
 import logging
@@ -32,10 +31,10 @@ log = logging.getLogger("ostraka.keeper.accounting")
 
 
 class Coverage:
-    """How far a range of keys has been read, and at which revisions."""
+    """Tracks which part of a key range has been scanned, and at which revisions."""
 
     def __init__(self, prefix: bytes, *, read_at: int = 0) -> None:
-        """With `read_at`, the range is known to be empty at that revision."""
+        """A nonzero `read_at` is a revision at which the range is known to be empty."""
         self.start = prefix
         self.end = prefix_end(prefix)
         self.is_done = read_at > 0
@@ -43,26 +42,30 @@ class Coverage:
         self._revisions = [read_at] if read_at else []
 
     def read(self, page: RangeResult) -> None:
-        """A page from `start` on was read; go on after it."""
+        """Record that the page at `start` was scanned, and advance `start` past it."""
         self.is_done = not page.more
         self.start = page.kvs[-1].key + b"\x00" if page.more else self.end
         self._ends.append(self.start)
         self._revisions.append(page.revision)
 
     def takes(self, key: bytes, revision: int) -> bool:
-        """Whether that change is not yet in what was read, and will not be."""
+        """Return whether a change must be counted, because its key was scanned at an earlier
+        revision.
+        """
         place = bisect_left(self._ends, key + b"\x00")
         return place < len(self._ends) and revision > self._revisions[place]
 
     def settle(self, revision: int) -> None:
-        """Changes up to that revision have come: all that is done is known at one revision."""
+        """Merge the pages of a finished scan, given that all changes up to `revision` have
+        arrived.
+        """
         if self.is_done and len(self._ends) > 1 and max(self._revisions) <= revision:
             self._ends, self._revisions = [self.end], [revision]
 
 
 @dataclass(slots=True)
 class _Upload:
-    """An unfinished upload: what its parts hold."""
+    """The part count and size of an unfinished upload."""
 
     coverage: Coverage
     parts: int = 0
@@ -70,13 +73,16 @@ class _Upload:
 
 
 class NotCountable(Exception):
-    """A change came without what was there before: the bucket is to be counted anew."""
+    """A change arrived without the key's previous value, so the bucket must be recounted."""
 
 
 @dataclass(slots=True)
 class BucketCount:
-    """One bucket. `index` says of every upload which bucket counts it; `is_changed`: something came
-    since `usage` was last taken."""
+    """The running usage count of one bucket.
+
+    `index` is shared by all buckets, and maps upload ids to their bucket's count. `is_changed` is
+    true if a change arrived since the last call of `usage`.
+    """
 
     bucket_id: bytes
     name: str
@@ -97,15 +103,15 @@ class BucketCount:
         for family in (keys.OBJECTS, keys.VERSIONS, keys.UPLOADS):
             self._families[family] = Coverage(family + self.bucket_id)
 
-    # Reading once
+    # The initial scan
 
     @property
     def is_whole(self) -> bool:
-        """Whether everything was read."""
+        """Whether the initial scan is complete."""
         return all(coverage.is_done for coverage in self._coverages())
 
     def begin(self) -> Range | None:
-        """What is to be read next, for `read` or `abandon`; None when everything was."""
+        """Return the next range to scan, or None at the end. Follow it with `read` or `abandon`."""
         assert self._reading is None
         coverage = next((one for one in self._coverages() if not one.is_done), None)
         if coverage is None:
@@ -114,7 +120,7 @@ class BucketCount:
         return Range(coverage.start, coverage.end, limit=PAGE_RECORDS)
 
     def abandon(self) -> None:
-        """It could not be read: it will be asked for again."""
+        """End the current page read, and apply the changes that were held during it."""
         self._reading = None
         held, self._held = self._held, []
         for event in held:
@@ -126,7 +132,7 @@ class BucketCount:
             yield upload.coverage
 
     def read(self, page: RangeResult) -> None:
-        """Take in the page that was begun, then the changes that waited. Raises NotCountable."""
+        """Count the page that `begin` requested, then the held changes. Raises NotCountable."""
         coverage = self._reading
         assert coverage is not None
         values = [kv.value for kv in page.kvs]
@@ -149,13 +155,14 @@ class BucketCount:
     # Following changes
 
     def take(self, event: Event) -> None:
-        """A change of a record of this bucket, or of a part of one of its uploads. Raises
-        NotCountable."""
+        """Count a change to a record of this bucket or to a part of its uploads. Raises
+        NotCountable.
+        """
         key, revision = event.kv.key, event.kv.mod_revision
         self.is_changed = True
         if self._reading is not None:
             if key.startswith(keys.UPLOADS):
-                self.index[key[-16:]] = self  # its parts may come before it is taken
+                self.index[key[-16:]] = self  # its parts may arrive while this event is held
             self._held.append(event)
             return
         if key.startswith(keys.PARTS):
@@ -197,7 +204,7 @@ class BucketCount:
     def _decoded(
         self, decode_all: Callable[[Sequence[bytes]], list[R]], values: Sequence[bytes]
     ) -> list[R]:
-        """What can be read of these; damaged records are passed over."""
+        """Decode the values, skipping damaged records."""
         try:
             return decode_all(values)
         except RecordError:
@@ -227,7 +234,7 @@ class BucketCount:
             self.uploads.pop(upload_id, None)
             self.index.pop(upload_id, None)
         elif upload_id not in self.uploads:
-            # No part was there before its upload.
+            # A new upload has no parts yet.
             self._add_upload(upload_id, read_at=event.kv.mod_revision)
 
     def _add_upload(self, upload_id: bytes, *, read_at: int) -> None:
@@ -235,19 +242,19 @@ class BucketCount:
         self.index[upload_id] = self
 
     def forget(self) -> None:
-        """It is not counted any more."""
+        """Remove this bucket's uploads from the shared index."""
         for upload_id in [each for each, count in self.index.items() if count is self]:
             del self.index[upload_id]
 
     def settle(self, revision: int) -> None:
-        """Every change up to that revision was told."""
+        """Record that all changes up to `revision` have arrived."""
         if self._reading is not None:
             return
         for coverage in self._coverages():
             coverage.settle(revision)
 
     def usage(self, revision: int, now_ms: int) -> UsageRecord:
-        """What there is, with all changes up to that revision."""
+        """Return the bucket's usage as of `revision`, and clear `is_changed`."""
         self.is_changed = False
         return UsageRecord(
             bucket=self.name,
@@ -264,7 +271,7 @@ class BucketCount:
 
 
 def _steps(event: Event) -> Iterator[tuple[KeyValue, int]]:
-    """What a change takes away, and what it adds."""
+    """Yield a change's previous value with sign -1 and its new value with sign +1."""
     if event.previous is not None:
         yield event.previous, -1
     elif event.deleted or event.kv.version > 1:

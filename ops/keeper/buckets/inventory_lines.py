@@ -27,13 +27,17 @@ _ENCRYPTION: Final = {
     EncryptionKind.SSE_KMS.value: "SSE-KMS",
     EncryptionKind.SSE_C.value: "SSE-C",
 }
-"""Encryption at rest that nobody asked for is not told, as in answers to requests."""
+"""The reported encryption types. As in S3 responses, the store's own encryption at rest is not
+reported.
+"""
 _ACL_VERSION: Final = "2022-11-10"
 
 
 class Listed(NamedTuple):
-    """An object, and whose bucket's rules of lifecycle it is under. `owner` is a canonical id;
-    `canonical_ids` are those of accounts."""
+    """An object version with the context needed for its line in an inventory report.
+
+    `owner` is a canonical id. `canonical_ids` maps account ids to canonical ids.
+    """
 
     key: str
     record: ObjectRecord
@@ -117,11 +121,11 @@ _OF_OBJECTS: Final[Mapping[str, Callable[[Listed], str]]] = {
     "ObjectAccessControlList": _access,
     "LifecycleExpirationDate": _expiration,
 }
-"""What delete markers have not."""
+"""The columns that are empty for delete markers."""
 
 
 class Lines:
-    """Writes the lines of one report."""
+    """Formats the CSV lines of one S3 Inventory report."""
 
     def __init__(self, source: str, rule: InventoryRule, lifecycle: LifecycleRules) -> None:
         self._source = source
@@ -129,7 +133,7 @@ class Lines:
         self._columns = columns_of(rule)[1:]
 
     def of(self, entries: Sequence[ObjectEntry], canonical_ids: Mapping[str, str]) -> bytes:
-        """Records of one family, current or not. The ids are by account."""
+        """Return the CSV lines for `entries`. `canonical_ids` maps account ids to canonical ids."""
         return "".join(
             self._line(
                 Listed(

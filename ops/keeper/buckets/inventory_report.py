@@ -1,8 +1,8 @@
 """Writes an S3 Inventory report: gzipped CSV files and their manifest.
 
-The records are read as they were at one instant, unless so much changes meanwhile that the metadata
-forgets it: then the rest is newer. With each file it is noted how far the report is, so that another keeper
-goes on from there. Memory: one file, and a page.
+Records are read at one revision. If that revision is compacted during the report, the rest is read
+at a newer one. Progress is saved after each file, so that another keeper can resume. Memory use is
+one file and one page.
 """
 
 import hashlib
@@ -34,7 +34,7 @@ from placement.errors import Compacted
 from placement.metastore.interface import KeyValue, Put, Range, Txn, prefix_end, unchanged
 
 FILE_SIZE_BYTES: Final = 8 << 20
-"""Of a compressed file, at least, but of the last one."""
+"""The minimum compressed size of each report file except the last."""
 PAGE_RECORDS: Final = 500
 _GZIP: Final = 16 + zlib.MAX_WBITS
 _OF_ACCOUNTS: Final = frozenset({"ObjectOwner", "ObjectAccessControlList"})
@@ -44,11 +44,11 @@ log = logging.getLogger("ostraka.keeper.inventories")
 
 
 class Overtaken(Exception):
-    """Another keeper goes on with the report."""
+    """Another keeper has taken over the report."""
 
 
 class _File:
-    """A gzipped file in the making."""
+    """A gzip file that is being built in memory."""
 
     def __init__(self) -> None:
         self._compressor = zlib.compressobj(wbits=_GZIP)
@@ -70,7 +70,9 @@ class _File:
 
 
 class Report:
-    """One report under way. `record` says how far it is, as noted at `revision` (0: not yet)."""
+    """Writes one S3 Inventory report. `record` is its progress, stored at `revision` (0 if
+    unsaved).
+    """
 
     def __init__(
         self,
@@ -90,8 +92,10 @@ class Report:
         self._prefix = reports_prefix(rule, source.name)
 
     async def write(self) -> AsyncIterator[int]:
-        """Page by page, each with how many records it told. Raises Overtaken, and what a PUT is refused
-        with."""
+        """Write the report, yielding the number of records in each page.
+
+        Raises Overtaken, and any error that a PUT can fail with.
+        """
         lines = Lines(self._source.name, self._rule, self._source.lifecycle)
         file, last = _File(), b""
         async for page in self._pages(self._record.after):
@@ -107,7 +111,9 @@ class Report:
         await self._note(ReportRecord(started_ms=self._record.started_ms, is_done=True))
 
     async def _pages(self, after: bytes) -> AsyncIterator[list[ObjectEntry]]:
-        """Current objects, and where all versions are asked for, markers and what is not current."""
+        """Yield pages of current objects and, if the rule asks for them, delete markers and old
+        versions.
+        """
         told = keys.escape((self._rule.filter or "").encode())
         objects = keys.objects_of(self._source.bucket_id) + told
         families = [objects]
@@ -135,7 +141,9 @@ class Report:
                 start = found.kvs[-1].key + b"\x00"
 
     async def _canonical_ids(self, page: list[ObjectEntry]) -> dict[str, str]:
-        """Those of owners and grantees by account, where the report tells them."""
+        """Return the canonical ids of owners and grantees by account id, if the report needs
+        them.
+        """
         if _OF_ACCOUNTS.isdisjoint(self._rule.fields):
             return {}
         accounts = {entry.record.owner for entry in page}
@@ -148,7 +156,9 @@ class Report:
         return found
 
     async def _store(self, file: _File, last: bytes) -> None:
-        """A file whose last line tells the record of that key."""
+        """Store a finished report file and save the progress. `last` is the key of its last
+        record.
+        """
         data = file.finish()
         name = UUID(bytes=self._context.randomness.token(16), version=4)
         key = f"{self._prefix}/data/{name}.csv.gz"
@@ -158,7 +168,9 @@ class Report:
         await self._note(msgspec.structs.replace(self._record, files=files, after=last))
 
     async def _publish(self) -> None:
-        """The manifest comes last but for its checksum: who sees it finds all that it names."""
+        """Write the manifest. It follows the files that it lists, and only its checksum comes
+        later.
+        """
         rule, files, at_ms = self._rule, self._record.files, self._record.started_ms
         manifest = {
             "sourceBucket": self._source.name,
@@ -205,7 +217,7 @@ def _readable(kv: KeyValue) -> ObjectEntry | None:
     try:
         return object_entry(kv.key, kv)
     except RecordError as error:
-        log.warning("%r is left out of an inventory: %s", kv.key, error)
+        log.warning("%r is omitted from an inventory report: %s", kv.key, error)
         return None
 
 

@@ -1,4 +1,4 @@
-"""Schedules the S3 Inventory reports that buckets ask for."""
+"""Schedules the S3 Inventory reports that are configured on buckets."""
 
 import logging
 from collections.abc import AsyncIterator
@@ -32,7 +32,7 @@ log = logging.getLogger("ostraka.keeper.inventories")
 
 
 class InventoryReports:
-    """The duty: a page a call."""
+    """The background job that writes S3 Inventory reports, one page per call."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -41,10 +41,10 @@ class InventoryReports:
         self._steps: AsyncIterator[None] | None = None
         self.every_seconds = min(_EVERY_SECONDS_MAX, self._day_ms / 1000 / 5)
         self.listed = 0
-        """Records in reports, since the process began."""
+        """The number of records written to reports since the process started."""
 
     async def work(self) -> bool:
-        """One page; whether the pass goes on."""
+        """Process one page, and return whether the pass continues."""
         steps, self._steps = self._steps or self._pass(), None
         async for _ in steps:
             self._steps = steps
@@ -69,30 +69,32 @@ class InventoryReports:
                 except Overtaken:
                     return
                 except _REFUSALS as error:
-                    words = "the inventory %s of bucket %s is not written: %s"
+                    words = "inventory report %s of bucket %s was not written: %s"
                     log.warning(words, rule.id, entry.name, error)
-        for kv in known.values():  # of configurations and buckets that are gone
+        for kv in known.values():  # progress records of deleted configurations and buckets
             compares = (unchanged(kv.key, kv.mod_revision),)
             await self._metastore.txn(Txn(compares, (DeleteRange(kv.key),)))
 
     async def _bucket(self, kv: KeyValue) -> BucketEntry | None:
-        """A bucket that has configurations."""
+        """Return the bucket if it has inventory configurations, or None."""
         name = kv.key[len(keys.BUCKETS) :].decode()
         try:
             if decode(BucketRecord, kv.value).inventories:
                 return await self._context.metadata.buckets.read_unchecked(name)
         except (MetadataError, RecordError) as error:
-            log.warning("bucket %s is left out of inventories: %s", name, error)
+            log.warning("bucket %s is skipped for inventory reports: %s", name, error)
         return None
 
     async def _report(
         self, source: BucketEntry, rule: InventoryRule, last: KeyValue | None
     ) -> AsyncIterator[None]:
-        """A new report if one is due, or the rest of one that was begun for the same."""
+        """Write a report if one is due, resuming an unfinished report with the same rule and
+        target.
+        """
         now_ms = self._context.metadata.now_ms()
         before = _noted(last)
         if before is not None and before.is_done:
-            is_ahead = before.started_ms > now_ms + self._day_ms  # by a clock that was
+            is_ahead = before.started_ms > now_ms + self._day_ms  # the clock was wrong
             if now_ms < due_ms(rule, before.started_ms, self._day_ms) and not is_ahead:
                 return
             before = None
@@ -107,7 +109,9 @@ class InventoryReports:
             yield
 
     async def _target(self, source: BucketEntry, rule: InventoryRule) -> BucketEntry:
-        """Raises NoSuchBucket, also when it has another owner by now."""
+        """Return the rule's destination bucket. Raises NoSuchBucket, also if it has another
+        owner.
+        """
         target = await self._context.metadata.buckets.read_unchecked(rule.bucket)
         if target.record.owner != source.record.owner:
             raise NoSuchBucket(rule.bucket)
@@ -115,7 +119,9 @@ class InventoryReports:
 
 
 def _noted(last: KeyValue | None) -> ReportRecord | None:
-    """How far the last report is; None also when nobody can read that: then another one is begun."""
+    """Decode a report's progress. Return None if it is missing or damaged, which starts a new
+    report.
+    """
     if last is None:
         return None
     try:

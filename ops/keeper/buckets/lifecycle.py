@@ -1,11 +1,12 @@
 """Applies lifecycle rules: expires versions, aborts uploads and changes storage classes.
 
-Every transaction compares the record that was judged and the bucket as it was read, so nothing that
-was written since, and nothing after the rules changed, is ended or moved; locked versions stay, but may be moved.
-A move leaves everything of an object as it is but where its bytes lie. A pass goes page by page. It is noted
-how far it is, so that it goes on there after an outage, or by another keeper: the last buckets have their turn
-however often that happens. A record that cannot be read or ended now is passed over and counted; like one that
-cannot be moved now it is looked at again in the next pass.
+Every transaction compares the evaluated record and the bucket, so it has no effect if the object or
+the rules have changed since. Locked versions never expire, but may be transitioned. A transition
+changes only the storage class and where the bytes are stored.
+
+A pass runs page by page and saves its position, so that it resumes after an outage or on another
+keeper and always reaches the last buckets. A record that cannot be read, expired or transitioned is
+counted, and evaluated again in the next pass.
 """
 
 import logging
@@ -67,14 +68,16 @@ DAY_SECONDS = 24 * 60 * 60
 EXPIRATION = EventCause("LifecycleExpiration", SERVICE, SERVICE)
 TRANSITION = EventCause(event_queue.TRANSITION, SERVICE, SERVICE)
 NOTE_SECONDS = 10.0
-"""How often it is noted how far a pass is: what an outage does again."""
+"""How often a pass saves its position, which bounds the work that is repeated after an outage."""
 _EVERY_SECONDS_MAX = 3600.0
 
 log = logging.getLogger("ostraka.keeper.lifecycle")
 
 
 def day_seconds() -> float:
-    """How long a day of lifecycle rules lasts: a day, or what the environment says for tests."""
+    """Return the length of a day for lifecycle rules, which tests shorten through the
+    environment.
+    """
     try:
         said = float(os.environ.get(LIFECYCLE_DAY_SECONDS, DAY_SECONDS))
     except ValueError:
@@ -84,8 +87,11 @@ def day_seconds() -> float:
 
 @dataclass(slots=True)
 class LifecycleProgress:
-    """Since the process began; `skipped` changed meanwhile, or could not be ended, and are judged
-    again; `unreadable` were passed over."""
+    """Counters of lifecycle actions since the process started.
+
+    `skipped` counts actions that failed or lost a race and will be retried. `unreadable` counts
+    damaged records.
+    """
 
     passes: int = 0
     expired: int = 0
@@ -100,20 +106,20 @@ class LifecycleProgress:
 
     @property
     def acted_on(self) -> int:
-        """Records that were ended or moved."""
+        """The number of records that were expired, aborted or transitioned."""
         ended = self.expired + self.noncurrent + self.markers + self.uploads
         return ended + self.transitioned + self.transitioned_noncurrent
 
 
 class LifecyclePlace(Record, frozen=True, kw_only=True):
-    """How far a pass is: in that bucket it goes on with the records from `start` on."""
+    """The saved position of a lifecycle pass: it resumes in `bucket` at the key `start`."""
 
     bucket: str
     start: bytes
 
 
 class _NoncurrentVersion(NamedTuple):
-    """One as the rules judge it: see `gateway.domain.lifecycle.is_noncurrent_expired`."""
+    """A noncurrent version with the inputs for `gateway.domain.lifecycle.noncurrent_ends`."""
 
     found: ObjectEntry
     succeeded_ms: int
@@ -121,7 +127,7 @@ class _NoncurrentVersion(NamedTuple):
 
 
 class _Page(NamedTuple):
-    """Records of one family, with the bucket and its rules as they were at that instant."""
+    """A page of records, with the bucket and its lifecycle rules at the same revision."""
 
     entry: BucketEntry
     rules: LifecycleRules
@@ -129,7 +135,7 @@ class _Page(NamedTuple):
 
 
 class Lifecycle:
-    """The duty: a page a call."""
+    """The background job that applies lifecycle rules, one page per call."""
 
     def __init__(self, metadata: Metadata, clock: Clock, recoding: SchemeChange) -> None:
         self._metadata = metadata
@@ -138,13 +144,13 @@ class Lifecycle:
         self._day_ms = int(day_seconds() * 1000)
         self._steps: AsyncIterator[None] | None = None
         self._begun_in = b""
-        """Where the pass was when it was interrupted, until it is there again."""
+        """The key at which an interrupted pass resumes. Cleared once the pass reaches it."""
         self._is_noted, self._noted_at = False, 0.0
         self.every_seconds = min(_EVERY_SECONDS_MAX, self._day_ms / 1000 / 5)
         self.progress = LifecycleProgress()
 
     async def work(self) -> bool:
-        """One page; whether the pass goes on."""
+        """Process one page, and return whether the pass continues."""
         steps, self._steps = self._steps or self._pass(), None
         async for _ in steps:
             self._steps = steps
@@ -167,8 +173,8 @@ class Lifecycle:
                 except MetastoreUnavailable:
                     raise
                 except Exception:
-                    # A bug: the next pass would go on there, and never come further.
-                    log.exception("lifecycle rules of %s", kv.key)
+                    # A bug. Skip the bucket, or every pass would resume here and fail again.
+                    log.exception("applying the lifecycle rules of %s failed", kv.key)
             if not page.more:
                 break
             start = page.kvs[-1].key + b"\x00"
@@ -177,7 +183,7 @@ class Lifecycle:
             await self._metadata.metastore.txn(Txn((), (DeleteRange(keys.LIFECYCLE),)))
 
     async def _go_on(self) -> bytes:
-        """The key of the bucket to begin with: the first, unless a pass was interrupted."""
+        """Load the saved position, and return the key of the bucket at which the pass starts."""
         self._begun_in, self._noted_at = b"", self._clock.monotonic()
         (noted,) = await self._metadata.metastore.get_many([keys.LIFECYCLE])
         self._is_noted = noted is not None
@@ -186,7 +192,9 @@ class Lifecycle:
         try:
             place = decode(LifecyclePlace, noted.value)
         except RecordError as error:
-            log.warning("how far lifecycle rules were applied cannot be read: %s", error)
+            log.warning(
+                "the lifecycle position cannot be read, starting at the first bucket: %s", error
+            )
             return keys.BUCKETS
         self._begun_in = place.start
         return keys.bucket(place.bucket)
@@ -201,9 +209,11 @@ class Lifecycle:
         self._noted_at = now
 
     def _start_of(self, family: bytes) -> bytes | None:
-        """Where to begin with these records of a bucket; None when all are done."""
+        """Return the first key to process under the prefix `family`, or None if the pass is already
+        past it.
+        """
         begun = self._begun_in
-        if begun[2:10] != family[2:10]:  # of another bucket
+        if begun[2:10] != family[2:10]:  # the saved position is in another bucket
             return family
         if not begun.startswith(family):
             return None
@@ -230,7 +240,9 @@ class Lifecycle:
             yield
 
     async def _pages(self, entry: BucketEntry, family: bytes) -> AsyncIterator[_Page]:
-        """A family's records. Ends early when the bucket went or has no rules any more."""
+        """Yield pages of the records under `family`. Stop early if the bucket or its rules are
+        deleted.
+        """
         start, end = self._start_of(family), prefix_end(family)
         if start is None:
             return
@@ -250,11 +262,12 @@ class Lifecycle:
                 return
             last = found.kvs[-1].key
             place = start = last + b"\x00"
-            if last.startswith(keys.VERSIONS):  # each of a key is judged by those before it
+            # a version's expiry depends on the newer versions of its key
+            if last.startswith(keys.VERSIONS):
                 place = keys.versions_of(keys.object_of(last))
 
     def _read(self, kv: KeyValue) -> ObjectEntry | None:
-        """The record; None, and said so, when it cannot be read."""
+        """Decode an object record. If it is damaged, log and count that, and return None."""
         try:
             return object_entry(kv.key, kv)
         except RecordError as error:
@@ -266,7 +279,7 @@ class Lifecycle:
         log.error("%r: %s", kv.key, error)
 
     async def _end_current(self, page: _Page) -> list[ObjectEntry]:
-        """The objects that do not end."""
+        """Expire the current objects that are due, and return those that are not due."""
         staying: list[ObjectEntry] = []
         for kv in page.kvs:
             found = self._read(kv)
@@ -336,7 +349,7 @@ class Lifecycle:
                 yield
 
     async def _move(self, entry: BucketEntry, found: ObjectEntry, target: str) -> bool:
-        """To another class, its record swapped for one that differs in nothing else that is seen."""
+        """Transition an object to the storage class `target`, and return whether that succeeded."""
         record = found.record
         try:
             wanted = self._recoding.in_class(record, target, entry.record.scheme)
@@ -344,9 +357,9 @@ class Lifecycle:
             told = queue_event(entry, TRANSITION, found.record_key, wanted, self._clock.now_ms())
             moved = fits and await self._recoding.swap(found, wanted, (entry.unchanged,), told)
         except ClassNotMapped:
-            moved = False  # since the rule was made: it moves nothing until the class has a scheme
+            moved = False  # the class has lost its scheme since the rule was created
         except (ObjectsError, OutcomeUnknown) as error:
-            log.warning("%r is not moved to %s: %s", found.record_key, target, error)
+            log.warning("%r was not transitioned to %s: %s", found.record_key, target, error)
             moved = False
         if moved:
             self.progress.transitioned_bytes += record.size_bytes
@@ -355,7 +368,9 @@ class Lifecycle:
         return moved
 
     async def _mark(self, entry: BucketEntry, found: ObjectEntry) -> bool:
-        """A delete marker in front of the very object that was judged."""
+        """Put a delete marker on top of the object, unless it has changed. Return whether that
+        succeeded.
+        """
         commits, now_ms = self._metadata.commits.versions, self._clock.now_ms()
         _, slot = await commits.read_key_state(entry, found.record_key)
         if slot.object_revision != found.mod_revision:
@@ -369,7 +384,7 @@ class Lifecycle:
         return await self._run(Txn(compares, writes.operations(told)))
 
     async def _versions(self, entry: BucketEntry, family: bytes) -> AsyncIterator[None]:
-        """Versions of a key come newest first; each is succeeded by the one before it."""
+        """Expire and transition noncurrent versions. Those of a key are listed newest first."""
         key, succeeded_ms, newer = b"", 0, 0
         async for page in self._pages(entry, family):
             staying: list[_NoncurrentVersion] = []
@@ -380,7 +395,7 @@ class Lifecycle:
                     key, newer = object_key, 0
                     succeeded_ms = await self._current_since(object_key)
                 if found is None:
-                    newer += 1  # what is next was succeeded no later than this was
+                    newer += 1  # keep `succeeded_ms`, which is an upper bound for the next version
                     continue
                 waits = is_unreplicated(page.entry, found.record)
                 if not waits and self._is_over(page.rules, found, succeeded_ms, newer):
@@ -415,7 +430,9 @@ class Lifecycle:
         )
 
     async def _current_since(self, object_key: bytes) -> int:
-        """When the current version was made; now if it is just changing, so that nothing ends."""
+        """Return when the current version was created, or the current time if there is none, so
+        nothing expires.
+        """
         found = await self._metadata.metastore.get_many((object_key, keys.marker(object_key)))
         for kv in found:
             entry = None if kv is None else self._read(kv)
@@ -439,7 +456,8 @@ class Lifecycle:
             )
             if others.kvs:
                 continue
-            # The marker itself, not its id: in a suspended bucket a new object would have that too.
+            # Compare the marker's revision, not its id, which a new object in a suspended bucket
+            # would share.
             slot = versions.KeyState(keys.object_of(kv.key), 0, kv.mod_revision, found)
             writes = versions.promote(slot, None, reduced_width=False, now_ms=now_ms)
             told = self._announced(page.entry, EXPIRATION, found, DELETED)
@@ -482,5 +500,7 @@ class Lifecycle:
 
 
 def _made_ms(record: ObjectRecord) -> int:
-    """When a version took its place: an upload and a renamed object are dated earlier than that."""
+    """Return when a version became current. For uploads and renames, that is later than
+    `modified_ms`.
+    """
     return max(record.modified_ms, record.order // 1_000_000)

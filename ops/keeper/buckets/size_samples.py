@@ -1,4 +1,4 @@
-"""Notes from time to time how full the drives and the counted buckets are (`ops.history.sizes`)."""
+"""Periodically records the used space of drives and counted buckets (`ops.history.sizes`)."""
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
@@ -19,7 +19,9 @@ PAGE_KEYS: Final = 500
 
 
 class SizeSamples:
-    """The duty. `placed` tells the drives that are in use by the map."""
+    """The background job that samples drive and bucket sizes. `placed` returns the drives in
+    use.
+    """
 
     def __init__(
         self,
@@ -34,11 +36,14 @@ class SizeSamples:
         self._clock = clock
         self._placed = placed
         self._left: list[bytes] = []
-        """Buckets whose sizes are still to be noted."""
+        """The ids of the buckets that have yet to be sampled in this round."""
         self._begun_at = 0
 
     async def work(self) -> bool:
-        """Some buckets. The drives come last: they say that all of it is done."""
+        """Sample one batch of buckets, and return whether more remain.
+
+        The drives are sampled last, because their sample marks the round as complete.
+        """
         now = int(self._clock.now_ns() / 1e9)
         if self._left:
             some, self._left = self._left[:BUCKETS_A_TXN], self._left[BUCKETS_A_TXN:]
@@ -74,7 +79,7 @@ class SizeSamples:
             await self._metastore.txn(Txn((), tuple(changes)))
 
     async def _forget(self, buckets: Collection[bytes]) -> None:
-        """What is kept of buckets that are gone, or not counted any more."""
+        """Delete the size history of all buckets except `buckets`."""
         counted = {keys.size_history(bucket) for bucket in buckets}
         gone = [
             DeleteRange(kv.key)
@@ -85,7 +90,9 @@ class SizeSamples:
             await self._metastore.txn(Txn((), tuple(gone[start : start + BUCKETS_A_TXN])))
 
     async def _note_drives(self, now: int) -> None:
-        """Not while one is away: there would seem to be more room, or less in use."""
+        """Sample the drives' total usage, unless a drive is offline, which would distort the
+        total.
+        """
         placed = self._placed()
         reports = [
             report

@@ -1,7 +1,7 @@
 """Removes the records of completed uploads after an hour, and reopens interrupted completions.
 
-Ages are counted on this process's monotonic clock, from when it first saw an upload as it is: the
-clocks on the wall of the gateways that completed them may be wrong by more than that hour.
+Ages are measured on this process's monotonic clock, from when it first saw an upload's current
+revision. The wall clocks of the gateways may be wrong by more than that hour.
 """
 
 from gateway.metadata.multipart import uploads
@@ -11,7 +11,7 @@ from placement.runtime.clock import Clock
 
 
 class EndedUploads:
-    """The duty. It remembers one number for each upload that was completed within the last hour."""
+    """The background job that tidies completed uploads. It keeps one timestamp for each of them."""
 
     def __init__(self, metastore: Metastore, clock: Clock) -> None:
         self._metastore = metastore
@@ -19,7 +19,7 @@ class EndedUploads:
         self._seen: dict[tuple[bytes, int], float] = {}
 
     async def work(self) -> None:
-        """Walk over all uploads once."""
+        """Scan all uploads once."""
         now = self._clock.monotonic()
         seen: dict[tuple[bytes, int], float] = {}
 
@@ -29,4 +29,4 @@ class EndedUploads:
             return int((now - since) * 1000)
 
         await uploads.clean_up_stale(self._metastore, age_ms)
-        self._seen = seen  # those that changed or went are forgotten with it
+        self._seen = seen  # drops uploads that changed or were deleted

@@ -1,10 +1,11 @@
-"""Garbage collection: claims unused blob groups, then deletes their shards.
+"""Garbage collection claims unused blob groups and then deletes their shards.
 
-An entry waits a grace time first, so that a reader who has the old record still finds its shards.
-Ages are counted on this process's monotonic clock, from when it first saw an entry. A claimed entry
-is what tells a late commit that it lost, and one that tells who ended a group what became of it: it
-stays until every write window is closed that was open when it was put (`gateway.metadata.transactions.write_windows`).
-Groups that somebody still reads are kept (`gateway.metadata.objects.long_reads`).
+A queue entry first waits for a grace period, so that a reader with the old record still finds its
+shards. Ages are measured on this process's monotonic clock, from when it first saw the entry. A
+claimed entry makes a late commit fail, and records which commit ended the group. It is therefore
+kept until all write windows that were open at its creation have closed
+(`gateway.metadata.transactions.write_windows`). Groups that a client is still reading are kept
+(`gateway.metadata.objects.long_reads`).
 """
 
 import asyncio
@@ -36,22 +37,27 @@ from placement.runtime.clock import Clock
 from storage_node.interface import NodeInterface, ShardId
 
 GRACE_SECONDS = 30.0
-"""Longer than a gateway takes from reading a record to having its shards open."""
+"""The wait before deletion. It exceeds a gateway's time from reading a record to opening its
+shards.
+"""
 RETENTION_SECONDS = 90.0
-"""An entry stays at least so long. The write windows are what counts; this is for gateways of before,
-whose commits compare none."""
+"""The minimum lifetime of a queue entry. It protects older gateways that do not use write
+windows.
+"""
 PAGE_ENTRIES = 500
 BLOBS_PER_CALL = 256
 ENTRIES_AT_ONCE = 64
-"""Entries that are claimed side by side: what one waits for, all do."""
+"""The number of entries that are claimed concurrently, so that they share round trips."""
 
 log = logging.getLogger("ostraka.keeper.garbage")
 
 
 @dataclass(slots=True)
 class Entry:
-    """What this process remembers of a queued entry, as it is at that revision. `done`: its shards are
-    deleted, or another record uses its group."""
+    """This process's state for one revision of a garbage queue entry.
+
+    `done` means that its shards are deleted, or that another record uses its group.
+    """
 
     first_seen: float
     revision: int
@@ -59,7 +65,9 @@ class Entry:
 
 
 class Garbage:
-    """The duty. `pending` counts entries whose shards may still be there."""
+    """The background job that deletes queued garbage. `pending` counts entries that may still have
+    shards.
+    """
 
     def __init__(
         self,
@@ -78,12 +86,12 @@ class Garbage:
         self.waiting = GarbageCounts(metastore, clock)
         self.pending = 0
         self.read_bytes = 0
-        """Of objects that are kept, since somebody still reads them."""
+        """The size of deleted objects that are kept because a client is still reading them."""
         self.deleted = 0
-        """Entries whose shards this process deleted."""
+        """The number of entries whose shards this process deleted."""
 
     async def work(self) -> bool:
-        """Walk the whole queue once, page by page. True if anything was deleted."""
+        """Process the whole queue once, page by page. Return True if any shards were deleted."""
         start, end = keys.GARBAGE, prefix_end(keys.GARBAGE)
         seen: dict[bytes, Entry] = {}
         pending, busy, waiting = 0, False, False
@@ -104,7 +112,7 @@ class Garbage:
             if not page.more:
                 break
             start = page.kvs[-1].key + b"\x00"
-        self._seen = seen  # entries that are gone are forgotten with it
+        self._seen = seen  # drops entries that left the queue
         self._done = sum(entry.done for entry in seen.values())
         self.pending, self.read_bytes = pending, sum(kept.values())
         if waiting:
@@ -114,8 +122,11 @@ class Garbage:
     async def _advance(
         self, entries: Sequence[tuple[KeyValue, Entry]], kept: dict[bytes, int]
     ) -> bool:
-        """Do what is due of them, many at a time; what is `kept` for readers, and its size, is added
-        there. True if anything was deleted."""
+        """Collect the entries that are due, and drop expired ones. Return True if any shards were
+        deleted.
+
+        Entries that must stay for readers are added to `kept` with their sizes.
+        """
         now = self._clock.monotonic()
         due: list[tuple[KeyValue, Entry]] = []
         over: list[KeyValue] = []
@@ -129,7 +140,7 @@ class Garbage:
         for start in range(0, len(over), ENTRIES_AT_ONCE):
             await asyncio.gather(*map(self._drop, over[start : start + ENTRIES_AT_ONCE]))
         if due:
-            # Read after their grace: who read one when it was queued has said so by now.
+            # Check after the grace period, by which time every long read has registered itself.
             read = await self._being_read()
             kept.update((kv.key, read[kv.key]) for kv, _ in due if kv.key in read)
             due = [(kv, entry) for kv, entry in due if kv.key not in read]
@@ -139,7 +150,7 @@ class Garbage:
         return deleted
 
     async def _being_read(self) -> dict[bytes, int]:
-        """The sizes of groups that are read for long, by the keys that their entries have."""
+        """Return the sizes of the groups that long reads are using, by garbage queue key."""
         sizes: dict[bytes, int] = {}
         async for page in pages_under(self._metastore, keys.LONG_READS, page_keys=PAGE_ENTRIES):
             for kv in page.kvs:
@@ -149,7 +160,7 @@ class Garbage:
         return sizes
 
     async def _collect(self, due: Sequence[tuple[KeyValue, Entry]]) -> bool:
-        """Claim these, then delete their shards; the calls of plain ones are shared."""
+        """Claim the entries and delete their shards, batching the deletions of simple objects."""
         claims = await asyncio.gather(
             *(self._claimed(kv, entry) for kv, entry in due), return_exceptions=True
         )
@@ -185,16 +196,19 @@ class Garbage:
         return bool(claimed)
 
     async def _claimed(self, kv: KeyValue, entry: Entry) -> GarbageRecord | None:
-        """The entry, which nobody can come to use any more; None: not now, or never."""
+        """Claim an entry so that no record can use its group again, and return its record.
+
+        Return None if the entry must not be collected, or not yet.
+        """
         try:
             record = decode(GarbageRecord, kv.value)
         except RecordError as error:
             log.warning(
-                "entry %s of the queue is damaged, its blobs are left to the sweep: %s",
+                "garbage queue entry %s is damaged, so its blobs are left to the sweep: %s",
                 kv.key.hex(),
                 error,
             )
-            # Of an aborted upload the parts' records are there yet, and would keep their blobs in use.
+            # An aborted upload still has part records, which would keep its blobs in use.
             await delete_part_records(self._metastore, kv.key[len(keys.GARBAGE) :])
             self._finish(entry)
             return None
@@ -207,12 +221,12 @@ class Garbage:
             now_ms=self._clock.now_ms(),
         )
         if txn is None:
-            # Another record uses the group; the one that ends last queues it again.
+            # Another record uses the group. The last record to be deleted queues it again.
             self._finish(entry)
             return None
         claimed = await self._metastore.txn(txn)
         if not claimed.succeeded:
-            return None  # something changed meanwhile: decide anew next time
+            return None  # a concurrent change: retry in the next round
         entry.revision = claimed.revision
         return record
 
@@ -229,14 +243,14 @@ class Garbage:
             except (ObjectsError, RecordError) as error:
                 # The sweep finds the parts by their envelopes.
                 log.warning("manifest %s: %s", record.manifest.blob.hex(), error)
-            refs.append(record.manifest)  # last: a crash in between can start again
+            refs.append(record.manifest)  # last, so that deletion can restart after a crash
         for start in range(0, len(refs), BLOBS_PER_CALL):
             await delete_blobs(self._nodes, refs[start : start + BLOBS_PER_CALL])
         if record.group and record.owner_key.startswith(keys.UPLOADS):
             await self._delete_parts(record.group)
 
     async def _delete_parts(self, upload_id: bytes) -> None:
-        """The parts of an aborted upload: their records are the list of what to delete."""
+        """Delete the blobs and then the records of an aborted upload's parts."""
         found = False
         async for page in remaining_parts(self._metastore, upload_id):
             found = True
@@ -256,7 +270,7 @@ class Garbage:
 
 
 async def delete_blobs(nodes: Mapping[str, NodeInterface], refs: list[BlobRef]) -> int:
-    """Delete every shard of these blobs on every node; how many there were."""
+    """Delete all shards of the blobs on all nodes, and return the number of shards deleted."""
     deleted = 0
     blobs = [BlobId(ref.blob) for ref in refs]
     for node in nodes.values():

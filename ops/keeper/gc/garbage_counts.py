@@ -1,7 +1,8 @@
-"""Publishes the amount of uncollected garbage to all writers.
+"""Publishes the size of the garbage backlog to all writers.
 
-An idle store writes nothing for this: it is published when it has changed by a part of what slows
-writes down. So what all processes together queued since stays below that part.
+The count is published only when it has changed by a fraction of the threshold that throttles
+writes. An idle store therefore writes nothing, and the unpublished backlog stays below that
+fraction.
 """
 
 import contextlib
@@ -15,13 +16,13 @@ from placement.metastore.interface import KeyValue, Metastore, Range, prefix_end
 from placement.runtime.clock import Clock
 
 COUNT_SECONDS = 2.0
-"""How often entries are counted at most."""
+"""The minimum interval between counts of the garbage queue."""
 PART = 16
-"""Published again after so many parts of `ENTRIES_SLOWED` were queued or collected."""
+"""The count is published again after `ENTRIES_SLOWED / PART` entries were queued or collected."""
 
 
 class GarbageCounts:
-    """The counter, beside the duty that collects."""
+    """Counts the garbage queue for the garbage collector, and publishes the backlog."""
 
     def __init__(self, metastore: Metastore, clock: Clock) -> None:
         self._metastore = metastore
@@ -32,11 +33,14 @@ class GarbageCounts:
         self._dropped = 0
 
     def dropped(self) -> None:
-        """An entry was taken out of the queue."""
+        """Record that an entry was removed from the queue."""
         self._dropped += 1
 
     async def tell(self, collected: int) -> None:
-        """Count what is queued; `collected` of it wait for nothing but their being forgotten."""
+        """Count the queue, and publish the backlog if it has changed enough.
+
+        `collected` is the number of entries whose shards are already deleted.
+        """
         now = self._clock.monotonic()
         if now - self._counted_at < COUNT_SECONDS:
             return
@@ -46,7 +50,7 @@ class GarbageCounts:
         before = told.kvs[0] if told.kvs else None
         published = _waiting(before)
         if published.revision != self._told_revision:
-            # Another has led since this process did last: what was collected meanwhile is not in our figures.
+            # Another keeper has published since, so the local counters are out of date.
             self._told_revision, self._total_before, self._dropped = published.revision, 0, 0
         waiting = GarbageCountRecord(
             entries=max(found.count - collected, 0), revision=found.revision
@@ -62,6 +66,6 @@ class GarbageCounts:
 
 def _waiting(before: KeyValue | None) -> GarbageCountRecord:
     if before is not None:
-        with contextlib.suppress(RecordError):  # of a later version
+        with contextlib.suppress(RecordError):  # written by a later release
             return decode(GarbageCountRecord, before.value)
     return GarbageCountRecord(entries=0, revision=0)

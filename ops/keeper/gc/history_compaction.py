@@ -1,6 +1,7 @@
 """Compacts the metadata store's revision history.
 
-Watches resume and listings page at revisions of the last minutes; what is older only fills the store.
+Watches and paged listings need the revisions of the last few minutes. Older revisions only take
+space.
 """
 
 import contextlib
@@ -15,7 +16,9 @@ KEPT_SECONDS = 300.0
 
 
 class History:
-    """The duty. It remembers which revision was the newest at which time."""
+    """The background job that compacts old metadata revisions. It samples the revision over
+    time.
+    """
 
     def __init__(
         self, metastore: Metastore, clock: Clock, *, kept_seconds: float = KEPT_SECONDS
@@ -27,11 +30,11 @@ class History:
         self._compacted = 0
 
     async def work(self) -> None:
-        """Note the present revision; compact to the newest one that is old enough."""
+        """Sample the current revision, and compact up to the newest sample that is old enough."""
         now = self._clock.monotonic()
         found = await self._metastore.range(Range(keys.MAP_CURRENT))
         newest = self._seen[-1][1] if self._seen else self._compacted
-        if found.revision < newest:  # an older store took the place of this one
+        if found.revision < newest:  # the store was replaced by an older one
             self._seen.clear()
             self._compacted = 0
         self._seen.append((now, found.revision))
@@ -39,7 +42,7 @@ class History:
         while self._seen and self._seen[0][0] <= now - self._kept_seconds:
             revision = self._seen.popleft()[1]
         if revision > self._compacted:
-            # Another keeper may have done more before it stepped down.
+            # The previous leader may have compacted further.
             with contextlib.suppress(Compacted):
                 await self._metastore.compact(revision)
             self._compacted = revision

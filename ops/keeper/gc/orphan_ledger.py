@@ -1,4 +1,4 @@
-"""The ledger of orphans that are set aside, kept in the metadata.
+"""The ledger of quarantined orphans, stored in the metadata.
 
 Ages are measured on the ledger's own clock, which adds up the monotonic time during which a keeper
 ran the sweep. A jump of the wall clock or a store that was switched off therefore expires nothing.
@@ -35,7 +35,7 @@ log = logging.getLogger("ostraka.keeper.sweep")
 
 
 class SetAsideRecord(Record, frozen=True, kw_only=True):
-    """When a blob was set aside, on the ledger's clock."""
+    """The time at which an orphan was quarantined, on the ledger's clock."""
 
     at_seconds: float
 
@@ -49,7 +49,7 @@ class SweepState(Record, frozen=True, kw_only=True):
     halted_orphans: int = 0
     """How many unexplained orphans made the last pass stop, or 0 if it did not stop."""
     resumed: bool = False
-    """An operator has accepted the orphans that exist now, however many there are."""
+    """True if an operator has accepted all existing orphans, however many there are."""
     reclaimed_early_blobs: int = 0
     """Blobs deleted before their time because a drive was low on space, in the latest episode."""
     reclaimed_early_at_seconds: float = 0.0
@@ -57,7 +57,9 @@ class SweepState(Record, frozen=True, kw_only=True):
 
 @dataclass(slots=True)
 class Ledger:
-    """The ledger as one pass read it. `set_aside` maps blobs to when they were set aside."""
+    """The orphan ledger as one sweep pass read it. `set_aside` maps blobs to their quarantine
+    time.
+    """
 
     state: SweepState
     revision: int
@@ -92,7 +94,9 @@ async def write_state(metastore: Metastore, state: SweepState, revision: int) ->
 
 
 async def read_ledger(metastore: Metastore) -> Ledger:
-    """Read the state, the retention time and all entries."""
+    """Read the sweep's state, the retention time and all ledger entries. Invalid entries are
+    deleted.
+    """
     state, revision = await read_state(metastore)
     (found,) = await metastore.get_many([keys.STORE_SETTINGS])
     settings = StoreSettings() if found is None else decode(StoreSettings, found.value)
@@ -109,18 +113,20 @@ async def read_ledger(metastore: Metastore) -> Ledger:
 
 
 async def add_entries(metastore: Metastore, blobs: Iterable[BlobId], at_seconds: float) -> None:
-    """Record that these blobs were set aside."""
+    """Record in the ledger that the blobs were quarantined at `at_seconds`."""
     value = encode(SetAsideRecord(at_seconds=at_seconds))
     await _apply(metastore, [Put(keys.QUARANTINE + blob, value) for blob in blobs])
 
 
 async def remove_entries(metastore: Metastore, blobs: Iterable[BlobId]) -> None:
-    """Forget blobs that were deleted or are in use again."""
+    """Remove blobs from the ledger, because they were deleted or are in use again."""
     await _apply(metastore, [DeleteRange(keys.QUARANTINE + blob) for blob in blobs])
 
 
 async def resume_sweep(metastore: Metastore) -> None:
-    """Let a halted sweep set aside the orphans that it found. Raises Refused if it is not halted."""
+    """Let a halted sweep quarantine the orphans that it found. Raises Refused if it is not
+    halted.
+    """
     while True:
         state, revision = await read_state(metastore)
         if not state.halted_orphans:

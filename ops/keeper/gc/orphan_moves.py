@@ -1,4 +1,4 @@
-"""Moves orphans that are set aside off drives that leave the cluster, so that a drain can finish."""
+"""Moves quarantined orphans off drives that leave the cluster, so that a drain can finish."""
 
 import logging
 from collections.abc import Mapping

@@ -1,7 +1,7 @@
 """Rules for orphans: blobs that are on the drives but that no record refers to.
 
 A missing record is not proof that a blob is unwanted, because the metadata may be wrong. An orphan
-is therefore set aside first: it stays where it is, and is deleted only after the retention time.
+is therefore quarantined first: it stays where it is, and is deleted only after the retention time.
 """
 
 from dataclasses import dataclass, field
@@ -15,7 +15,7 @@ RETENTION_HOURS_MAX = 8760
 SET_ASIDE_MAX = 100_000
 """Maximum number of blobs in the ledger. Further orphans are left alone until there is room."""
 RECENT_PER_DRIVE = 200
-"""Orphans written since the previous pass that failed writes can explain, per drive."""
+"""How many orphans per drive, written since the previous pass, failed writes can explain."""
 OLD_PER_DRIVE = 5
 """Older orphans that are tolerated, per drive. The previous pass saw these in use, so only rare events
 explain them, such as the deletion of an object whose record is damaged."""
@@ -52,12 +52,12 @@ class OrphanCount:
 
     @property
     def total(self) -> int:
-        """The number of groups counted."""
+        """The number of orphaned blob groups counted."""
         return len(self._recent) + len(self._old)
 
     @property
     def is_unexplained(self) -> bool:
-        """Whether there are so many orphans that the metadata has probably lost records."""
+        """Whether the number of orphans suggests that the metadata has lost records."""
         return (
             len(self._recent) > RECENT_PER_DRIVE * self.drives
             or len(self._old) > OLD_PER_DRIVE * self.drives

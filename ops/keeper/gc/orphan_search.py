@@ -35,9 +35,11 @@ class NoOrphan(Enum):
     """Why a blob is not treated as an orphan."""
 
     SETTLED = "settled"
-    """It is in use, queued as garbage, or already deleted."""
+    """The blob is in use, queued as garbage, or already deleted."""
     UNDECIDED = "undecided"
-    """It is too young, or its shards are unreadable or disagree. The next pass checks it again."""
+    """The blob is too young, or its shards are unreadable or disagree. The next pass checks it
+    again.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +73,9 @@ class OrphanSearch:
         """Blobs whose shards name different owners, with no majority."""
 
     async def suspects(self, node: NodeInterface, page: Iterable[ShardInfo]) -> list[Suspect]:
-        """Return the shards that their owner's record does not name, and report damaged ones."""
+        """Return the shards that their owner's record does not refer to, and report damaged
+        shards.
+        """
         mislabeled: list[Suspect] = []
         candidates: dict[ShardEnvelope, ShardInfo] = {}
         for info in page:
@@ -147,23 +151,31 @@ class OrphanSearch:
         return True
 
     async def _correct(self, found: BlobEnvelopes, usages: Sequence[Usage]) -> None:
-        """Have all shards say what those say whose owner uses the blob, or else most of them."""
+        """Rewrite the shards that disagree with the majority, preferring owners that use the
+        blob.
+        """
         groups = found.by_owner
         used = [group for group, usage in zip(groups, usages, strict=True) if usage is Usage.USED]
         first, *others = used or groups
         blob = first[0].shard.blob.hex()
         if len(first) <= sum(map(len, others)):
-            log.error("the shards of blob %s disagree whose it is: it is left alone", blob)
+            log.error(
+                "the shards of blob %s name different owners, with no majority: the blob is left "
+                "unchanged",
+                blob,
+            )
             self.disputed.append(blob)
             return
         try:
             self.corrected += await correct(first[0].envelope, found.shards)
         except NotRebuilt as error:
-            log.info("shards of %s are not corrected: %s", blob, error)
+            log.info("shards of %s were not corrected: %s", blob, error)
 
     async def _unclear(self, envelopes: list[ShardEnvelope]) -> list[ShardEnvelope]:
-        """Those that their owner's record does not plainly use, and that nothing is queued to delete: most
-        are settled by one read for many."""
+        """Return the envelopes that are neither clearly in use nor queued as garbage.
+
+        Batched reads of the owner records rule out most envelopes.
+        """
         unclear: list[ShardEnvelope] = []
         for start in range(0, len(envelopes), KEYS_PER_READ):
             some = envelopes[start : start + KEYS_PER_READ]
@@ -174,7 +186,7 @@ class OrphanSearch:
         return await self._unqueued(unclear)
 
     async def _is_named(self, owner: KeyValue, envelope: ShardEnvelope) -> bool:
-        """Whether the record plainly says that this blob, of this group, is its own."""
+        """Return whether the owner's record directly refers to the envelope's blob and group."""
         blob = envelope.blob
         try:
             if owner.key.startswith(keys.SNAPSHOT_PARTS):
@@ -194,8 +206,10 @@ class OrphanSearch:
         )
 
     async def _unqueued(self, envelopes: list[ShardEnvelope]) -> list[ShardEnvelope]:
-        """Entries of the queue name a blob, or the group that it is of: then whoever collects it deletes
-        the blob, unless the entry is a claim of this pass."""
+        """Return the envelopes whose blob and group are not in the garbage queue.
+
+        The garbage collector deletes queued blobs. Claims made by this pass do not count as queued.
+        """
         queues = {
             e: {keys.garbage(name) for name in (e.blob, e.group) if name not in self._claimed}
             for e in envelopes
@@ -209,7 +223,7 @@ class OrphanSearch:
         return [envelope for envelope in envelopes if queues[envelope].isdisjoint(queued)]
 
     async def usage(self, envelope: ShardEnvelope) -> Usage:
-        """Ask the metadata whether the owner named in this envelope uses the blob."""
+        """Look up whether the owner named in the envelope uses the blob."""
         if envelope.group in self._claimed:
             return Usage.ORPHAN
         return await usage_of(
@@ -222,6 +236,8 @@ class OrphanSearch:
 
 
 def _place_of_owner(envelope: ShardEnvelope) -> bytes:
-    """Where the record is that most likely names the blob: of a part, the object that its upload became."""
+    """Return the key of the record most likely to refer to the blob. For a part, that is the final
+    object.
+    """
     owner_key = envelope.owner_key
     return keys.object_of_upload(owner_key) if owner_key.startswith(keys.UPLOADS) else owner_key

@@ -1,8 +1,9 @@
-"""The sweep: finds blobs that no record refers to, sets them aside, and deletes them later.
+"""The sweep finds blobs that no record refers to, quarantines them, and deletes them later.
 
 A pass has two stages. It first scans all drives, and stops if it finds more new orphans than failed
-writes explain. Only then does it update the ledger and delete the orphans whose time is up. Setting
-a blob aside does not touch its shards, so it is in use again as soon as a record names it.
+writes explain. Only then does it update the ledger and delete the orphans whose retention has
+expired. Quarantine does not touch a blob's shards, so the blob is in use again as soon as a record
+refers to it.
 """
 
 import logging
@@ -39,7 +40,7 @@ GRACE_SECONDS = 30.0
 FIRST_AFTER_SECONDS = 35.0
 EVERY_SECONDS = 600.0
 POLL_SECONDS = 5.0
-"""How often the duty checks whether a pass is due."""
+"""How often the keeper checks whether a sweep pass is due."""
 EARLY_PASS_GAP_SECONDS = 30.0
 """Minimum time between passes that a full or draining drive triggers."""
 IDLE_SAVE_MS = 300_000
@@ -56,7 +57,7 @@ class SweepProgress:
     """The sweep's figures for status and metrics."""
 
     orphans: int = 0
-    """Suspected orphans that the last pass could neither set aside nor delete."""
+    """Suspected orphans that the last pass could neither quarantine nor delete."""
     removed: int = 0
     """Shards deleted, in all passes."""
     passes: int = 0
@@ -70,7 +71,7 @@ class SweepProgress:
     """Estimated shards that the current pass has still to scan, or None if unknown."""
     set_aside_blobs: int = 0
     set_aside_bytes: int = 0
-    """Space that the blobs which are set aside take on the drives."""
+    """The space that quarantined blobs take on the drives."""
     halted_orphans: int = 0
     """How many unexplained orphans made the last pass stop, or 0 if it did not stop."""
     reclaimed_early_blobs: int = 0
@@ -79,7 +80,7 @@ class SweepProgress:
 
 @dataclass(slots=True)
 class _Scan:
-    """The findings of one pass. Its size is bounded by the size of the ledger."""
+    """The state of one sweep pass. Its size is bounded by the size of the ledger."""
 
     ledger: Ledger
     search: OrphanSearch
@@ -101,7 +102,9 @@ class _Scan:
 
 
 class Sweep:
-    """The duty. `work` runs one complete pass, and `is_due` says when to call it."""
+    """The background job that quarantines and deletes orphans. Call `work` when `is_due` is
+    true.
+    """
 
     def __init__(
         self,
@@ -246,7 +249,9 @@ class Sweep:
             await write_state(self._metastore, state, scan.ledger.revision)
 
     async def _finish(self, scan: _Scan, began: float, began_ms: int) -> None:
-        """Bring the ledger up to date, then delete and move what is due."""
+        """Update the ledger, delete the orphans that are due, and move the rest off leaving
+        drives.
+        """
         ledger = scan.ledger
         if not await self._advance_clock(scan, began, began_ms):
             return

@@ -16,12 +16,14 @@ from placement.metastore.interface import (
 from placement.runtime.clock import Clock
 
 WINDOW_SECONDS = 60.0
-"""A window is the newest for so long at least, and open for as long again. A commit that comes later
-is refused, and its blob is stored anew."""
+"""The minimum time between new write windows. Each window stays open for at least twice this long.
+
+A commit whose window has closed is rejected, and its blob is stored again.
+"""
 
 
 class Windows:
-    """Those that are open, as last read. They move on only while somebody waits for it."""
+    """The open write windows, as last read. They advance only while garbage is waiting for that."""
 
     def __init__(self, metastore: Metastore, clock: Clock) -> None:
         self._metastore = metastore
@@ -30,18 +32,18 @@ class Windows:
         self._seen_at = clock.monotonic()
 
     async def read(self) -> None:
-        """What is open now."""
+        """Reload the open windows from the metadata."""
         found = await self._metastore.range(Range(keys.WINDOWS, prefix_end(keys.WINDOWS)))
         if found.kvs[-1:] != self._open[-1:]:
             self._seen_at = self._clock.monotonic()
         self._open = found.kvs
 
     def closed_since(self, revision: int) -> bool:
-        """Whether every window that was open at that revision is closed now."""
+        """Return whether every window that was open at `revision` has closed."""
         return bool(self._open) and self._open[0].create_revision > revision
 
     async def advance(self) -> None:
-        """Open another one, if the newest was that for long enough; all but those two are closed."""
+        """Open a new window if the newest is old enough, and close all but the two newest."""
         if self._clock.monotonic() - self._seen_at < WINDOW_SECONDS:
             return
         number = 1

@@ -1,11 +1,13 @@
 """Delivers queued event notifications, oldest first and at least once.
 
-An event is deleted when its destination has taken it. One that fails is tried again, after pauses that
-grow while nothing gets through. A whole group that fails ends the round, and what was refused comes after
-all others from then on, once a minute at most while there are any: so events that are never taken do not hold
-up the others, however many they are. Events of one object go one after the other, and to a broker only while
-none of them fails. Nor does a destination that is slow hold up another: each has a task of its own. What is refused
-when it is older than a day, and the oldest where too many wait, is given up and counted.
+Each destination has its own task, so a slow one delays no other. An event is deleted once its
+destination has accepted it. Failed events are retried, with a back-off that grows while nothing is
+delivered.
+
+A round ends when a whole batch fails. Objects with rejected events then go behind all others, and
+are retried at most once a minute while others wait, so that they cannot block the queue. Events of
+one object are sent in order, and for a broker only until one fails. Rejected events that are older
+than a day are dropped and counted, as are the oldest events of a full queue.
 """
 
 import asyncio
@@ -40,27 +42,31 @@ from placement.metastore.pages import groups_under
 from placement.runtime.clock import Clock
 
 ROUND_EVENTS: Final = 100
-"""Events of a destination that are read, and deleted, in one go."""
+"""The number of a destination's events that are read or deleted in one request."""
 UNDER_WAY: Final = 4
-"""Messages to one webhook at the same time."""
+"""The number of concurrent messages to one webhook."""
 UNDER_WAY_TO_BROKER: Final = 32
-"""The same of a broker: they share a connection."""
+"""The number of concurrent messages to one broker. They share a connection."""
 AGE_SECONDS_MAX: Final = 24 * 3600
 WAITING_MAX: Final = 100_000
-"""Events of one destination: some 50 MB of metadata."""
+"""The most events queued for one destination, which take about 50 MB of metadata."""
 _DROPPED_AT_ONCE: Final = 10_000
 _PAGE_KEYS: Final = 100
 _REVISION_BITS: Final = 48
-"""Of what orders the events of an object; before them comes which life of the metadata it is."""
+"""The low bits of an event's sequencer hold the revision, and the high bits the metadata's
+incarnation.
+"""
 
 log = logging.getLogger("ostraka.keeper.notifications")
 
 Send = Callable[[Target, str, bytes], Awaitable[None]]
-"""A message that concerns the object of that name. Raises DeliveryFailed."""
+"""Sends a message to a target, given the name of the object that it concerns. Raises
+DeliveryFailed.
+"""
 
 
 class _Waiting(NamedTuple):
-    """An event, and the key and revision under which it is queued."""
+    """A queued event with its metadata key and revision."""
 
     stored: KeyValue
     event: EventRecord
@@ -72,7 +78,9 @@ class _Waiting(NamedTuple):
 
 @dataclass(slots=True)
 class Delivery:
-    """How it goes with one destination, since the process began. `dropped` were given up."""
+    """Delivery counters for one destination since the process started. `dropped` events were
+    discarded.
+    """
 
     waiting: int = 0
     delivered: int = 0
@@ -81,7 +89,7 @@ class Delivery:
 
 
 class Notifications:
-    """The duty: begins a round of each destination that is waited for and has none under way."""
+    """The background job that delivers queued events, in one round at a time per destination."""
 
     def __init__(self, metadata: Metadata, clock: Clock, send: Send) -> None:
         self._metadata = metadata
@@ -89,26 +97,30 @@ class Notifications:
         self._send = send
         self._rounds = TargetWorkers(clock)
         self._refused: dict[str, dict[str, float]] = {}
-        """By destination the objects of which an event was not taken, and when that was last tried."""
+        """For each destination, the objects with a rejected event and the time of the last
+        attempt.
+        """
         self._life = 0
         self.deliveries: dict[str, Delivery] = {}
 
     @property
     def delivered(self) -> int:
-        """Events, since the process began."""
+        """The number of events delivered since the process started."""
         return sum(each.delivered for each in self.deliveries.values())
 
     @property
     def waiting(self) -> int:
-        """Events, as of the last rounds."""
+        """The number of queued events, as of each destination's last round."""
         return sum(each.waiting for each in self.deliveries.values())
 
     def told(self) -> dict[str, Any]:
-        """For the admin port: what there is to say of each destination."""
+        """Return each destination's counters for the admin API."""
         return {"destinations": {name: asdict(each) for name, each in self.deliveries.items()}}
 
     async def work(self) -> bool:
-        """Whether there is more to deliver at once, or something is under way."""
+        """Start the rounds that are due. Return whether a round is running or more events are
+        ready.
+        """
         waiting = await self._destinations_waited_for()
         for name in self.deliveries.keys() - waiting:
             self.deliveries[name].waiting = 0
@@ -116,14 +128,15 @@ class Notifications:
         if idle:
             (cluster,) = await self._metadata.metastore.get_many([CLUSTER])
             if cluster is not None:
-                # Metadata that was moved, or rebuilt in a new etcd, begins with small revisions again.
+                # Revisions restart when the metadata is migrated or rebuilt, so sequencers include
+                # the incarnation.
                 self._life = decode_membership(ClusterRecord, cluster.value).incarnation
             for name in idle:
                 self._rounds.begin(name, self._round(name))
         return await self._rounds.wait()
 
     async def close(self) -> None:
-        """Break off what is under way: it is sent again by whoever comes next."""
+        """Cancel the running rounds. The next leader sends their events again."""
         await self._rounds.close()
 
     async def _destinations_waited_for(self) -> list[str]:
@@ -137,16 +150,18 @@ class Notifications:
         events = keys.events_of(name)
         try:
             destination = await self._metadata.destinations.read(name)
-        except RecordError as error:  # an operator can replace it: then what waits is delivered
+        # the events are delivered once an operator replaces the destination
+        except RecordError as error:
             await self._drop_excess(name, delivery)
             return self._failed(name, delivery, str(error), progressed=False)
-        if destination is None:  # deleted, while rules of buckets still name it
+        if destination is None:  # deleted, although bucket rules may still name it
             delivery.dropped += await self._delete(events, prefix_end(events))
             self._refused.pop(name, None)
             return False
         queued, done, is_more = await self._page(name)
         taken, refused, failure = await self._deliver(destination, queued)
-        # Not before it was tried: by a clock that is ahead everything is too old.
+        # Drop old events only after an attempt: with a clock that is ahead, every event looks too
+        # old.
         hopeless = [key for key in refused if key < self._oldest_kept(name)]
         done += taken + hopeless
         for start in range(0, len(done), ROUND_EVENTS):
@@ -161,15 +176,23 @@ class Notifications:
         return self._failed(name, delivery, failure, progressed=bool(taken))
 
     def _failed(self, name: str, delivery: Delivery, why: str, *, progressed: bool) -> bool:
-        """There is nothing to do at once."""
+        """Count a failed round, back off, and return False because nothing more is due
+        immediately.
+        """
         delivery.failed += 1
         if self._rounds.pause(name, progressed=progressed):
-            log.warning("destination %s does not take events, they wait: %s", name, why)
+            log.warning(
+                "events cannot be delivered to destination %s and stay queued: %s", name, why
+            )
         return False
 
     async def _page(self, name: str) -> tuple[list[_Waiting], list[bytes], bool]:
-        """The oldest that wait, and more of them where all those were refused before, which come last; the
-        keys of what nobody will ever be able to read; and whether there are more."""
+        """Return the next events to send, the keys of undecodable events, and whether more are
+        queued.
+
+        Reading continues past pages that hold only objects with rejected events. Those objects are
+        sorted last.
+        """
         refused = self._refused.setdefault(name, {})
         start, end = keys.events_of(name), prefix_end(keys.events_of(name))
         found: list[_Waiting] = []
@@ -182,10 +205,10 @@ class Notifications:
             if not page.more or any(each.object_name not in refused for each in events):
                 break
             start = page.kvs[-1].key + b"\x00"
-        if not page.more:  # of others nothing waits
+        if not page.more:  # the whole queue was read, so other objects have no events left
             for gone in refused.keys() - {each.object_name for each in found}:
                 del refused[gone]
-        # Those of an object in the order in which the changes took place: gateways' clocks may differ.
+        # Order an object's events by revision, because the gateways' clocks may differ.
         found.sort(
             key=lambda each: (
                 refused.get(each.object_name, -math.inf),
@@ -193,7 +216,8 @@ class Notifications:
             )
         )
         if found and found[0].object_name not in refused:
-            # While others wait: what runs into a timeout again would take most of the time.
+            # While other events wait, retry rejected ones rarely: their timeouts would take most of
+            # the time.
             due = self._clock.monotonic() - PAUSE_SECONDS[1]
             found = [each for each in found if refused.get(each.object_name, -math.inf) <= due]
         return found, damaged, page.more
@@ -201,7 +225,9 @@ class Notifications:
     async def _deliver(
         self, destination: DestinationRecord, events: list[_Waiting]
     ) -> tuple[list[bytes], list[bytes], str | None]:
-        """The keys of what was taken, and of what was refused; and why."""
+        """Send events. Return the keys of the accepted and the rejected events, and the last
+        error.
+        """
         try:
             authorization = self._metadata.destinations.authorization_of(destination)
         except UnsealFailed as error:
@@ -237,8 +263,11 @@ class Notifications:
     async def _send_in_order(
         self, target: Target, events: list[_Waiting], *, stops: bool
     ) -> tuple[list[_Waiting], list[_Waiting], str | None]:
-        """Those of one object that were taken, those that were refused, and why. `stops`: with the first
-        failure."""
+        """Send one object's events in order. Return the accepted and the rejected events, and the
+        last error.
+
+        With `stops`, stop at the first failure.
+        """
         taken: list[_Waiting] = []
         refused: list[_Waiting] = []
         failure: str | None = None
@@ -257,35 +286,37 @@ class Notifications:
         return taken, refused, failure
 
     def _oldest_kept(self, name: str) -> bytes:
-        """The key before which events are older than a day."""
+        """Return the queue key before which events are older than `AGE_SECONDS_MAX`."""
         oldest_ms = self._clock.now_ms() - AGE_SECONDS_MAX * 1000
         return keys.events_of(name) + max(oldest_ms, 0).to_bytes(8, "big")
 
     async def _drop_excess(self, name: str, delivery: Delivery, dropped: int = 0) -> None:
-        """The oldest where too many wait, beside those that were `dropped` for their age."""
+        """Drop the oldest events of a full queue. `dropped` is the number already dropped for their
+        age.
+        """
         events = keys.events_of(name)
         waiting = await self._metadata.metastore.range(
             Range(events, prefix_end(events), count_only=True)
         )
         delivery.waiting = waiting.count
-        # All of them: in the longest pause more may come than are dropped at once.
+        # Loop, because more than one batch can accumulate during the longest back-off.
         while (excess := delivery.waiting - WAITING_MAX) > 0:
             limit = min(excess, _DROPPED_AT_ONCE)
             first = await self._metadata.metastore.range(
                 Range(events, prefix_end(events), limit=limit, keys_only=True)
             )
-            if not first.kvs:  # the destination was deleted meanwhile, and they with it
+            if not first.kvs:  # the destination and its queue were deleted concurrently
                 delivery.waiting = 0
                 break
             gone = await self._delete(events, first.kvs[-1].key + b"\x00")
             delivery.waiting -= gone
             dropped += gone
         if dropped:
-            log.error("%d events for destination %s are given up", dropped, name)
+            log.error("%d undelivered events for destination %s were dropped", dropped, name)
         delivery.dropped += dropped
 
     async def _delete(self, start: bytes, end: bytes) -> int:
-        """How many went."""
+        """Delete a key range, and return the number of keys deleted."""
         done = await self._metadata.metastore.txn(Txn((), (DeleteRange(start, end),)))
         (result,) = done.results
         assert isinstance(result, DeleteResult)
@@ -293,14 +324,14 @@ class Notifications:
 
 
 def _readable(queued: Iterable[KeyValue]) -> tuple[list[_Waiting], list[bytes]]:
-    """These events, and the keys of what nobody will ever be able to read."""
+    """Decode queued events. Return them, and the keys of those that cannot be decoded."""
     found: list[_Waiting] = []
     damaged: list[bytes] = []
     for kv in queued:
         try:
             found.append(_Waiting(kv, decode(EventRecord, kv.value)))
         except RecordError as error:
-            log.warning("an event cannot be read, and is not delivered: %r: %s", kv.key, error)
+            log.warning("an event is damaged and will not be delivered: %r: %s", kv.key, error)
             damaged.append(kv.key)
     return found, damaged
 

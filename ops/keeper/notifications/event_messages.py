@@ -20,17 +20,19 @@ from gateway.metadata.objects.event_queue import (
 from gateway.s3.headers import format_iso8601
 
 _OF_SETTINGS = ("ObjectTagging", "ObjectAcl")
-"""Families of events that change no bytes."""
+"""Event families that do not change an object's data."""
 _VERSIONS = {
     "Replication": "2.2",
     **dict.fromkeys(("LifecycleExpiration", TRANSITION, *_OF_SETTINGS), "2.3"),
 }
-"""By family."""
+"""The `eventVersion` of each event family that does not use 2.1."""
 _ETAG_OF_NOTHING = hashlib.md5(usedforsecurity=False).hexdigest()
 
 
 def message_of(event: EventRecord, order: int) -> bytes:
-    """The JSON document. `order` is that of the change: greater for later ones of a key."""
+    """Return the JSON message for an event. `order` is its sequencer, which grows with each change
+    of a key.
+    """
     if event.event == TEST_EVENT:
         told: dict[str, Any] = {
             "Service": "Amazon S3",
@@ -74,7 +76,7 @@ def _record(event: EventRecord, order: int) -> dict[str, Any]:
 
 
 def _data(event: EventRecord) -> dict[str, Any]:
-    """What only events of one family tell."""
+    """Return the extra fields of lifecycle transition and replication events."""
     if event.event == TRANSITION:
         moved = {"destinationStorageClass": event.storage_class or "STANDARD"}
         return {"lifecycleEventData": {"transitionEventData": moved}}
@@ -92,7 +94,9 @@ def _data(event: EventRecord) -> dict[str, Any]:
 
 
 def _object(event: EventRecord, order: int) -> dict[str, Any]:
-    """The key as in a form's field. S3 tells the size only of what was written."""
+    """Return the `object` field. The key is form-encoded, and as in S3 only writes report a
+    size.
+    """
     told: dict[str, Any] = {"key": quote_plus(event.key, safe="/*")}
     family, _, kind = event.event.partition(":")
     if family in _OF_SETTINGS:

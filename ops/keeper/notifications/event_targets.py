@@ -1,4 +1,4 @@
-"""Sends each event to where its destination is: a webhook or a message broker."""
+"""Routes each event to its destination, which is a webhook or a message broker."""
 
 from gateway.domain.broker_addresses import system_of
 from gateway.http_client.webhook import Webhook, WebhookClient
@@ -8,25 +8,27 @@ from placement.runtime.clock import Clock
 
 
 class EventTargets:
-    """One a process."""
+    """Sends event messages to webhooks and brokers, and owns the process's connections to them."""
 
     def __init__(self, clock: Clock) -> None:
         self._webhooks = WebhookClient()
         self._brokers = BrokerConnections(clock)
 
     async def send(self, target: Target, key: str, message: bytes) -> None:
-        """Return once it was taken. `key` names the object, for brokers that keep an order by it. Raises
-        DeliveryFailed."""
+        """Send a message and wait until it is accepted. Raises DeliveryFailed.
+
+        `key` is the object's name, by which some brokers order messages.
+        """
         if system_of(target.url):
             await self._brokers.publish(target, key, message)
         else:
             await self._webhooks.post(Webhook(target.url, target.authorization), message)
 
     async def close_idle(self) -> None:
-        """Connections that nobody used for a while."""
+        """Close the broker connections that were not used recently."""
         await self._brokers.close_idle()
 
     async def close(self) -> None:
-        """After the last event."""
+        """Close all connections."""
         self._webhooks.close()
         await self._brokers.close()

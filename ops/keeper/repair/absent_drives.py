@@ -1,9 +1,9 @@
-"""Takes drives out of the cluster map after a long absence, and back in when they return.
+"""Marks drives out in the cluster map after a long absence, and back in when they return.
 
-Nobody is put out while more than one failure domain is missing or shortly after, while the metadata
-store is unwell, or where the rest could not hold the data. Absences are counted on this process's
-monotonic clock, and only between two looks at a metadata store that answered. A drive that an operator
-declared out, or was emptying, does not come back by itself.
+No drive is marked out while more than one failure domain is offline or shortly after that, while
+the metadata store is unavailable, or if the remaining drives could not hold the data. Absences are
+measured on this process's monotonic clock, and only between two successful reads of the metadata
+store. A drive that an operator marked out or was draining does not return automatically.
 """
 
 import logging
@@ -23,44 +23,47 @@ from storage_node.interface import LOST
 
 GRACE_SECONDS = 600.0
 SETTLED_SHARE = 0.1
-"""Of the grace time: for so long a drive that was put out must be there again. And for so long after others
-came back, the last ones are waited for: machines do not start equally fast."""
+"""The settling time, as a fraction of the grace period.
+
+A drive that was marked out must be online this long before it is used again. After a larger outage,
+the last drives also get this long to return, because machines do not all start equally fast.
+"""
 STEP_SECONDS_MAX = 5.0
-"""What one look may add to an absence: a process that stood still saw nothing meanwhile."""
+"""The most that one observation adds to an absence, because a stalled process observed nothing."""
 _GONE = frozenset(condition.value for condition in LOST)
 
 log = logging.getLogger("ostraka.keeper.departures")
 
 
 class Absences:
-    """How long drives have been away (or back) without a break, as far as was seen."""
+    """Tracks for how long each drive has been continuously observed in a state, such as offline."""
 
     def __init__(self) -> None:
         self._seconds: dict[DriveId, float] = {}
         self._seen_at: float | None = None
 
     def blind(self) -> None:
-        """The metadata store did not answer: what was away before may be back, nobody knows."""
+        """Record a gap in the observations. The time until the next observation is not counted."""
         self._seen_at = None
 
     def see(self, now: float, away: Iterable[DriveId]) -> None:
-        """These drives, and no others, are away now."""
+        """Record that exactly these drives are in the tracked state at the monotonic time `now`."""
         step = 0.0 if self._seen_at is None else min(now - self._seen_at, STEP_SECONDS_MAX)
         self._seen_at = now
         self._seconds = {drive: self._seconds.get(drive, -step) + step for drive in away}
 
     def longer_than(self, seconds: float) -> frozenset[DriveId]:
-        """Those away for at least so long."""
+        """Return the drives that have been in the tracked state for at least `seconds`."""
         return frozenset(drive for drive, away in self._seconds.items() if away >= seconds)
 
     @property
     def seconds(self) -> dict[DriveId, float]:
-        """Of every drive that is away."""
+        """How long each drive has been in the tracked state, in seconds."""
         return dict(self._seconds)
 
 
 class AbsentDrives:
-    """The duty."""
+    """The background job that marks long-offline drives out, and marks returned drives back in."""
 
     def __init__(
         self,
@@ -85,12 +88,15 @@ class AbsentDrives:
         self.taken_back = 0
 
     def waiting(self) -> frozenset[DriveId]:
-        """Drives that are away and may still come back: their shards are not rebuilt elsewhere.
-        One that its own node calls failed is not waited for."""
+        """Return the offline drives that may still return, whose shards are not yet rebuilt
+        elsewhere.
+
+        A drive that its own node reports as failed is not included.
+        """
         return frozenset(self._absences.seconds) - self._failed
 
     def told(self) -> dict[str, Any]:
-        """For operators."""
+        """Return the job's status for the admin API."""
         return {
             "away": {d.hex(): round(s, 1) for d, s in self._absences.seconds.items()},
             "put_out": self.put_out,
@@ -99,7 +105,7 @@ class AbsentDrives:
         }
 
     async def work(self, *, decides: bool) -> None:
-        """One look; a decision, if this keeper may decide."""
+        """Observe the drives once and, if `decides` is set, update the cluster map."""
         try:
             now, _ = await self._maps.current()
             found = await self._metastore.range(Range(DRIVES, prefix_end(DRIVES)))
@@ -129,14 +135,20 @@ class AbsentDrives:
         new = await self._change(now, lambda: return_to_service(now, back))
         if new is not None:
             self.taken_back += len(back)
-            log.warning("epoch %d: back, and in use again: %s", new.epoch, _names(back))
+            log.warning(
+                "epoch %d: these drives have returned and are in use again: %s",
+                new.epoch,
+                _names(back),
+            )
 
     async def _put_out(self, now: ClusterMap, lost: frozenset[DriveId]) -> None:
-        # Whoever is away counts, also within its grace time: two domains may be going.
+        # Count drives that are still in their grace period too: a second domain may be failing.
         reason = auto_out_blocker(now, self._absences.seconds.keys())
         if reason is not None:
             if reason != self._said:
-                log.warning("%d drives are away for long, but %s", len(lost), reason)
+                log.warning(
+                    "%d drives have been offline for a long time, but %s", len(lost), reason
+                )
             self._said = reason
             self._held_back_at = self._clock.monotonic()
             return
@@ -148,15 +160,20 @@ class AbsentDrives:
         if new is not None:
             self.put_out += len(lost)
             log.warning(
-                "epoch %d: out after %.0f s: %s", new.epoch, self._grace_seconds, _names(lost)
+                "epoch %d: these drives were marked out after %.0f s offline: %s",
+                new.epoch,
+                self._grace_seconds,
+                _names(lost),
             )
 
     async def _change(self, now: ClusterMap, made: Callable[[], ClusterMap]) -> ClusterMap | None:
-        """The next map, if this one is still the newest; else it is decided anew with the next look."""
+        """Publish the map that `made` returns, or return None if the map has changed since
+        `now`.
+        """
 
         def edit(current: ClusterMap) -> ClusterMap:
             if current != now:
-                raise MapChangeError("the map changed meanwhile")
+                raise MapChangeError("the cluster map changed concurrently")
             return made()
 
         try:

@@ -1,7 +1,7 @@
-"""What the shards of a blob say that they belong to, and whether they agree.
+"""Reads the envelopes of all shards of a blob, and checks that they name the same owner.
 
-One envelope may be wrong though it passes its checksum: it was copied from a damaged one, or damaged
-before it was written. So whoever decides over all shards of a blob hears all of them.
+An envelope can pass its checksum and still be wrong, if it was copied from a damaged one or damaged
+before it was written. A decision about a whole blob therefore considers all of its envelopes.
 """
 
 import logging
@@ -22,7 +22,7 @@ log = logging.getLogger("ostraka.keeper.envelopes")
 
 @dataclass(frozen=True, slots=True)
 class HeldShard:
-    """A shard that was found, and its envelope."""
+    """A shard on a drive, with its decoded envelope."""
 
     node: NodeInterface
     drive: DriveId
@@ -32,29 +32,31 @@ class HeldShard:
 
     @property
     def owner(self) -> ShardEnvelope:
-        """What all shards of a blob say alike: whose it is, and how it is cut. An envelope of another
-        shard stays as it is, and so agrees with none."""
+        """The envelope without its per-shard fields, which is equal for all shards of a blob.
+
+        An envelope that describes a different shard is returned unchanged, so that it matches no
+        other.
+        """
         named = self.envelope
         if named.blob != self.shard.blob or named.index != self.shard.index:
             return named
         return msgspec.structs.replace(named, index=-1, record=b"", created_ms=0)
 
     def is_of(self, ref: BlobRef) -> bool:
-        """Whether the envelope is that of this shard, of that blob."""
+        """Return whether the envelope describes this shard of the blob `ref`."""
         return self.envelope.index == self.shard.index and ref_of(self.envelope) == ref
 
 
 @dataclass(frozen=True, slots=True)
 class BlobEnvelopes:
-    """All shards of a blob that can be reached. `unread`: so many of them could not be read, or are
-    damaged."""
+    """The reachable shards of a blob. `unread` counts those that are unreadable or damaged."""
 
     shards: tuple[HeldShard, ...]
     unread: int
 
     @property
     def by_owner(self) -> list[list[HeldShard]]:
-        """Those that agree together, the largest group first."""
+        """The shards grouped by the owner that they name, largest group first."""
         groups: dict[ShardEnvelope, list[HeldShard]] = {}
         for held in self.shards:
             groups.setdefault(held.owner, []).append(held)
@@ -62,13 +64,15 @@ class BlobEnvelopes:
 
     @property
     def age_seconds(self) -> float:
-        """Of the youngest shard."""
+        """The age of the youngest shard."""
         return min((held.age_seconds for held in self.shards), default=0.0)
 
 
 async def envelopes_of(nodes: Mapping[str, NodeInterface], blob: BlobId) -> BlobEnvelopes:
-    """Ask every node for the blob's shards. Those whose envelope fails are reported to their node.
-    Raises PeerUnavailable."""
+    """Read the envelopes of a blob's shards from all nodes. Raises PeerUnavailable.
+
+    A shard with an undecodable envelope is reported to its node as damaged.
+    """
     found: list[HeldShard] = []
     unread = 0
     for node in nodes.values():
@@ -86,7 +90,7 @@ async def envelopes_of(nodes: Mapping[str, NodeInterface], blob: BlobId) -> Blob
 
 
 async def held_shard(node: NodeInterface, drive: DriveId, shard: ShardId) -> HeldShard | None:
-    """One shard with its envelope; None when that cannot be read. Raises PeerUnavailable."""
+    """Read one shard's envelope, or return None if it is unreadable. Raises PeerUnavailable."""
     (answer,) = await node.stat([(drive, shard)])
     return await _heard(node, drive, shard, answer)
 
@@ -106,8 +110,10 @@ async def _heard(
 
 
 async def correct(right: ShardEnvelope, all_shards: Sequence[HeldShard]) -> int:
-    """Store those shards anew, on their drives, that say something else than `right`; how many.
-    Raises NotRebuilt and PeerUnavailable."""
+    """Rewrite in place the shards whose envelope disagrees with `right`, and return their number.
+
+    Raises NotRebuilt and PeerUnavailable.
+    """
     sources = {
         held.shard.index: Source(held.node, held.drive, held.shard.index) for held in all_shards
     }
@@ -117,7 +123,7 @@ async def correct(right: ShardEnvelope, all_shards: Sequence[HeldShard]) -> int:
         if held.owner == HeldShard(held.node, held.drive, held.shard, wanted, 0.0).owner:
             continue
         log.warning(
-            "shard %d of %s says that it belongs to %r, others to %r: it is stored anew",
+            "shard %d of %s names the owner %r, but other shards name %r: rewriting it",
             held.shard.index, held.shard.blob.hex(), held.envelope.owner_key, right.owner_key,
         )  # fmt: skip
         destination = Destination(held.node, held.drive, held.shard.index, encode_envelope(wanted))

@@ -1,9 +1,9 @@
-"""Metadata records that cannot be decoded: counted, named, and mended where the drives tell of them.
+"""Counts metadata records that cannot be decoded, and repairs them from the drives.
 
-Two places know a record beside the metadata: the snapshots that the keeper writes to the drives, as it
-was half a minute ago, and the envelopes of its blob's shards, as it was first written. A record that
-was never changed is taken from the shards, others from the snapshots before. What is found must name
-the same blobs as the damaged bytes do, as far as these are legible.
+The drives hold two copies of a record: the metadata snapshot has it as of half a minute ago, and
+the envelopes of its blob's shards have it as first written. A record that was never modified is
+restored from the shards, and other records preferably from the snapshot. The replacement must name
+the same blobs as the legible part of the damaged bytes.
 """
 
 import logging
@@ -37,12 +37,12 @@ from storage_node.formats.shard import ShardEnvelope, decode_envelope
 from storage_node.interface import NodeInterface, ShardInfo
 
 MENDED_AT_ONCE = 100
-"""What an inventory finds beyond these waits for the next."""
+"""The most records repaired after one shard scan. The rest wait for the next scan."""
 NAMED_MAX = 10
 PAGE_RECORDS = 500
 ID_SIZE_BYTES = 16
 SEARCHED_SIZE_BYTES = 2048
-"""The blob's id stands within so many of the first bytes."""
+"""A record's blob id is within this many bytes of its start."""
 _KINDS: Mapping[bytes, type[Record]] = {
     keys.OBJECTS: ObjectRecord,
     keys.MARKERS: ObjectRecord,
@@ -57,14 +57,17 @@ _KINDS: Mapping[bytes, type[Record]] = {
     keys.KMS_KEYS: KmsKeyRecord,
 }
 _OTHERS = (keys.BUCKETS, keys.OWNED_BUCKETS, keys.ACCOUNTS, keys.ACCESS_KEYS, keys.KMS_KEYS)
-"""Families that no inventory walks: they name no blobs."""
+"""Key families that the shard scan does not read, because they refer to no blobs."""
 
 log = logging.getLogger("ostraka.keeper.records")
 
 
 @dataclass(slots=True)
 class DamagedRecords:
-    """Of the inventory under way `found`, and `left` of the last whole one. `left` names some."""
+    """Collects the damaged metadata records that a shard scan finds, and repairs them afterward.
+
+    `count` is the number that remained damaged after the last scan, and `left` names some of them.
+    """
 
     metastore: Metastore
     objects: Objects
@@ -76,36 +79,42 @@ class DamagedRecords:
     _found_count: int = 0
 
     def begin(self) -> None:
-        """An inventory begins."""
+        """Reset the collected records at the start of a shard scan."""
         self._found, self._found_count = [], 0
 
     def note(self, kv: KeyValue) -> None:
-        """The inventory met a record that cannot be decoded."""
+        """Remember a record that cannot be decoded."""
         if any(kv.key == known.key for known in self._found):
-            return  # met twice, at a key and by its reference
+            return  # found twice: by its key and through its reference
         self._found_count += 1
         if len(self._found) < MENDED_AT_ONCE:
             self._found.append(kv)
 
     async def mend(self) -> bool:
-        """At the inventory's end. True if any record is whole again: its blobs were not looked at."""
+        """Repair the collected records at the end of a shard scan.
+
+        Return True if any record was repaired, in which case its blobs have yet to be scanned.
+        """
         for family in _OTHERS:
             async for page in pages_under(self.metastore, family, page_keys=PAGE_RECORDS):
                 for kv in page.kvs:
                     if _decoded(kv.key, kv.value) is None:
                         self.note(kv)
         found, left = self._found, []
-        # Those of the copy first: the others are read from it.
+        # Repair the records of snapshot parts first, because the other records are read from those
+        # parts.
         found.sort(key=lambda kv: not kv.key.startswith(keys.SNAPSHOT_PARTS))
         snapshots: dict[bytes, Record] | None = None
         for kv in found:
             if snapshots is None and not kv.key.startswith(keys.SNAPSHOT_PARTS):
                 snapshots = await self._from_snapshots(found)
             if await self._mend(kv, (snapshots or {}).get(kv.key)):
-                log.warning("the metadata record of %s was damaged and is mended", named(kv.key))
+                log.warning(
+                    "the metadata record of %s was damaged and has been repaired", named(kv.key)
+                )
             else:
                 log.error(
-                    "the metadata record of %s is damaged, and nothing on the drives tells of it",
+                    "the metadata record of %s is damaged, and the drives hold no copy of it",
                     named(kv.key),
                 )
                 left.append(named(kv.key))
@@ -116,7 +125,7 @@ class DamagedRecords:
         return mended > 0
 
     def told(self) -> dict[str, int | list[str]]:
-        """For the admin port."""
+        """Return the counts and some damaged keys for the admin API."""
         return {"count": self.count, "mended": self.mended, "keys": list(self.left)}
 
     async def _mend(self, kv: KeyValue, from_snapshot: Record | None) -> bool:
@@ -130,7 +139,7 @@ class DamagedRecords:
             return False
         writes: list[Operation] = []
         if owner_key and isinstance(record, ObjectRecord) and owner_key != kv.key:
-            # It was moved or copied since: then it uses the group by a reference.
+            # The object was moved or copied since, so it uses the group through a reference.
             record = msgspec.structs.replace(record, group_owner=owner_key)
             writes.append(Put(keys.reference(record.group, kv.key), b""))
         writes.append(Put(kv.key, encode(record)))
@@ -138,7 +147,7 @@ class DamagedRecords:
         return done.succeeded
 
     async def _from_snapshots(self, found: Sequence[KeyValue]) -> dict[bytes, Record]:
-        """What the drives' copies of the metadata hold of these keys, the newest first."""
+        """Return the newest matching record in the metadata snapshots for each damaged key."""
         wanted = {kv.key: kv for kv in found}
         parts: list[SnapshotPart] = []
         async for page in pages_under(self.metastore, keys.SNAPSHOT_PARTS, page_keys=1000):
@@ -164,8 +173,11 @@ class DamagedRecords:
         return told
 
     async def _from_shards(self, kv: KeyValue) -> tuple[bytes, Record] | None:
-        """The record in the envelopes of a blob that the damaged bytes name, and whose it was first.
-        Any 16 bytes may be the blob's id: the nodes know which is."""
+        """Recover a record from the shards of its blob. Return its original key and the record.
+
+        Any 16 bytes of the damaged value may be the blob id, so all of them are looked up on the
+        nodes.
+        """
         head = kv.value[:SEARCHED_SIZE_BYTES]
         windows = [
             BlobId(head[at : at + ID_SIZE_BYTES]) for at in range(len(head) - ID_SIZE_BYTES + 1)
@@ -180,12 +192,12 @@ class DamagedRecords:
                             if record is not None and _is_of(record, kv.value):
                                 return envelope.owner_key, record
             except PeerUnavailable as error:
-                log.info("a damaged record is looked for elsewhere: %s", error)
+                log.info("skipping a node in the search for a damaged record: %s", error)
         return None
 
 
 async def _envelope(node: NodeInterface, info: ShardInfo) -> ShardEnvelope | None:
-    """What a shard tells, once its node has read and verified it."""
+    """Have the node verify a shard, and return its envelope, or None if the shard is damaged."""
     (found,) = await node.stat([(info.drive, info.shard)], verify=True)
     if not isinstance(found, ShardInfo):
         return None
@@ -196,7 +208,7 @@ async def _envelope(node: NodeInterface, info: ShardInfo) -> ShardEnvelope | Non
 
 
 def _is_owner(owner_key: bytes, key: bytes) -> bool:
-    """Whether a shard that was first written for `owner_key` tells of the record at `key`."""
+    """Return whether a shard written for `owner_key` can hold a copy of the record at `key`."""
     if key.startswith(keys.PARTS):
         return owner_key.startswith(keys.UPLOADS) and owner_key[-ID_SIZE_BYTES:] == key[2:18]
     if key.startswith(keys.SNAPSHOT_PARTS):
@@ -213,7 +225,9 @@ def _decoded(key: bytes, value: bytes) -> Record | None:
 
 
 def _is_of(record: Record, damaged: bytes) -> bool:
-    """Whether these may be the same record: the bytes hold its ids, of which one may be struck."""
+    """Return whether `record` can be the original of `damaged`, which must contain all but one of
+    its ids.
+    """
     match record:
         case ObjectRecord():
             data = b"" if record.data is None else record.data.blob
@@ -238,7 +252,7 @@ def _is_of(record: Record, damaged: bytes) -> bool:
 
 
 def named(key: bytes) -> str:
-    """A record's key for people."""
+    """Format a metadata key for a log or status message."""
     if key.startswith((keys.OBJECTS, keys.MARKERS, keys.VERSIONS)):
         plain = keys.key_of_object(keys.object_of(key)).decode(errors="replace")
         return f"{plain} in bucket {key[2:10].hex()}"

@@ -18,8 +18,11 @@ STRIPES_PER_STEP = 4
 
 
 class Verdict(Enum):
-    """What decoding said. UNDECIDED: shards were missing, damaged or deleted meanwhile, or there is
-    nothing to compare with."""
+    """The result of decoding a blob and comparing its content.
+
+    UNDECIDED means that shards were missing, damaged or deleted, or that there was nothing to
+    compare with.
+    """
 
     SAME = "same"
     DIFFERENT = "different"
@@ -27,12 +30,14 @@ class Verdict(Enum):
 
 
 class _Unread(Exception):
-    """A shard could not be read, or failed its checksums: that is told elsewhere."""
+    """A shard was unreadable or failed its checksums. The damage is reported separately."""
 
 
 def expected_md5(envelope: ShardEnvelope) -> bytes | None:
-    """The MD5 that the client saw of the blob's bytes, as the record beside the shard tells it; None
-    when there is none: the ETag of encrypted bytes is not of the bytes that are stored."""
+    """Return the MD5 of the blob's bytes from the record in the envelope, or None if it is unknown.
+
+    The ETag of an encrypted object is not the MD5 of the stored bytes.
+    """
     record: ObjectRecord | PartRecord
     try:
         if envelope.owner_key.startswith((keys.OBJECTS, keys.VERSIONS)):
@@ -59,10 +64,10 @@ async def decode_and_compare(
     md5: bytes | None,
     randomness: Randomness,
 ) -> AsyncIterator[tuple[int, Verdict]]:
-    """Decode a blob step by step; each step yields the bytes it read, and the last the verdict.
+    """Decode a blob in steps, yielding the bytes read and a result. Only the last result counts.
 
-    With `md5` one random set of k shards is decoded and compared with it. Without, two sets are
-    compared with each other, as different as m allows.
+    With `md5`, one random set of k shards is decoded and compared with it. Otherwise two sets that
+    overlap as little as possible are compared with each other.
     """
     order = sorted(sources, key=lambda _: randomness.uniform())
     chosen = [order[: ref.k]]
@@ -95,7 +100,10 @@ async def _decode(
     first: int,
     last: int,
 ) -> tuple[list[bytes], int]:
-    """Stripes [first, last) decoded from each choice of shards, and the bytes read. Raises _Unread."""
+    """Decode stripes [first, last) from each set of shards. Raises _Unread.
+
+    Return the decoded data of each set and the number of bytes read.
+    """
     geometry = geometry_of(ref)
     start = geometry.shard_offset(first)
     length = geometry.shard_offset(last) - start

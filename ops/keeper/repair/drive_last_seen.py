@@ -1,5 +1,4 @@
-"""Remembers of every drive where it was, what it held and when it was last seen: for operators, once it is
-away."""
+"""Records each drive's path, shard count and last-seen time, to show while it is offline."""
 
 import asyncio
 import contextlib
@@ -18,11 +17,11 @@ NAME = "sightings"
 KEY = PROGRESS + NAME.encode()
 EVERY_SECONDS = 5.0
 WRITE_SECONDS = 600.0
-"""While no drive comes or goes, this is written down so often."""
+"""How often the record is written while the set of online drives does not change."""
 
 
 class Sighting(msgspec.Struct, frozen=True):
-    """A drive as it was when it was last seen in use."""
+    """The state of a drive when it was last seen online."""
 
     path: str
     shards: int
@@ -33,11 +32,11 @@ class Sighting(msgspec.Struct, frozen=True):
 
 
 Sightings = dict[str, Sighting]
-"""By the drive's id in hexadecimal."""
+"""Last-seen states by drive id in hexadecimal."""
 
 
 async def read_sightings(metastore: Metastore) -> Sightings:
-    """What was last written down. Raises MetastoreUnavailable."""
+    """Read the stored last-seen state of all drives. Raises MetastoreUnavailable."""
     (found,) = await metastore.get_many([KEY])
     try:
         return {} if found is None else msgspec.json.decode(found.value, type=Sightings)
@@ -46,8 +45,11 @@ async def read_sightings(metastore: Metastore) -> Sightings:
 
 
 class DriveSightings:
-    """The duty. `placed` tells the drives that are still expected; `named` how a drive of a node is
-    called."""
+    """The background job that records when each drive was last seen online.
+
+    `placed` returns the ids of the drives in the cluster map. `named` returns the display name for
+    a node and a drive path.
+    """
 
     def __init__(
         self,
@@ -68,15 +70,17 @@ class DriveSightings:
         self._written_at = -WRITE_SECONDS
 
     async def known(self) -> Sightings:
-        """The newest, also what is not written down yet. Raises MetastoreUnavailable."""
+        """Return the latest last-seen states, including unsaved ones. Raises
+        MetastoreUnavailable.
+        """
         return await read_sightings(self._metastore) if self._last is None else self._last
 
     async def look(self) -> None:
-        """Note which drives are online now, without recording it. Raises MetastoreUnavailable."""
-        await self._look()
+        """Update the last-seen states in memory without saving. Raises MetastoreUnavailable."""
+        await self._poll_drives()
 
-    async def _look(self) -> frozenset[str]:
-        """Return the drives that are online."""
+    async def _poll_drives(self) -> frozenset[str]:
+        """Update the last-seen states in memory, and return the ids of the online drives."""
         known = await self.known()
         now_ms = self._clock.now_ms()
         seen = {
@@ -96,8 +100,10 @@ class DriveSightings:
         return frozenset(seen)
 
     async def work(self) -> None:
-        """Look at the drives. Record the result when a drive came or went, and from time to time."""
-        there = await self._look()
+        """Poll the drives. Save the result periodically, and whenever the set of online drives
+        changes.
+        """
+        there = await self._poll_drives()
         now = self._clock.monotonic()
         if there == self._there and now - self._written_at < WRITE_SECONDS:
             return
@@ -105,7 +111,7 @@ class DriveSightings:
         self._there, self._written_at = there, now
 
     async def finish(self) -> None:
-        """A last look, of a process that stops in order: the next start may miss a drive."""
+        """Poll and save once more at shutdown, because a drive may be missing at the next start."""
         self._there = frozenset()
         with contextlib.suppress(MetastoreUnavailable, TimeoutError):
             async with asyncio.timeout(REPORT_TIMEOUT_SECONDS):

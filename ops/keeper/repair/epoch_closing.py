@@ -1,19 +1,19 @@
-"""Closes an earlier map epoch once every shard is where the newest map wants it.
+"""Closes earlier map epochs once a shard scan has found every shard where the newest map wants it.
 
-It must have been ours from the beginning of that inventory to the commit that closes the epoch: a
-keeper that led meanwhile may have known an older map, and brought shards home to a drive that is
-being emptied.
+A scan proves that only if all of these hold:
 
-Nor has one that could not read an object's list of parts: they may lie anywhere. The list comes back with
-its drives, or its object is deleted.
+This keeper led repair from the start of the scan until the commit that closes the epoch. Another
+leader may have known an older map, and moved shards onto a drive that is draining.
 
-An inventory that could not ask a drive which may come back has not found that: what the drive holds
-may be what is still to be moved. The drive comes back, or is out in the end, by itself or by an
-operator's word; either way another inventory follows.
+Every part table was readable. Otherwise the parts may be anywhere. The table returns with its
+drives, or its object is deleted.
 
-Nor has one that did not count on every drive of the map: whoever has no connection to a new node sees
-nothing out of place, since nothing could be moved there, and what a drive holds whose node went a moment
-ago, or came back and makes its index anew, was not there to be moved.
+No drive that may return was offline, because it may hold shards that have yet to move. When the
+drive returns or is marked out, another scan follows.
+
+The scan covered every drive of the map. A keeper without a connection to a new node sees no
+misplaced shards, since none could move there. It also misses the shards of a node that has just
+gone offline, or of a drive that is rebuilding its index.
 """
 
 import logging
@@ -34,16 +34,18 @@ log = logging.getLogger("ostraka.keeper.moves")
 _TAKES_NOTHING = frozenset(
     (DriveCondition.FULL.value, DriveCondition.FAILED.value, DriveCondition.MISSING.value)
 )
-"""Conditions in which a home is not waited for: shards stay elsewhere until it is well, or out."""
+"""Drive conditions that do not keep an epoch open. Shards stay elsewhere until the drive
+recovers.
+"""
 _KNOWS_A_PART = DriveCondition.RECOVERING.value
 _AWAY = "away"
 
 Conditions = Callable[[], Awaitable[Mapping[DriveId, str]]]
-"""How the drives are now, as far as they say it."""
+"""Returns the current condition of each drive that reports one."""
 
 
 def registered_conditions(metastore: Metastore) -> Conditions:
-    """In a cluster: as their nodes have registered them."""
+    """Return a function that reads the drive conditions that a cluster's nodes have registered."""
 
     async def read() -> dict[DriveId, str]:
         found = await metastore.range(Range(DRIVES, prefix_end(DRIVES)))
@@ -54,8 +56,11 @@ def registered_conditions(metastore: Metastore) -> Conditions:
 
 
 def reported_conditions(node: NodeInterface) -> Conditions:
-    """On one machine: as its node reports them. Nobody puts drives out there after a while, so one that
-    cannot be used is away until it is back, or another is in its place."""
+    """Return a function that reads the drive conditions from the single node of `serve`.
+
+    `serve` never marks a drive out automatically, so a lost drive counts as offline until it
+    returns or is replaced.
+    """
 
     async def read() -> dict[DriveId, str]:
         return {
@@ -69,8 +74,11 @@ def reported_conditions(node: NodeInterface) -> Conditions:
 def uncounted(
     cluster: ClusterMap, said: Mapping[DriveId, str], covered: Collection[DriveId]
 ) -> frozenset[DriveId]:
-    """Drives that shards belong on, or leave, and that an inventory, which `covered` others, did not
-    count on or saw a part of, unless they say themselves that they take nothing."""
+    """Return the drives that are not out and that a shard scan missed or saw only in part.
+
+    `covered` are the drives that the scan covered. Drives that report that they accept no writes
+    are excluded.
+    """
     return frozenset(
         drive.drive_id
         for drive in cluster.drives
@@ -81,7 +89,7 @@ def uncounted(
 
 
 class EpochClosing:
-    """The duty. The moving itself is the repair's: bringing shards home is one comparison."""
+    """The background job that closes old map epochs after repair has moved all shards."""
 
     def __init__(
         self,
@@ -90,7 +98,9 @@ class EpochClosing:
         progress: Callable[[], RepairProgress],
         led: Callable[[], Sequence[Compare]],
     ) -> None:
-        """`led`: what holds while nobody else has led the repair since this progress began."""
+        """`led` returns compares that hold while no other keeper has led repair since `progress`
+        began.
+        """
         self._conditions = conditions
         self._maps = maps
         self._progress = progress
@@ -99,11 +109,13 @@ class EpochClosing:
         self.closed = 0
 
     def told(self) -> dict[str, Any]:
-        """For operators: `waits_for` are the drives that hold an epoch open because they are away."""
+        """Return the status for the admin API. `waits_for` lists offline drives that keep an epoch
+        open.
+        """
         return {"closed": self.closed, "waits_for": self._waits_for}
 
     async def work(self) -> None:
-        """Close what is done."""
+        """Close the open epochs if the last shard scan found no misplaced shards."""
         progress = self._progress()
         self._waits_for = []
         if progress.due or progress.misplaced or progress.unlisted or not progress.epoch:
@@ -119,7 +131,7 @@ class EpochClosing:
 
         def edit(now: ClusterMap) -> ClusterMap:
             if now.epoch != verified or not now.open_epochs:
-                raise MapChangeError("nothing to close, or another change came")
+                raise MapChangeError("no epoch is open, or the cluster map changed")
             return close_epochs(now)
 
         try:
@@ -127,6 +139,6 @@ class EpochClosing:
         except (MapChangeError, OperationFailed):
             return
         self.closed += 1
-        # The same placement under a new number: what was verified still holds.
+        # The new epoch has the same placement, so the scan's result still holds.
         progress.epoch = new.epoch
-        log.info("epoch %d: every shard is where it belongs", new.epoch)
+        log.info("epoch %d: all shards are on their assigned drives", new.epoch)

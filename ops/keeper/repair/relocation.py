@@ -1,21 +1,21 @@
-"""Decides which shards of a blob can move to their proper drives together. Pure."""
+"""Decides which shards of a blob can move to their preferred drives together. Pure."""
 
 from collections.abc import Collection, Mapping
 
 from placement.ids import DriveId
 
 Held = Mapping[int, Collection[DriveId]]
-"""The drives on which shards lie, by index."""
+"""The drives that hold a copy of each shard, by shard index."""
 
 
 def relocatable(held: Held, homes: Mapping[int, DriveId]) -> list[int]:
-    """The indexes that can lie at home, nowhere else, and each alone on its drive.
+    """Return the shard indexes that can each end up alone on their preferred drive.
 
-    `homes` are those that take writes, or hold their shard already. Whatever else lies at a shard's home must leave it, and so go
-    home too, and so on: a chain up to a free drive, shards in each other's places, second shards that
-    a drive brought back. Once all these indexes are stored at home, beside what is there, every other
-    shard of theirs can go. An index is left out when another lies at its home that has none, or that
-    is left out itself.
+    `homes` lists the preferred drives that accept writes or already hold their shard. Any other
+    shard on such a drive must move to its own preferred drive too. This covers chains that end at a
+    free drive, swapped shards, and duplicates on a drive that has returned. Once all returned
+    indexes are stored on their preferred drives, their other copies can be deleted. An index is
+    excluded if its preferred drive holds a shard that cannot move.
     """
     able = {index for index, drives in held.items() if drives and index in homes}
     while True:

@@ -1,9 +1,10 @@
-"""Repair: rebuilds missing shards where they belong.
+"""Repair rebuilds missing shards and moves misplaced shards to their preferred drives.
 
-Two sources of work. Nodes remember shards that they quarantined: those are rebuilt within seconds.
-And the whole inventory is compared with the metadata after every start, when a drive failed, came
-back or was replaced, and when a write had to leave a drive out. Damage marks are removed *before* such
-an inventory is taken: a write that needs one while it runs makes a new mark, and so a new inventory.
+Work comes from two sources. Nodes list the shards that they quarantined, and these are rebuilt
+within seconds. A full shard scan compares the drives with the metadata after every start, when a
+drive fails, returns or is replaced, and when a write had to skip a drive. Damage marks are deleted
+*before* a scan, so a write that skips a drive during the scan makes a new mark and triggers another
+scan.
 """
 
 import contextlib
@@ -48,31 +49,42 @@ from storage_node.interface import (
 
 DAMAGED_PER_ROUND = 64
 PASSED_MAX = 1 << 16
-"""Of a node's damaged shards that cannot be rebuilt so many are passed over: one message names them."""
+"""The most unrepairable shards that are skipped per node. The list must fit into one RPC
+message.
+"""
 MARKS_PER_TXN = 64
 MARKS_PER_PAGE = 1000
 SMALL_AT_ONCE = 8
-"""Blobs of small shards that are mended at once: they mostly wait for flushes, and share them. Nodes let
-fewer begin while clients are busy."""
+"""The number of small blobs that are repaired concurrently, so that they share flushes.
+
+Nodes admit fewer while clients are busy.
+"""
 AGAIN_SECONDS = 20.0
 AGAIN_FACTOR = 10.0
-"""After an inventory in which something could not be done (a node did not answer, a drive was
-full) the next one comes so long later, and not before so many times as long as it took."""
+"""The minimum delay before retrying an incomplete scan, as a multiple of that scan's duration.
+
+A scan is incomplete if, for example, a node did not respond or a drive was full.
+"""
 REPORTED_SECONDS = 10.0
-"""While an inventory runs, which may take hours, shards that were set aside are looked for so often."""
+"""How often quarantined shards are repaired during a shard scan, which may take hours."""
 NODE_AGAIN_SECONDS = 3.0
 NODE_SECONDS_MAX = 20.0
-"""An inventory waits so long for a node that is registered and does not answer: longer than the lease of one that
-died, and not so long that garbage is deleted meanwhile, which would be taken for lost."""
+"""How long a shard scan waits for a registered node that does not respond.
+
+This is longer than a dead node's lease, but shorter than the grace period of garbage, whose deleted
+shards would otherwise count as lost.
+"""
 
 log = logging.getLogger("ostraka.keeper.repair")
 
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """The cluster as the keeper sees it now: placement and the drives that take writes. Those it
-    `waits` for are away and may come back: what they hold is not rebuilt elsewhere. Of those `lost`
-    their own nodes say that they cannot be used."""
+    """The keeper's current view of shard placement and drive availability.
+
+    `live` drives accept writes. `waits` drives are offline but may return, so their shards are not
+    rebuilt elsewhere. `lost` drives are reported as unusable by their own nodes.
+    """
 
     placement: Placement
     live: frozenset[DriveId]
@@ -81,19 +93,23 @@ class View:
 
     @property
     def takers(self) -> int:
-        """How many drives new shards go to: not those that the map has emptied or given up, though
-        they be there."""
+        """The number of live drives that receive new shards, which excludes draining and out
+        drives.
+        """
         drives = self.placement.map.drives
         return sum(takes_writes(drive) and drive.drive_id in self.live for drive in drives)
 
 
 @dataclass(slots=True)
 class RepairProgress:
-    """What the gauges show. `due` while an inventory is wanted or running; `covered` are the drives
-    that the last whole inventory counted on; `reported` shards were set aside and not rebuilt yet;
-    `misplaced` ones lie where the map of `epoch`, under which it ran, does not want them. `unseen`
-    drives were away meanwhile and may come back: what they hold, nobody has seen. `unlisted` objects
-    have a list of parts that could not be read: where those are, nobody knows."""
+    """The state of repair, for status and metrics.
+
+    `due` is true while a shard scan is needed or running. `covered` are the drives that the last
+    complete scan covered, and `unseen` are drives that were offline during that scan and may
+    return. `reported` counts quarantined shards that are not rebuilt yet. `misplaced` counts shards
+    that are not where the map of `epoch` wants them. `unlisted` counts objects whose part table was
+    unreadable.
+    """
 
     due: bool = True
     covered: frozenset[DriveId] = frozenset()
@@ -110,34 +126,37 @@ class RepairProgress:
     examined: int = 0
     epoch: int = 0
     walked: int = 0
-    """Blobs that all inventories looked at."""
+    """The number of blobs examined by all scans."""
     expected: int | None = None
-    """Blobs that the one under way will look at, by the one before; None while there is none, or
-    none was before."""
+    """The estimated number of blobs in the running scan. None without a running or an earlier
+    scan.
+    """
     known: int = 0
-    """Blobs of the last whole inventory."""
+    """The number of blobs in the last complete scan."""
 
     @property
     def unwalked(self) -> int | None:
-        """Blobs that the inventory has still to look at; None while that is not known."""
+        """The number of blobs that the scan has yet to examine, or None if unknown."""
         if not self.due:
             return 0
         return None if self.expected is None else max(self.expected - self.examined, 0)
 
     @property
     def pending(self) -> int:
-        """Shards known to be missing; at least 1 until an inventory says that there are none."""
+        """The number of shards known to be missing. It is at least 1 while a scan is due."""
         known = max(self.missing, self.reported)
         return max(known, 1) if self.due else known
 
     def pending_with(self, live: frozenset[DriveId]) -> int:
-        """The same when these drives are in use now: one that no inventory has counted on yet (it
-        may have come back empty a moment ago) is not known to hold what it should."""
+        """Return `pending`, but at least 1 if no scan has covered one of the `live` drives.
+
+        Such a drive may have just returned empty.
+        """
         return max(self.pending, 1) if live - self.covered else self.pending
 
 
 class Repair:
-    """The duty. `view` tells the present map and drives."""
+    """The background job that rebuilds missing shards and moves misplaced ones."""
 
     def __init__(
         self,
@@ -149,9 +168,12 @@ class Repair:
         *,
         term: Callable[[], int],
     ) -> None:
-        """`term` names the unbroken time for which no other keeper was at it; `NO_TERM` when one may
-        be now. Asked before a shard of a blob in use is deleted, and told to nodes, which refuse
-        what comes late: who stood still for a while knows an older map than who leads now."""
+        """`view` returns the current map and drives. `term` returns the leadership term.
+
+        The term is `NO_TERM` if another keeper may be leading. It is checked before a shard of a
+        live blob is deleted, and sent to the nodes, which reject deletions from earlier terms: a
+        keeper that stalled may know an older map than the current leader.
+        """
         self._clock = clock
         self._term_now = term
         self._term = NO_TERM
@@ -162,7 +184,7 @@ class Repair:
         self._view = view
         self.progress = RepairProgress()
         self.census = ToleranceCounts(metastore, objects, nodes, lambda: view().waits, clock)
-        """Takes the count of every whole inventory."""
+        """Receives the redundancy count of every complete scan."""
         self.damaged_records = DamagedRecords(metastore, objects, nodes)
         self._told: set[str] = set()
         self._moved_some = False
@@ -172,31 +194,37 @@ class Repair:
         self._lost_meanwhile: frozenset[DriveId] = frozenset()
         self._reported_at = 0.0
         self._passed: dict[str, int] = {}
-        """By node: so many of the shards that it has set aside cannot be settled now."""
+        """The number of quarantined shards that cannot be repaired at present, by node."""
         self._relied_on: frozenset[DriveId] = frozenset()
-        """Drives that took writes when the last whole inventory began."""
+        """The drives that accepted writes when the last complete scan began."""
         self._relied_on_before: frozenset[DriveId] = frozenset()
-        """And the one before."""
+        """The drives that accepted writes when the second-to-last complete scan began."""
         self.unrepairable: set[BlobId] = set()
-        """Blobs with a reported shard that have too few shards left. A failed read shows here before any inventory."""
+        """Blobs with a quarantined shard and too few shards left. A failed read shows here before
+        any scan.
+        """
         self.written_off: frozenset[DriveId] = frozenset()
-        """Drives that were lost during all of the last complete inventory and have not come back since."""
+        """Drives that were lost during all of the last complete scan and have not returned
+        since.
+        """
 
     async def work(self) -> bool:
-        """One round: reported damage, then, if it is due, a whole inventory. True if it found work."""
+        """Repair quarantined shards, then run a full shard scan if one is due. Return True if there
+        was work.
+        """
         self._term = self._term_now()
-        self._told.clear()  # a node that restarts forgets
+        self._told.clear()  # a restarted node has forgotten the term
         busy = await self._reported()
         view = self._view()
         live = view.live
-        # A drive that went is counted on no more: when it comes back, what it holds is looked at.
+        # An offline drive is no longer covered, so it is scanned again when it returns.
         self.progress.covered &= live
         self.written_off &= view.lost
         if (
             live - self.progress.covered
-            # Not waited for any longer, and not back: what it held is to be rebuilt.
+            # An offline drive is no longer waited for, so its shards must be rebuilt.
             or self.progress.unseen - view.waits - live
-            # Where nobody writes no mark tells of it.
+            # A drive was lost. Without writes, no damage mark would report that.
             or (self._relied_on & view.lost) - view.waits
             or view.placement.map.epoch > self.progress.epoch
             or self._moved_some
@@ -211,15 +239,17 @@ class Repair:
         return busy
 
     def begin_anew(self) -> None:
-        """Another keeper may have led meanwhile: what was seen before counts no more."""
+        """Discard the results of earlier scans, because another keeper may have led since."""
         self._beginnings += 1
         self.progress.covered = self.written_off = frozenset()
         self.progress.epoch = 0
         self.progress.due = True
 
     async def marks(self, passed_over: frozenset[bytes] = frozenset()) -> bool:
-        """Whether a write has left a drive out since the last inventory began, other than those that are
-        waited for or `passed_over`."""
+        """Return whether a write has skipped a drive since the last shard scan began.
+
+        Marks of drives that are waited for, and of the slots in `passed_over`, are ignored.
+        """
         start, end = keys.DAMAGE, prefix_end(keys.DAMAGE)
         passed_over |= self._slots_waited_for()
         limit = MARKS_PER_PAGE if passed_over else 1
@@ -232,21 +262,29 @@ class Repair:
             start = found.kvs[-1].key + b"\x00"
 
     def _slots_waited_for(self) -> frozenset[bytes]:
-        """As they end the keys of marks. Such marks stay until the drive is back, or out."""
+        """Return the encoded slots of awaited drives, whose marks stay until they return or are
+        out.
+        """
         view = self._view()
         return _slots(view, view.waits)
 
     def _slots_done_without(self, view: View) -> frozenset[bytes]:
-        """Likewise, of drives that took no writes when the last two inventories began, nor do now: they are
-        full, or have failed. Writes are planned without them, and lack nothing, but every one leaves its
-        mark: one inventory in a while does for all. Two, since gateways learn of it a moment later."""
+        """Return the encoded slots of drives that were full or failed during the last two scans and
+        still are.
+
+        Writes avoid these drives and lack no shards, but each still leaves a damage mark, so an
+        occasional scan is enough. Two scans are required because gateways learn of a failure
+        slightly later.
+        """
         if self._clock.monotonic() >= self._again_at:
             return frozenset()
         drives = {drive.drive_id for drive in view.placement.map.drives}
         return _slots(view, drives - view.live - self._relied_on - self._relied_on_before)
 
     async def _forget_marks(self) -> None:
-        """One pass over the marks: those that writes put meanwhile stay, for the next inventory."""
+        """Delete the damage marks in one pass. Marks written concurrently stay for the next
+        scan.
+        """
         start, end = keys.DAMAGE, prefix_end(keys.DAMAGE)
         waited_for = self._slots_waited_for()
         while True:
@@ -283,7 +321,7 @@ class Repair:
             nonlocal unlisted
             unlisted += 1
             self._hindered = True
-            log.info("the list of parts %s: %s", manifest.blob.hex(), error)
+            log.info("part table %s cannot be read: %s", manifest.blob.hex(), error)
 
         async for refs in blobs(
             self._metastore, self._objects, cannot_be_read, self.damaged_records.note
@@ -306,17 +344,18 @@ class Repair:
                     missing += blob.ref.m - left
                     unreadable += left < 0
                     tolerance = left if tolerance is None else min(tolerance, left)
-            # Not before the blobs were looked for: what was deleted meanwhile would be taken for lost.
+            # This comes after locating the page's blobs, or blobs deleted during the delay would
+            # count as lost.
             if self._clock.monotonic() - self._reported_at >= REPORTED_SECONDS:
                 with contextlib.suppress(PeerUnavailable):
                     await self._reported()
-        # What a record names that was mended just now is looked at next time.
+        # The blobs of records that were just repaired are examined in the next scan.
         self._hindered = await self.damaged_records.mend() or self._hindered
         self.census.damaged = 0
         if beginnings != self._beginnings:
             return
         self.census.take(counting, began)
-        # A drive that came back meanwhile, however short it was away, may hold what was missing: look
+        # A drive that was offline during the scan, however briefly, may hold missing shards: scan
         # again.
         now = self._view()
         self.progress.covered = (live & now.live) - self._away_meanwhile - self._lost_meanwhile
@@ -329,7 +368,7 @@ class Repair:
         self.progress.epoch = epoch
         self.progress.known, self.progress.expected = self.progress.examined, None
         self.progress.misplaced = misplaced
-        # Where one made room, another may follow; where none could move, trying again is idle.
+        # A move may have made room for another. If nothing moved, scanning again would not help.
         self._moved_some = misplaced > 0 and self.progress.moved > moved_before
         ended = self._clock.monotonic()
         self._again_at = ended + max(AGAIN_SECONDS, AGAIN_FACTOR * (ended - began))
@@ -339,9 +378,11 @@ class Repair:
         self.progress.tolerance = tolerance
 
     async def _find(self, refs: Sequence[BlobRef]) -> list[Found]:
-        """Where the blobs are. A node that does not answer is asked again, until it does or is not registered any
-        more: were the inventory to begin anew, the last blobs might never have their turn. Raises
-        PeerUnavailable."""
+        """Locate the shards of the blobs. Raises PeerUnavailable.
+
+        An unresponsive node is retried until it responds or is no longer registered. Restarting the
+        scan instead could starve the last blobs.
+        """
         end = self._clock.monotonic() + NODE_SECONDS_MAX
         while True:
             try:
@@ -349,19 +390,21 @@ class Repair:
             except PeerUnavailable as error:
                 if self._clock.monotonic() >= end:
                     raise
-                log.info("the inventory waits for a node: %s", error)
+                log.info("the shard scan is waiting for a node: %s", error)
             await self._clock.sleep(NODE_AGAIN_SECONDS)
-            self._told.clear()  # it may have started anew
+            self._told.clear()  # the node may have restarted
 
     def _seen(self) -> View:
-        """The present view. The inventory remembers which drives were away, or could not be used."""
+        """Return the current view, and remember the drives that are offline or lost during this
+        scan.
+        """
         view = self._view()
         self._away_meanwhile |= view.waits
         self._lost_meanwhile |= view.lost
         return view
 
     async def _complete(self, blob: Found) -> None:
-        """Rebuild what a blob misses, and bring home what lies elsewhere."""
+        """Rebuild a blob's missing shards, and move misplaced shards to their preferred drives."""
         view = self._seen()
         order = _order(view, blob)
         if blob.is_settled(order):
@@ -379,8 +422,11 @@ class Repair:
                 await self._try(blob, index)
 
     def _with_awaited(self, blob: Found, waits: frozenset[DriveId]) -> Found:
-        """The blob as it will be found when the drives are back that were waited for when it was looked
-        for. The census leaves out what they hold for as long as they are away."""
+        """Return the blob's locations, assuming that the drives in `waits` hold their missing
+        shards.
+
+        The redundancy count ignores those shards while their drives are offline.
+        """
         if not waits or not blob.missing:
             return blob
         order = _order(self._view(), blob)
@@ -391,9 +437,11 @@ class Repair:
         return Found(blob.ref, shards)
 
     async def _bring_home(self, blob: Found, seats: Mapping[int, MapDrive]) -> None:
-        """Store these shards at home, beside whatever is there; only then those elsewhere go. Where
-        one was at home already (a drive that was given up brings back what was rebuilt meanwhile),
-        it is looked at before."""
+        """Store the shards on their target drives, and only then delete their other copies.
+
+        A copy that is already on its target drive is verified first. That happens when a drive that
+        was marked out returns after its shards were rebuilt.
+        """
         try:
             for index, drive in seats.items():
                 held = blob.shards[index]
@@ -401,16 +449,19 @@ class Repair:
                 if kept is None:
                     self._moved(await self._rebuild(blob, index, drive))
                 elif len(held) > 1 and not await self._is_whole(blob, index, kept):
-                    raise NotRebuilt(f"shard {index} at home cannot be relied on")
+                    raise NotRebuilt(f"shard {index} on its preferred drive failed verification")
             for index, drive in seats.items():
                 await self._delete_elsewhere(blob, index, drive.drive_id)
         except (NotRebuilt, PeerUnavailable) as error:
             self._hindered = True
-            log.debug("shards of %s stay where they are: %s", blob.ref.blob.hex(), error)
+            log.debug("shards of %s were not moved: %s", blob.ref.blob.hex(), error)
 
     async def _is_whole(self, blob: Found, index: int, holding: Holding) -> bool:
-        """While its index is made anew a drive also tells of shards that were deleted there: that it
-        reads later. What we know of its condition is some moments old."""
+        """Return whether a shard is intact and its drive is fully readable at this moment.
+
+        A drive that is rebuilding its index also lists deleted shards, and the view may be slightly
+        out of date.
+        """
         node, shard = self._nodes[holding.node], ShardId(BlobId(blob.ref.blob), index)
         conditions = {report.drive: report.condition for report in await node.reports()}
         if conditions.get(holding.drive) not in READABLE:
@@ -423,7 +474,7 @@ class Repair:
         shard = ShardId(BlobId(blob.ref.blob), index)
         for holding in [holding for holding in held if holding.drive != kept]:
             if self._term == NO_TERM or self._term_now() != self._term:
-                raise NotRebuilt("another keeper may lead now")
+                raise NotRebuilt("another keeper may be the leader")
             await self._nodes[holding.node].delete_surplus(self._term, [(holding.drive, shard)])
             held.remove(holding)
 
@@ -432,7 +483,9 @@ class Repair:
         self.progress.moved_bytes += size_bytes
 
     def _misplaced(self, blob: Found) -> int:
-        """Shards on a drive that the newest map leaves out, or away from a home that they can go to."""
+        """Count the blob's shards that are on a drive the map excludes, or could move to their
+        preferred drive.
+        """
         view = self._view()
         order = _order(view, blob)
         if blob.is_settled(order):
@@ -447,7 +500,9 @@ class Repair:
         return count
 
     async def _try(self, blob: Found, index: int) -> None:
-        """Rebuild one shard on a drive that has none of the blob; then delete others of its index."""
+        """Rebuild one shard on a drive that holds no shard of the blob, then delete its other
+        copies.
+        """
         is_moved = bool(blob.shards.get(index))
         try:
             drive = self._free_drive(blob, index)
@@ -459,27 +514,27 @@ class Repair:
                 self.progress.rebuilt += 1
         except (NotRebuilt, PeerUnavailable) as error:
             self._hindered = True
-            log.debug("shard %d of %s is not rebuilt: %s", index, blob.ref.blob.hex(), error)
+            log.debug("shard %d of %s was not rebuilt: %s", index, blob.ref.blob.hex(), error)
 
     def _free_drive(self, blob: Found, index: int) -> MapDrive:
         drive = destination_of(self._view(), blob.ref, index, blob.drives)
         if drive is None:
-            raise NotRebuilt("no drive is free for it")
+            raise NotRebuilt("no drive is available for the shard")
         return drive
 
     async def _rebuild(self, blob: Found, index: int, drive: MapDrive) -> int:
-        """One shard more, on that drive; its bytes. Raises NotRebuilt."""
+        """Rebuild shard `index` on `drive`, and return its size in bytes. Raises NotRebuilt."""
         sources = {
             i: Source(self._nodes[held[0].node], held[0].drive, i)
             for i, held in blob.shards.items()
             if held
         }
         if len(sources) < blob.ref.k:
-            raise NotRebuilt(f"{len(sources)} of {blob.ref.k} shards are left")
+            raise NotRebuilt(f"only {len(sources)} of the {blob.ref.k} required shards are left")
         envelope = await self._envelope(blob.ref, list(sources.values()), index)
         node = (await self._nodes_told()).get(drive.node)
         if node is None:
-            raise NotRebuilt(f"node {drive.node} has just gone")
+            raise NotRebuilt(f"node {drive.node} has just gone offline")
         size_bytes = await rebuild_shard(
             blob.ref, sources, Destination(node, drive.drive_id, index, envelope)
         )
@@ -487,8 +542,11 @@ class Repair:
         return size_bytes
 
     async def _envelope(self, ref: BlobRef, sources: Sequence[Source], index: int) -> bytes:
-        """For shard `index`: what two others say alike, or the only one. Where two disagree all are heard,
-        and the metadata."""
+        """Build the envelope for shard `index` from two other shards that agree, or from the only
+        one.
+
+        If the two disagree, all shards and the metadata are consulted.
+        """
         blob = BlobId(ref.blob)
         first: HeldShard | None = None
         for source in sources:
@@ -502,12 +560,14 @@ class Repair:
             first = held
         envelope = await self._describe(blob) if first is None else first.envelope
         if envelope is None or ref_of(envelope) != ref:
-            raise NotRebuilt("no envelope of the blob can be relied on")
+            raise NotRebuilt("the blob has no trustworthy envelope")
         return encode_envelope(msgspec.structs.replace(envelope, index=index))
 
     async def _nodes_told(self) -> Mapping[str, NodeInterface]:
-        """The nodes there are now, once each knows of our term: no keeper of an earlier one deletes
-        what we see or store there from then on. Raises PeerUnavailable."""
+        """Send this keeper's term to the current nodes, and return them. Raises PeerUnavailable.
+
+        From then on, a keeper of an earlier term cannot delete shards on these nodes.
+        """
         nodes = dict(self._nodes)
         for name in sorted(nodes.keys() - self._told):
             await nodes[name].begin_term(self._term)
@@ -515,8 +575,12 @@ class Repair:
         return nodes
 
     async def _reported(self) -> bool:
-        """Rebuild shards that nodes have set aside, and forget those of blobs nobody uses. A round goes on
-        behind those that the one before could not settle; behind the last it is their turn again."""
+        """Rebuild quarantined shards, and drop those of unused blobs. Return True if any was
+        handled.
+
+        Each round skips the shards that earlier rounds could not repair, and starts over at the end
+        of the list.
+        """
         busy = False
         left = 0
         self._reported_at = self._clock.monotonic()
@@ -551,18 +615,19 @@ class Repair:
             if shard.index in blob.missing:
                 await self._rebuild(blob, shard.index, self._free_drive(blob, shard.index))
                 self.progress.rebuilt += 1
-            else:  # there may be a second one, which its drive brought back: no inventory is due
+            else:  # a returning drive may have brought a duplicate, and no scan is due for that
                 await self._complete(blob)
-        # Rebuilt elsewhere, unused, or without a shard that says what it was: an inventory finds
-        # what is missing by the records, so the note on the drive has done its duty. A shard that
-        # was rebuilt on the same drive took its note away itself, and must not be deleted.
+        # The shard is rebuilt elsewhere, unused, or unidentifiable. A scan finds missing shards
+        # from the records, so the quarantine entry is no longer needed. A shard that was rebuilt on
+        # the same drive has replaced its entry and must not be deleted.
         (infos,) = await node.locate([shard.blob])
         if not any(info.drive == drive and info.shard == shard for info in infos):
             await node.delete_surplus(self._term, [(drive, shard)])
 
     async def _describe(self, blob: BlobId) -> ShardEnvelope | None:
-        """What most shards of a blob say that is left, of those whose owner uses it; None when no owner
-        does."""
+        """Return the blob's most common envelope whose owner still uses it, or None if there is
+        none.
+        """
         now_ms = self._clock.now_ms()
         for group in (await envelopes_of(self._nodes, blob)).by_owner:
             envelope = group[0].envelope
@@ -574,7 +639,9 @@ class Repair:
 
 
 def _together(found: Sequence[Found]) -> list[list[Found]]:
-    """In their order, those that are mended at once."""
+    """Split blobs, in order, into batches to repair concurrently. A large blob is a batch of its
+    own.
+    """
     groups: list[list[Found]] = []
     was_small = False
     for blob in found:
@@ -587,12 +654,14 @@ def _together(found: Sequence[Found]) -> list[list[Found]]:
 
 
 def _order(view: View, blob: Found) -> Sequence[MapDrive]:
-    """The drives of the blob's shards, by index, as the present map wants them."""
+    """Return the drives in the current map's order of preference for the blob's shards."""
     return view.placement.write_order(BlobId(blob.ref.blob), blob.ref.k + blob.ref.m)
 
 
 def _seats(view: View, blob: Found, order: Sequence[MapDrive]) -> dict[int, MapDrive]:
-    """The homes of a blob's shards, by index, that take writes or are known to hold theirs."""
+    """Return, by shard index, the preferred drives that accept writes or already hold their
+    shard.
+    """
     lies = blob.places
     return {
         index: drive
@@ -603,14 +672,17 @@ def _seats(view: View, blob: Found, order: Sequence[MapDrive]) -> dict[int, MapD
 
 
 def _going_home(blob: Found, seats: Mapping[int, MapDrive]) -> dict[int, MapDrive]:
-    """Those of them where the shard can lie, and nowhere else."""
+    """Return the target drives of the shards that can move there without sharing the drive."""
     homes = {index: drive.drive_id for index, drive in seats.items()}
     return {index: seats[index] for index in relocatable(blob.places, homes)}
 
 
 def _is_stranded(view: View, blob: Found, index: int) -> bool:
-    """Whether a shard lies only on drives that the map empties or has given up, and can go elsewhere
-    but not home, where that is full, say. One that is waited for it waits for, too."""
+    """Return whether a shard is only on draining or out drives, and a substitute drive is
+    available.
+
+    This is false while the shard's preferred drive is offline and waited for.
+    """
     order = _order(view, blob)
     return (
         {drive.drive_id for drive in order}.isdisjoint(blob.places[index])
@@ -620,14 +692,16 @@ def _is_stranded(view: View, blob: Found, index: int) -> bool:
 
 
 def _slots(view: View, drives: Collection[DriveId]) -> frozenset[bytes]:
-    """Of these drives, as they end the keys of damage marks."""
+    """Return the drives' slots, encoded as in the keys of damage marks."""
     places = view.placement.map.drives
     return frozenset(d.slot.to_bytes(2, "big") for d in places if d.drive_id in drives)
 
 
 def destination_of(view: View, ref: BlobRef, index: int, taken: set[DriveId]) -> MapDrive | None:
-    """Where a missing shard goes: its own place, else the next live drive that has no shard of the
-    blob; None when there is none."""
+    """Choose the drive for a missing shard, or return None if no drive is available.
+
+    The first choice is its preferred drive, then the next live drive that is not in `taken`.
+    """
     order = view.placement.write_order(BlobId(ref.blob), ref.k + ref.m)
     preferred = order[index : index + 1] + order[ref.k + ref.m :] + order[: ref.k + ref.m]
     for drive in preferred:

@@ -1,9 +1,9 @@
-"""Stores an object again under another scheme, and swaps its record by compare-and-swap.
+"""Re-encodes an object with another scheme, and replaces its record by compare-and-swap.
 
-What is written meanwhile wins: the swap then fails, and what was copied is discarded. Bytes are copied
-as they are stored, so an encrypted object needs no key. An object of many blobs may take longer than
-the sweep waits for a commit, so its new group is claimed by a reference under a lease: it holds the
-sweep off while this process copies, and ends with it.
+A concurrent write wins: the swap then fails, and the copy is discarded. Bytes are copied as stored,
+so an encrypted object needs no key. Copying an object of many blobs may take longer than the sweep
+waits for a commit, so a leased reference protects the new group for as long as this process is
+copying.
 """
 
 import contextlib
@@ -47,15 +47,17 @@ from placement.schemes import Scheme
 
 LEASE_SECONDS = 600
 RENEW_SECONDS = 60.0
-"""How often the lease is kept alive, at most once a blob: the largest takes less than the rest of it."""
+"""How often the lease is renewed, between blobs. The largest blob fits into the rest of the
+lease.
+"""
 
 MARKS_COMPARED_MAX = 64
-"""Damage marks that a swap compares one by one."""
+"""The most damage marks that a swap compares individually."""
 
 
 @dataclass(slots=True)
 class _Copy:
-    """What was written so far of an object's new group."""
+    """The new blob group of an object that is being re-encoded, as written so far."""
 
     group: GroupId
     scheme: Scheme
@@ -66,7 +68,7 @@ class _Copy:
 
 
 class SchemeChange:
-    """Stores objects again. `live_drives` counts the drives that take writes now."""
+    """Re-encodes objects. `live_drives` returns the number of drives that accept writes."""
 
     def __init__(
         self,
@@ -83,17 +85,19 @@ class SchemeChange:
         self.live_drives = live_drives
 
     def scheme_of(self, record: ObjectRecord) -> Scheme:
-        """What the record says that it is to be stored under."""
+        """Return the scheme that the record names, or the default scheme."""
         return scheme_from_record(record.scheme) or self._objects.schemes.default
 
     def fits(self, scheme: Scheme) -> bool:
-        """Whether enough drives take writes now."""
+        """Return whether enough drives accept writes for `scheme`."""
         return self.live_drives() >= scheme.width
 
     def in_class(
         self, record: ObjectRecord, storage_class: str, bucket_scheme: RecordedScheme | None
     ) -> ObjectRecord:
-        """The record in that storage class, its blobs as they are. Raises ClassNotMapped."""
+        """Return the record with another storage class and the same blobs. Raises
+        ClassNotMapped.
+        """
         kept = choose_storage(storage_class, bucket_scheme, self._objects.schemes)
         return msgspec.structs.replace(
             record, storage_class=kept.storage_class, scheme=kept.recorded_scheme
@@ -106,10 +110,12 @@ class SchemeChange:
         compares: Sequence[Compare],
         others: Sequence[Operation] = (),
     ) -> bool:
-        """Make `wanted` the record, its bytes stored under the scheme that it says. False when the
-        record or something else that was compared changed meanwhile, or drives went: nothing is
-        different then. `others` are put in the same transaction. Raises ObjectsError,
-        MetastoreUnavailable."""
+        """Replace an object's record with `wanted`, re-encoding its data if the scheme differs.
+
+        `others` are applied in the same transaction. Return False, with nothing changed, if the
+        record changed, a compare failed, or too few drives were online. Raises ObjectsError and
+        MetastoreUnavailable.
+        """
         if await self._stays_put(found.record, wanted):
             relied = (*compares, unchanged(found.record_key, found.mod_revision))
             change = Put(found.record_key, encode(wanted))
@@ -123,7 +129,7 @@ class SchemeChange:
         compares: Sequence[Compare],
         others: Sequence[Operation] = (),
     ) -> bool:
-        """As `swap`; the bytes are written anew in any case."""
+        """Replace an object's record like `swap`, but always re-encode its data."""
         copy = _Copy(GroupId(self._randomness.token(16)), self.scheme_of(wanted))
         try:
             renewed = await self._copied(copy, found, wanted)
@@ -132,7 +138,7 @@ class SchemeChange:
             raise
         if any(one.reduced_width for one in copy.stored):
             await self._give_up(copy)
-            return False  # drives went meanwhile
+            return False  # drives went offline during the copy
         now_ms = self._clock.now_ms()
         reference = keys.reference(copy.group, found.record_key)
         txn = Txn(
@@ -155,7 +161,7 @@ class SchemeChange:
             done = await self._run(txn, renewed)
         except OutcomeUnknown:
             await self._release(copy)
-            raise  # it may come to be yet: nothing is discarded, the sweep finds what is left over
+            raise  # the swap may still be applied, so leave the copy to the sweep
         if not done:
             await self._give_up(copy)
         else:
@@ -163,8 +169,11 @@ class SchemeChange:
         return done
 
     def _relied(self, copy: _Copy, found: ObjectEntry) -> Sequence[Compare]:
-        """What stored the copy. One of many blobs takes longer than write windows are open: the
-        reference that has held the sweep off must be there."""
+        """Return the preconditions for committing the copy.
+
+        A copy of many blobs outlasts the write windows, so it requires its leased reference
+        instead.
+        """
         relied = _with_room(compare for one in copy.stored for compare in one.compares)
         if not copy.lease:
             return tuple(relied)
@@ -172,7 +181,9 @@ class SchemeChange:
         return (reference, *(c for c in relied if not is_window(c)))
 
     async def _run(self, txn: Txn, wanted: ObjectRecord) -> bool:
-        """Whether it was applied; after a lost answer the record tells."""
+        """Run the transaction and return whether it was applied, reading the record if the response
+        is lost.
+        """
         try:
             return (await self._metastore.txn(txn)).succeeded
         except OutcomeUnknown:
@@ -192,8 +203,11 @@ class SchemeChange:
         return already_has_scheme(kept, record.scheme, blobs, self._objects.schemes)
 
     async def _copied(self, copy: _Copy, found: ObjectEntry, wanted: ObjectRecord) -> ObjectRecord:
-        """The same object under the new group. Beside each shard lies the record with the blob that
-        it is of, so that drives go on to tell whose it is."""
+        """Copy the object's blobs into the new group, and return the new record.
+
+        Each shard's envelope gets a record that names its blob, so that the drives still identify
+        the owner.
+        """
         record, record_key = found.record, found.record_key
         renewed = msgspec.structs.replace(wanted, group=copy.group, group_owner=b"")
         replace = msgspec.structs.replace
@@ -220,7 +234,7 @@ class SchemeChange:
         )
 
     async def _again(self, copy: _Copy, ref: BlobRef) -> StagedWrite:
-        """The bytes of a blob, on their way to its new place."""
+        """Read a blob and stage its bytes in the new group."""
         group, scheme = copy.group, copy.scheme
         if not ref.size_bytes:
             return await self._objects.stage_bytes(b"", group=group, scheme=scheme)
@@ -248,7 +262,7 @@ class SchemeChange:
         await self._metastore.txn(Txn((), (Put(reference, b"", copy.lease),)))
 
     async def _keep_alive(self, copy: _Copy) -> None:
-        """Without its lease the group may be reclaimed: then the swap fails."""
+        """Renew the lease if that is due. If it has expired, the swap fails later."""
         now = self._clock.monotonic()
         if copy.lease and now - copy.renewed_at >= RENEW_SECONDS:
             with contextlib.suppress(LeaseNotFound):
@@ -256,7 +270,7 @@ class SchemeChange:
             copy.renewed_at = now
 
     async def _release(self, copy: _Copy) -> None:
-        """The reference goes with the lease, at the latest when that expires."""
+        """Revoke the lease, which deletes the reference. If that fails, the lease expires."""
         if copy.lease:
             with contextlib.suppress(LeaseNotFound, MetastoreUnavailable):
                 await self._metastore.lease_revoke(copy.lease)
@@ -272,9 +286,12 @@ def _with_part(record: ObjectRecord, part: PartRef, ref: BlobRef) -> ObjectRecor
 
 
 def _with_room(compares: Iterable[Compare]) -> list[Compare]:
-    """Each once, but of more damage marks than a transaction has room for only one a drive. Those of a
-    drive are all taken away before an inventory of everything begins: while one of them is there, the
-    next inventory is still to come, and sees the copy."""
+    """Deduplicate compares, and keep only one damage mark per drive if there are too many for a
+    transaction.
+
+    All marks of a drive are deleted before a full shard scan begins. While one still exists, the
+    next scan is yet to come and will see the copy.
+    """
     each = list(dict.fromkeys(compares))
     marks = {compare: keys.marked_slot(compare.key) for compare in each}
     if sum(map(bool, marks.values())) <= MARKS_COMPARED_MAX:

@@ -1,9 +1,9 @@
-"""The scrub: finds decayed shards before a reader does, and decodes sample blobs.
+"""The scrub finds corrupt shards before a reader does, and decodes a sample of blobs.
 
-Every shard is verified where it lies (its node reads it); what fails is quarantined by its node, and
-repair rebuilds it from there. Now and then a blob is decoded from a random k of its shards and
-compared with the MD5 that its client saw. A unit of work is bounded; where a pass stands is kept in
-the metadata, compared on every write, so that another keeper goes on where one stopped.
+Each node verifies its own shards and quarantines those that fail, and repair then rebuilds them. A
+sample of blobs is decoded from k random shards and compared with the client's MD5. Work is done in
+bounded units. The position is saved in the metadata by compare-and-swap, so that another keeper can
+resume the pass.
 """
 
 import logging
@@ -42,19 +42,19 @@ from storage_node.interface import (
 
 UNIT_SIZE_BYTES = 32 << 20
 UNIT_SHARDS = 512
-"""A unit of work ends when it has verified so much: what a restart does again."""
+"""The most shards in one unit of work, which is what a restart has to repeat."""
 PAGE_SHARDS = 128
 CALL_SIZE_BYTES = 4 << 20
-"""Shards that one call verifies: clients never wait for more of a drive."""
+"""The most bytes that one call verifies. This bounds how long clients wait for the drive."""
 IN_PLACE_SIZE_BYTES_MAX = 64 << 20
-"""Larger shards are read by the keeper, step by step: no call takes long."""
+"""The keeper reads larger shards itself, in steps, so that no call takes long."""
 _EVERY_SECONDS_MAX = 60.0
 
 log = logging.getLogger("ostraka.keeper.scrub")
 
 
 def pass_seconds() -> float:
-    """How long a pass lasts: 14 days, or what the environment says."""
+    """Return the duration of a scrub pass: 14 days, unless the environment overrides it."""
     try:
         said = float(os.environ.get(SCRUB_PASS_SECONDS, PASS_SECONDS))
     except ValueError:
@@ -64,9 +64,12 @@ def pass_seconds() -> float:
 
 @dataclass(slots=True)
 class ScrubProgress:
-    """What the gauges show: since the process began, and where the present pass is. `damaged`
-    shards failed their checksums or were gone; `different` blobs decoded to other bytes than the
-    client sent; `skipped` shards could not be read for another reason."""
+    """The scrub's counters since the process started, and its position in the current pass.
+
+    `damaged` counts shards that failed their checksums or were missing, and `skipped` those that
+    were unreadable for another reason. `different` counts blobs that decoded to bytes the client
+    did not send.
+    """
 
     bytes: int = 0
     shards: int = 0
@@ -80,7 +83,9 @@ class ScrubProgress:
 
 
 class Scrub:
-    """The duty. `partitions` tells the map's partition count."""
+    """The background job that verifies all shards. `partitions` returns the map's partition
+    count.
+    """
 
     def __init__(
         self,
@@ -107,26 +112,26 @@ class Scrub:
 
     @property
     def oldest_age_seconds(self) -> float:
-        """Since the part of the partitions that waits longest was verified; 0 until it is known."""
+        """The time since the least recently scrubbed partitions were verified, or 0 if unknown."""
         if self._state is None:
             return 0.0
         return scrub_plan.oldest_age_seconds(self._state, self._clock.now_ms())
 
     @property
     def eta_seconds(self) -> float | None:
-        """Until the present pass is done: it keeps a set time. None until it is known."""
+        """The scheduled time until the current pass ends, or None if unknown."""
         progress = self.progress
         if not progress.partitions:
             return None
         return self._pass_seconds * (1 - progress.partition / progress.partitions)
 
     def told(self) -> dict[str, float]:
-        """Progress and age, for the admin port."""
+        """Return the scrub's progress and age for the admin API."""
         counted = {name: getattr(self.progress, name) for name in ScrubProgress.__slots__}
         return {**counted, "oldest_age_seconds": round(self.oldest_age_seconds, 1)}
 
     async def work(self) -> bool:
-        """One unit. True when more is due at once."""
+        """Do one unit of work. Return True if more is due immediately."""
         state, revision, is_kept = await self._load()
         planned = scrub_plan.next_batch(state, self._clock.now_ms(), self._pass_seconds)
         if planned.until > planned.partition:
@@ -134,14 +139,16 @@ class Scrub:
         if planned == state and is_kept:
             return False
         if not await self._save(planned, revision):
-            log.info("another keeper scrubs, too: its progress counts")
+            log.info("another keeper is also scrubbing: using its progress")
             return False
         self._show(planned)
         return True
 
     async def _load(self) -> tuple[ScrubRecord, int, bool]:
-        """Where the pass stands, the revision of the key that says so, and whether it does: else a
-        first pass begins now."""
+        """Return the scrub's state, the revision of its key, and whether that state is stored.
+
+        If no usable state is stored, a first pass begins.
+        """
         found = await self._metastore.range(Range(keys.SCRUB))
         revision = found.kvs[0].mod_revision if found.kvs else 0
         count = self._partitions()
@@ -150,7 +157,7 @@ class Scrub:
             try:
                 state = decode(ScrubRecord, found.kvs[0].value)
             except RecordError as error:
-                log.warning("the progress of the scrub cannot be read, it begins anew: %s", error)
+                log.warning("the scrub's progress cannot be read, starting a new pass: %s", error)
         is_kept = state is not None and state.partitions == count
         if state is None or not is_kept:
             state = scrub_plan.begin(self._clock.now_ms(), count)
@@ -172,7 +179,7 @@ class Scrub:
     # -- one unit -------------------------------------------------------------------------------
 
     async def _unit(self, state: ScrubRecord) -> ScrubRecord:
-        """Verify up to a unit's measure of the batch; where it stands then."""
+        """Verify up to one unit of the current batch, and return the new state."""
         drives = await self._drives()
         if not drives:
             return state
@@ -197,8 +204,11 @@ class Scrub:
         return state
 
     async def _drives(self) -> dict[DriveId, NodeInterface]:
-        """The drives that can be read; none while one of them does not know yet all that it holds, which
-        would pass for verified. Also learns how much they hold, and so the rate."""
+        """Return the readable drives with their nodes, and update the scrub rate from their usage.
+
+        Return no drives while one is rebuilding its index, because its unlisted shards would count
+        as verified.
+        """
         drives: dict[DriveId, NodeInterface] = {}
         used_bytes = 0
         for node in self._nodes.values():
@@ -226,8 +236,8 @@ class Scrub:
                 for info in call:
                     await self._verify(node, [info])
                 return
-            await node.reports()  # raises when the node is away: then the unit comes again
-            log.warning("shard %s on a drive cannot be verified", _name(call[0].shard))
+            await node.reports()  # raises if the node is offline, so that the unit is retried
+            log.warning("shard %s cannot be verified and is skipped", _name(call[0].shard))
             self.progress.skipped += 1
 
     async def _verify_in_place(self, node: NodeInterface, call: Sequence[ShardInfo]) -> None:
@@ -241,7 +251,7 @@ class Scrub:
         self, node: NodeInterface, info: ShardInfo, answer: ShardInfo | Outcome
     ) -> None:
         if answer is Outcome.DRIVE_FAILED:
-            self.progress.skipped += 1  # repair, not the scrub, looks after a drive that fails
+            self.progress.skipped += 1  # repair handles failed drives
             return
         self.progress.shards += 1
         self.progress.bytes += info.length
@@ -249,13 +259,13 @@ class Scrub:
             return
         (held,) = await node.locate([info.shard.blob])
         if any(one.drive == info.drive and one.shard == info.shard for one in held):
-            # Not deleted meanwhile: the drive says that it has it, and it has not.
+            # The drive still lists the shard, so it was not deleted concurrently.
             self.progress.damaged += 1
             log.warning("the scrub found shard %s damaged", _name(info.shard))
             await node.report_damage(info.drive, info.shard)
 
     async def _verify_long(self, node: NodeInterface, info: ShardInfo) -> None:
-        """A shard of many stripes, a few at a time, with rests between."""
+        """Verify a large shard a few stripes at a time, throttling between the steps."""
         try:
             geometry = geometry_of(ref_of(decode_envelope(info.envelope)))
         except ValueError:
@@ -274,28 +284,30 @@ class Scrub:
                 await self._judge(node, info, Outcome.DAMAGED)
                 return
             await self._rest(length, began)
-        # Its end (envelope and footer) is read by this.
+        # This verifies the envelope and the footer.
         (answer,) = await node.stat([(info.drive, info.shard)])
         await self._judge(node, info, answer)
 
     # -- decoding -------------------------------------------------------------------------------
 
     async def _decode_some(self, call: Sequence[ShardInfo], number: int) -> None:
-        """Decode the blobs of this pass's draw. Met with shard 0, so once in a pass."""
+        """Decode the blobs in this pass's sample. Only shard 0 triggers this, so it happens once
+        per pass.
+        """
         for info in call:
             drawn = scrub_plan.is_drawn(info.shard.blob, number, self._decode_every)
             if info.shard.index == 0 and drawn:
                 try:
                     envelope = decode_envelope(info.envelope)
                 except ValueError:
-                    continue  # verifying says so
+                    continue  # verification reports the damage
                 if not envelope.size_bytes:
                     continue
                 try:
                     await self._decode(envelope)
                 except PeerUnavailable as error:
-                    # A sample: another pass draws it again.
-                    log.info("blob %s is not decoded: %s", info.shard.blob.hex(), error)
+                    # This is only a sample, and a later pass can pick the blob again.
+                    log.info("blob %s was not decoded: %s", info.shard.blob.hex(), error)
 
     async def _decode(self, envelope: ShardEnvelope) -> None:
         ref = ref_of(envelope)
@@ -318,15 +330,17 @@ class Scrub:
         if verdict is Verdict.DIFFERENT:
             self.progress.different += 1
             log.error(
-                "blob %s (record %r) decodes to other bytes than were stored, though its shards pass"
-                " their checksums",
+                "blob %s (record %r) decodes to different bytes than were stored, although its "
+                "shards pass their checksums",
                 ref.blob.hex(),
                 envelope.owner_key,
             )
 
 
 def _calls(infos: Sequence[ShardInfo]) -> list[list[ShardInfo]]:
-    """The shards in runs that one call may verify; a large one alone."""
+    """Split shards into batches for one verification call each. A large shard is a batch of its
+    own.
+    """
     calls: list[list[ShardInfo]] = []
     size_bytes = 0
     for info in infos:

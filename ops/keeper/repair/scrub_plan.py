@@ -1,8 +1,8 @@
 """Plans the scrub: due partitions, position and pace. Pure.
 
 A pass verifies every shard on every drive, partition by partition, in about `pass_seconds`. The
-partitions that fell due since the last look are one batch: it is walked drive by drive, in the order
-of their ids, and within a drive in the order of the shards.
+partitions that have become due form a batch. A batch is scanned drive by drive in id order, and
+within a drive in shard order.
 """
 
 from collections.abc import Sequence
@@ -19,27 +19,30 @@ from storage_node.interface import ShardId
 
 PASS_SECONDS = 14 * 24 * 60 * 60.0
 DECODE_EVERY = 100
-"""One blob in so many is decoded in a pass; each pass draws other ones."""
+"""Each pass decodes one in this many blobs, and picks a different sample."""
 BATCH_PARTITIONS_MAX = 256
 SECTORS = 64
-"""Parts of the partitions for which it is kept when they were verified last."""
+"""The number of partition ranges (sectors) whose last verification time is recorded."""
 RATE_FACTOR = 2.0
-"""A pass that lags behind (the keeper was away) goes at most so much faster than one on time."""
+"""A pass that is behind schedule runs at most this many times faster than normal."""
 RATE_MIN_BYTES = 1 << 20
 REST_SECONDS_MAX = 30.0
 _CALL_COST_BYTES = 64 << 10
-"""What a call costs beside its bytes."""
+"""The fixed cost of a call, expressed in bytes."""
 _SLOWER_MAX = 20.0
 _USUAL_GROWTH = 1.02
 
 
 class ScrubRecord(Record, frozen=True, kw_only=True):
-    """How far the scrub is, as it is kept in the metadata. The batch is [partition, until), empty
-    when nothing is due. In it, drives up to `drive` are done; `after` is a drive and the last shard
-    verified on it. `verified_ms` holds for each sector when it was verified last, 0 for never."""
+    """The scrub's position, as stored in the metadata.
 
-    number: int  # of the pass, from 1
-    began_ms: int  # the pass
+    The current batch is the partitions [partition, until), and is empty if nothing is due. Within
+    it, drives up to `drive` are done, and `after` encodes the current drive and its last verified
+    shard. `verified_ms` is the time each sector was last verified, or 0 for never.
+    """
+
+    number: int  # the pass number, from 1
+    began_ms: int  # when the pass began
     partitions: int  # the map's partition count
     created_ms: int
     partition: int = 0
@@ -50,14 +53,14 @@ class ScrubRecord(Record, frozen=True, kw_only=True):
 
 
 class Position(NamedTuple):
-    """The drive to go on with and the shard to go on after."""
+    """The drive on which the scrub continues, and the shard after which it continues."""
 
     drive: DriveId
     after: ShardId | None
 
 
 def begin(now_ms: int, partitions: int) -> ScrubRecord:
-    """The first pass over a store, or over one whose partitions were counted anew."""
+    """Return the state of a first pass, for a new store or a changed partition count."""
     sectors = (0,) * min(SECTORS, partitions)
     return ScrubRecord(
         number=1,
@@ -69,10 +72,10 @@ def begin(now_ms: int, partitions: int) -> ScrubRecord:
 
 
 def next_batch(state: ScrubRecord, now_ms: int, pass_seconds: float) -> ScrubRecord:
-    """The same with what has fallen due as its batch, if it has none."""
+    """Return the state with the due partitions as its batch, unless a batch is in progress."""
     if state.until > state.partition:
         return state
-    began_ms = min(state.began_ms, now_ms)  # a clock may have been ahead
+    began_ms = min(state.began_ms, now_ms)  # the clock may have been set back
     elapsed = (now_ms - began_ms) / 1000 / pass_seconds
     due = min(int(elapsed * state.partitions), state.partitions)
     until = max(min(due, state.partition + BATCH_PARTITIONS_MAX), state.partition)
@@ -80,7 +83,7 @@ def next_batch(state: ScrubRecord, now_ms: int, pass_seconds: float) -> ScrubRec
 
 
 def position(state: ScrubRecord, drives: Sequence[DriveId]) -> Position | None:
-    """Where to go on; None when all of these drives are done."""
+    """Return where the batch continues, or None if all of `drives` are done."""
     left = sorted(drive for drive in drives if drive > state.drive)
     if not left:
         return None
@@ -91,28 +94,30 @@ def position(state: ScrubRecord, drives: Sequence[DriveId]) -> Position | None:
 
 
 def _before(partition: int, partitions: int) -> ShardId | None:
-    """The last shard that could precede the partition."""
+    """Return the highest possible shard id before the partition, or None for the first
+    partition.
+    """
     first = partition * ((1 << 128) // partitions)
     return ShardId(BlobId((first - 1).to_bytes(16, "big")), 255) if first else None
 
 
 def in_batch(state: ScrubRecord, blob: BlobId) -> bool:
-    """Whether the blob, met after the batch's beginning, is not beyond its end."""
+    """Return whether the blob's partition is before the end of the current batch."""
     return partition_of(blob, state.partitions) < state.until
 
 
 def verified(state: ScrubRecord, drive: DriveId, shard: ShardId) -> ScrubRecord:
-    """All up to that shard of that drive is done."""
+    """Return the state with everything up to `shard` on `drive` marked as verified."""
     return msgspec.structs.replace(state, after=drive + shard.blob + bytes((shard.index,)))
 
 
 def drive_done(state: ScrubRecord, drive: DriveId) -> ScrubRecord:
-    """That drive has no more of the batch."""
+    """Return the state with `drive` marked as done for the current batch."""
     return msgspec.structs.replace(state, drive=drive, after=b"")
 
 
 def batch_done(state: ScrubRecord, now_ms: int) -> ScrubRecord:
-    """All drives are done: the next batch, or the next pass."""
+    """Return the state after the current batch. After the last batch, the next pass begins."""
     sectors = len(state.verified_ms)
     first = state.partition * sectors // state.partitions
     end = state.until * sectors // state.partitions
@@ -135,27 +140,34 @@ def batch_done(state: ScrubRecord, now_ms: int) -> ScrubRecord:
 
 
 def oldest_age_seconds(state: ScrubRecord, now_ms: int) -> float:
-    """Since the sector that waits longest was verified; one that never was counts from the first
-    pass on."""
+    """Return the time since the least recently verified sector was verified.
+
+    A sector that was never verified counts from the start of the first pass.
+    """
     oldest = min((time or state.created_ms for time in state.verified_ms), default=now_ms)
     return max(now_ms - oldest, 0) / 1000
 
 
 def is_drawn(blob: bytes, number: int, every: int) -> bool:
-    """Whether a pass decodes the blob: one in `every`, and others in each pass."""
+    """Return whether the blob is in the 1-in-`every` sample that pass `number` decodes."""
     return xxhash.xxh3_64_intdigest(blob, seed=number) % every == 0
 
 
 @dataclass(slots=True)
 class Pace:
-    """How long to rest after a piece of work. Two limits, of which the longer rest counts: the rate
-    that finishes a pass in time, and the load of clients, told by how much longer than usual the
-    same work took. `usual` is in seconds for a byte: the fastest seen, slowly forgotten."""
+    """Computes how long the scrub pauses after each call.
+
+    The longer of two pauses applies: one spreads the pass over its duration, and the other yields
+    to clients when a call took longer than usual. `usual` is the lowest recent cost, in seconds per
+    byte.
+    """
 
     usual: float = 0.0
 
     def rest_seconds(self, size_bytes: int, took_seconds: float, rate_bytes: float) -> float:
-        """`rate_bytes` is what may be verified in a second."""
+        """Return the pause after a call, in seconds. `rate_bytes` is the limit in bytes per
+        second.
+        """
         cost = took_seconds / (size_bytes + _CALL_COST_BYTES)
         self.usual = min(cost, self.usual * _USUAL_GROWTH) if self.usual else cost
         slower = cost / self.usual if self.usual else 1.0
@@ -165,5 +177,5 @@ class Pace:
 
 
 def rate_bytes(used_bytes: int, pass_seconds: float) -> float:
-    """Bytes a second that a pass may verify of drives that hold so many."""
+    """Return the scrub's rate limit in bytes per second, for drives that hold `used_bytes`."""
     return max(RATE_FACTOR * used_bytes / pass_seconds, RATE_MIN_BYTES)

@@ -21,16 +21,18 @@ from storage_node.interface import (
 )
 
 STRIPES_PER_STEP = 8
-"""A step holds k fragments of so many stripes: 8 MiB of plain bytes at 1 MiB a stripe."""
+"""The number of stripes rebuilt per step, which takes 8 MiB of memory with 1 MiB stripes."""
 
 
 class NotRebuilt(Exception):
-    """The shard could not be rebuilt now; the message says why. Try again later."""
+    """A shard cannot be rebuilt at present, for the reason in the message. A later attempt may
+    succeed.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """Where a good shard of the blob lies."""
+    """The location of an intact shard to read from during a rebuild."""
 
     node: NodeInterface
     drive: DriveId
@@ -39,7 +41,7 @@ class Source:
 
 @dataclass(frozen=True, slots=True)
 class Destination:
-    """Where the missing shard goes."""
+    """The location and envelope of the shard to rebuild."""
 
     node: NodeInterface
     drive: DriveId
@@ -48,22 +50,22 @@ class Destination:
 
 
 def geometry_of(ref: BlobRef) -> StripeGeometry:
-    """How the blob is cut."""
+    """Return the blob's stripe geometry."""
     return StripeGeometry(ref.k, ref.stripe_size_bytes, ref.size_bytes)
 
 
 async def rebuild_shard(
     ref: BlobRef, sources: Mapping[int, Source], destination: Destination
 ) -> int:
-    """Store shard `destination.index` of the blob there; the bytes written. Raises NotRebuilt.
+    """Rebuild a shard at `destination`, and return the bytes written. Raises NotRebuilt.
 
-    `sources` by index; those that turn out to be damaged are passed over while k are left. A good
-    shard of the same index (being moved) serves like any other.
+    `sources` is keyed by shard index. Damaged sources are skipped as long as k remain. A source
+    with the destination's index is simply copied.
     """
     geometry = geometry_of(ref)
     usable = dict(sources)
     if len(usable) < ref.k:
-        raise NotRebuilt(f"{len(usable)} of {ref.k} shards are left")
+        raise NotRebuilt(f"only {len(usable)} of the {ref.k} required shards are left")
     if geometry.shard_size_bytes <= SEGMENT_SHARD_SIZE_BYTES_MAX:
         body = await _stripes(ref, geometry, usable, destination.index, 0, geometry.stripes)
         return await _put(ref, destination, body)
@@ -75,7 +77,7 @@ async def _put(ref: BlobRef, destination: Destination, body: bytes) -> int:
     put = PutShard(destination.drive, blob, index, destination.envelope, 0, len(body))
     (outcome,) = await destination.node.put([put], [body], background=True)
     if outcome is not Outcome.STORED:
-        raise NotRebuilt(f"the drive answered {outcome.name}")
+        raise NotRebuilt(f"the drive returned {outcome.name}")
     return len(body)
 
 
@@ -85,7 +87,7 @@ async def _write_file(
     node, shard = destination.node, ShardId(BlobId(ref.blob), destination.index)
     (staged,) = await node.open([(destination.drive, shard)], background=True)
     if not isinstance(staged, StagedShard):
-        raise NotRebuilt(f"the drive answered {staged.name}")
+        raise NotRebuilt(f"the drive returned {staged.name}")
     length = 0
     try:
         for first in range(0, geometry.stripes, STRIPES_PER_STEP):
@@ -93,7 +95,7 @@ async def _write_file(
             body = await _stripes(ref, geometry, sources, destination.index, first, last)
             outcome = await node.append(destination.drive, staged.token, [body])
             if outcome is not Outcome.DONE and outcome is not Outcome.STORED:
-                raise NotRebuilt(f"the drive answered {outcome.name}")
+                raise NotRebuilt(f"the drive returned {outcome.name}")
             length += len(body)
         commit = CommitShard(destination.drive, staged.token, destination.envelope, length)
         (outcome,) = await node.commit([commit])
@@ -101,7 +103,7 @@ async def _write_file(
         await node.abort([(destination.drive, staged.token)])
         raise
     if outcome is not Outcome.STORED:
-        raise NotRebuilt(f"the drive answered {outcome.name}")
+        raise NotRebuilt(f"the drive returned {outcome.name}")
     return length
 
 
@@ -113,14 +115,14 @@ async def _stripes(
     first: int,
     last: int,
 ) -> bytes:
-    """The missing shard's bytes for stripes [first, last)."""
+    """Return the bytes of shard `wanted` for stripes [first, last)."""
     start = geometry.shard_offset(first)
     length = geometry.shard_offset(last) - start
     if length == 0:
         return b""
     good: dict[int, list[memoryview]] = {}
     is_placed = False
-    # A shard that moves is copied: its own fragments are looked at first, and are enough.
+    # Try a source with the same index first: a shard that moves only needs to be copied.
     for index in sorted(sources, key=lambda index: (index != wanted, index)):
         source = sources[index]
         shard = ShardId(BlobId(ref.blob), index)
@@ -131,19 +133,20 @@ async def _stripes(
             else verified_fragments(geometry, body, first, last, shard)
         )
         if fragments is None:
-            del sources[index]  # do not ask it again for the next stripes
+            del sources[index]  # do not use it for later stripes
             await source.node.report_damage(source.drive, shard)
             return await _stripes(ref, geometry, sources, wanted, first, last)
         assert not isinstance(body, Outcome)
         if index == wanted:
             return bytes(body)
         good[index] = fragments
-        # What is rebuilt is like the others: an older gateway may be there that reads no other kind.
+        # Use the sources' checksum format, because an older gateway may be unable to read the newer
+        # one.
         is_placed = checksum_bytes(fragments[0]) != memoryview(body)[:CHECKSUM_SIZE_BYTES]
         if len(good) == ref.k:
             break
     if len(good) < ref.k:
-        raise NotRebuilt(f"{len(good)} of {ref.k} shards are left")
+        raise NotRebuilt(f"only {len(good)} of the {ref.k} required shards are left")
     codec = codec_for(ref.k, ref.m)
     pieces: list[Buffer] = []
     for number, stripe in enumerate(range(first, last)):
@@ -157,7 +160,9 @@ async def _stripes(
 def verified_fragments(
     geometry: StripeGeometry, body: Buffer, first: int, last: int, shard: ShardId
 ) -> list[memoryview] | None:
-    """The fragments in a run of a shard, or None when one fails its checksum."""
+    """Return the fragments of stripes [first, last) in `body`, or None if one fails its
+    checksum.
+    """
     place, of_many = shard_seed(shard.blob, shard.index, geometry.k), geometry.stripes > 1
     view = memoryview(body)
     fragments = []

@@ -27,20 +27,21 @@ from storage_node.interface import NodeInterface, ShardHolder
 PAGE_RECORDS = 500
 PAGE_REFERENCES = 100
 PAGE_BLOBS = 2000
-"""Objects with more parts together are looked at one after the other: where the shards of a part lie takes 2 KB,
-and an object has up to 10,000."""
+"""The most parts in one page of objects. This bounds memory: a part's locations take 2 KB, and an
+object has up to 10,000 parts.
+"""
 _PART_SIZE_BYTES = 32
-"""At least, in a list of parts."""
+"""The minimum size of an entry in a part table."""
 BLOBS_PER_CALL = 128
-"""A node makes one answer at a time, and clients wait for that."""
+"""Kept small because a node builds one response at a time, which delays client requests."""
 
 Damaged = Callable[[KeyValue], None] | None
-"""Told of a record that cannot be decoded; None: it ends the walk."""
+"""A callback for a record that cannot be decoded. With None, such a record aborts the scan."""
 
 
 @dataclass(frozen=True, slots=True)
 class Holding:
-    """A shard that was found: on which drive of which node."""
+    """The node and drive that hold a shard."""
 
     node: str
     drive: DriveId
@@ -48,35 +49,37 @@ class Holding:
 
 @dataclass(slots=True)
 class Found:
-    """A blob and where its shards are, by index; kept up to date while it is repaired."""
+    """A blob and the locations of its shards by index. Repair updates it as it moves shards."""
 
     ref: BlobRef
     shards: dict[int, list[Holding]]
 
     @property
     def missing(self) -> tuple[int, ...]:
-        """Indexes without any shard."""
+        """The shard indexes that no drive holds."""
         return tuple(i for i in range(self.ref.k + self.ref.m) if not self.shards.get(i))
 
     @property
     def places(self) -> dict[int, list[DriveId]]:
-        """The drives of the shards, by index."""
+        """The drives that hold each shard, by index."""
         return {i: [holding.drive for holding in held] for i, held in self.shards.items()}
 
     @property
     def drives(self) -> set[DriveId]:
-        """Drives that hold any shard of the blob."""
+        """The drives that hold any shard of the blob."""
         return {holding.drive for held in self.shards.values() for holding in held}
 
     @property
     def tolerance(self) -> int:
-        """Drives that may still be lost; negative when the blob cannot be read. Two shards on one
-        drive are lost together, and so count once."""
+        """How many more drives the blob can lose. Negative if the blob is unreadable.
+
+        Two shards on one drive are lost together, so they count once.
+        """
         indexes = sum(1 for held in self.shards.values() if held)
         return min(indexes, len(self.drives)) - self.ref.k
 
     def is_settled(self, order: Sequence[MapDrive]) -> bool:
-        """Whether every index has one shard, on the drive of its rank."""
+        """Return whether every shard exists exactly once, on its preferred drive in `order`."""
         width = self.ref.k + self.ref.m
         if len(order) < width:
             return False
@@ -87,7 +90,9 @@ class Found:
         return True
 
     def alone(self, index: int) -> bool:
-        """Whether some shard of that index is on a drive that holds no other index."""
+        """Return whether a copy of shard `index` is on a drive that holds no other shard of the
+        blob.
+        """
         others = {h.drive for i, held in self.shards.items() if i != index for h in held}
         return any(holding.drive not in others for holding in self.shards.get(index, ()))
 
@@ -98,15 +103,13 @@ async def blobs(
     unlisted: Callable[[BlobRef, Exception], None] | None = None,
     damaged: Damaged = None,
 ) -> AsyncIterator[list[BlobRef]]:
-    """Pages of all blobs named by parts and uploads, by objects and their versions, and of the
-    metadata's own copies. A blob may come twice.
+    """Yield pages of the blobs of all parts, uploads, objects, versions and metadata snapshots.
 
-    Nothing is read at one instant, so what a blob may move to comes after where it was: a completed
-    upload's parts become an object's, objects are copied and renamed to wherever.
+    A blob may be yielded twice. The scan is not atomic, so records that a blob can move to are read
+    after those it can move from: parts become objects, and objects are copied and renamed.
 
-    A list of parts that cannot be read is told to `unlisted`, and the walk goes on without its parts;
-    where nobody wants to know, what reading it raised ends the walk. The same goes for records that cannot
-    be decoded, and `damaged`.
+    An unreadable part table is passed to `unlisted`, and an undecodable record to `damaged`. If the
+    callback is None, the error is raised instead.
     """
     families = (
         _records(metastore, keys.PARTS, PartRecord, damaged),
@@ -124,7 +127,7 @@ async def blobs(
                 except (ObjectsError, RecordError) as error:
                     if unlisted is None or not isinstance(record, ObjectRecord):
                         raise
-                    assert record.manifest is not None, "only lists of parts are read"
+                    assert record.manifest is not None, "only part tables are read from the drives"
                     refs.append(record.manifest)
                     unlisted(record.manifest, error)
             if refs:
@@ -134,7 +137,7 @@ async def blobs(
 async def _records(
     metastore: Metastore, prefix: bytes, kind: type[Record], damaged: Damaged
 ) -> AsyncIterator[list[Record]]:
-    """Pages of all records of a kind."""
+    """Yield pages of the decoded records under `prefix`."""
     async for page in pages_under(metastore, prefix, page_keys=PAGE_RECORDS):
         yield list(_decoded_ones(kind, page.kvs, damaged))
 
@@ -161,11 +164,11 @@ def _decoded_ones(
 async def versions(
     metastore: Metastore, within: bytes = b"", start: bytes = b""
 ) -> AsyncIterator[list[KeyValue]]:
-    """Pages of objects with all their versions, a key's together at one instant: a version that
-    becomes current, or ceases to be, is not missed. Only a key with more versions than a page holds
-    is read in several steps.
+    """Yield pages of objects and their versions.
 
-    `within` and `start` are of keys without their family: what they begin with, and where to begin.
+    All versions of a key are read atomically, so a version that becomes or stops being current is
+    not missed, unless the key has more versions than fit into a page. `within` is a key prefix and
+    `start` the first key, both without the family prefix.
     """
     ends = [prefix_end(family + within) for family in (keys.OBJECTS, keys.VERSIONS)]
     start = max(start, within)
@@ -182,7 +185,8 @@ async def versions(
             yield kvs
             return
         last = min(cuts, key=lambda key: key[2:])
-        # Other versions of its key may be missing: it comes again as a whole, if others precede.
+        # The last key's versions may be incomplete. Read it again in the next page, unless it is
+        # the only key.
         whole = keys.object_of(last)[2:]
         before = [kv for kv in kvs if kv.key[2:] < whole]
         if before:
@@ -194,8 +198,11 @@ async def versions(
 
 
 async def _all_versions(metastore: Metastore) -> AsyncIterator[list[KeyValue]]:
-    """The same of all objects. What names many blobs comes in smaller pages, each read when its turn comes: what
-    was deleted since is not taken for lost."""
+    """Yield pages of all objects and versions, with a bounded number of parts in each page.
+
+    The rest of a split page is read again when it is needed, so that objects deleted by then do not
+    count as lost.
+    """
     start: bytes | None = b""
     while start is not None:
         pages, start = versions(metastore, start=start), None
@@ -208,8 +215,10 @@ async def _all_versions(metastore: Metastore) -> AsyncIterator[list[KeyValue]]:
 
 
 def _few(kvs: list[KeyValue]) -> list[KeyValue]:
-    """The first of these objects that name no more blobs than are looked at together, but at least one; all
-    versions of a key, unless these alone are too many."""
+    """Return the leading objects that have at most `PAGE_BLOBS` parts in total, but at least one.
+
+    The versions of a key stay together, unless they alone exceed the limit.
+    """
     count = 0
     for number, kv in enumerate(kvs):
         count += _parts_named(kv)
@@ -231,8 +240,11 @@ def _parts_named(kv: KeyValue) -> int:
 
 
 async def _referring(metastore: Metastore) -> AsyncIterator[list[KeyValue]]:
-    """Pages of the current objects that took over another's bytes. One that was copied or renamed to
-    where the walk over objects had been already, and whose source has gone, is found here."""
+    """Yield pages of the current objects that share another object's blobs.
+
+    This finds an object that was copied or renamed to a key that the scan had already passed, and
+    whose source was deleted.
+    """
     pages = pages_under(metastore, keys.REFERENCES, page_keys=PAGE_REFERENCES, keys_only=True)
     async for page in pages:
         named = [keys.record_of_reference(kv.key) for kv in page.kvs]
@@ -245,7 +257,7 @@ async def _referring(metastore: Metastore) -> AsyncIterator[list[KeyValue]]:
 
 
 async def blobs_of(record: Record, objects: Objects) -> list[BlobRef]:
-    """The blobs a record uses, manifests and what they list included."""
+    """Return the blobs that a record uses, including its part table and the parts in it."""
     match record:
         case ObjectRecord():
             listed = [part.data for part in await parts_of(record, objects)]
@@ -260,8 +272,8 @@ async def blobs_of(record: Record, objects: Objects) -> list[BlobRef]:
 
 
 async def find(refs: Sequence[BlobRef], nodes: Mapping[str, NodeInterface]) -> list[Found]:
-    """Where the shards of these blobs are, on all drives of all nodes. Raises PeerUnavailable."""
-    # In their order they lie beside each other in the indexes.
+    """Locate the shards of the blobs on all drives of all nodes. Raises PeerUnavailable."""
+    # Sort the blobs, because neighboring ids are adjacent in the drives' indexes.
     unique = dict(sorted({ref.blob: ref for ref in refs}.items()))
     wanted = [BlobId(blob) for blob in unique]
     names = sorted(nodes)
@@ -279,11 +291,13 @@ async def _holders(node: NodeInterface, wanted: Sequence[BlobId]) -> list[Sequen
 def placed(
     refs: Sequence[BlobRef], answers: Mapping[str, Sequence[Sequence[ShardHolder]]]
 ) -> list[Found]:
-    """What nodes told of the shards of these blobs, each of which is named once, put together."""
+    """Combine the nodes' responses into the shard locations of each blob. `refs` has no
+    duplicates.
+    """
     places: list[dict[int, list[Holding]]] = [{} for _ in refs]
     for name, answer in answers.items():
         for ref, held, holders in zip(refs, places, answer, strict=True):
             for drive, index in holders:
-                if index < ref.k + ref.m:  # else a damaged index made it up
+                if index < ref.k + ref.m:  # a larger index comes from a damaged drive index
                     held.setdefault(index, []).append(Holding(name, drive))
     return [Found(ref, held) for ref, held in zip(refs, places, strict=True)]

@@ -1,8 +1,8 @@
 """Counts blobs and bytes by the number of drives that they can still lose.
 
-Counted is by the drives that hold a blob, not by what it can lose: so a drive that goes shows at
-once, and one that comes back too, without looking at any blob again. Every inventory of the repair
-counts; between them the census walks by itself, slowly, so that what was written since shows.
+Blobs are grouped by the set of drives that hold them, so the result follows a drive that goes
+offline or returns without another scan. Every shard scan of repair updates the count. In between,
+this job runs its own slow scan to include new writes.
 """
 
 from collections.abc import Callable, Mapping
@@ -17,27 +17,30 @@ from placement.runtime.clock import Clock
 from storage_node.interface import NodeInterface
 
 SETS_MAX = 1 << 16
-"""Distinct sets of drives that are counted apart: a store has about as many as partitions, times the
-schemes in use. With a hundred drives this many take some 20 MB."""
+"""The most drive sets that are counted separately, which takes about 20 MB with 100 drives.
+
+A store has about one set per partition and scheme in use.
+"""
 LOST = -1
-"""Remaining tolerance of a blob that cannot be read, however much it misses."""
+"""The tolerance of an unreadable blob, however many shards it lacks."""
 WALK_REST_FACTOR = 9.0
-"""After a page the walk rests so many times as long as the page took."""
+"""The pause after each page, as a multiple of the time that the page took."""
 AGAIN_SECONDS = 60.0
 AGAIN_FACTOR = 10.0
-"""The next walk comes so long after the last count, and not before so many times as long as it took:
-with its rests, the census takes about a hundredth of a keeper's time."""
+"""The minimum delay before the next count, as a multiple of the last count's duration.
+
+Together with the pauses, this limits counting to about 1% of a keeper's time.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Amount:
-    """So many blobs, and the bytes that were stored in them, without what coding adds."""
+    """A number of blobs and their total size before erasure coding."""
 
     blobs: int = 0
     size_bytes: int = 0
 
     def plus(self, other: "Amount") -> "Amount":
-        """Both together."""
         return Amount(self.blobs + other.blobs, self.size_bytes + other.size_bytes)
 
 
@@ -45,16 +48,21 @@ NOTHING = Amount()
 
 
 class Places(NamedTuple):
-    """Where the shards of a blob are, as bits of drives. `alone`: drives that hold the only shard of
-    an index and no other index, which is the rule; `others`: for each other index those that have
-    it. `k` indexes on as many drives make the blob whole."""
+    """The drives that hold a blob's shards, as bit masks. Reading takes `k` shards on different
+    drives.
+
+    `alone` covers the usual case: drives that hold exactly one shard, which has no other copy.
+    `others` has one mask for each remaining shard index.
+    """
 
     k: int
     alone: int
     others: tuple[int, ...]
 
     def tolerance(self, live: int) -> int:
-        """Drives that may still be lost while these are live; `LOST` when there are too few."""
+        """Return how many more of the `live` drives the blob can lose, or `LOST` if it is
+        unreadable.
+        """
         alone, drives = (self.alone & live).bit_count(), self.alone
         for places in self.others:
             drives |= places
@@ -64,19 +72,25 @@ class Places(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Counted:
-    """A whole count. `bits` number the drives that hold anything. Of blobs that came when there were
-    `SETS_MAX` sets already, only the tolerance that they had is known (`coarse`)."""
+    """A complete count of blobs by the drives that hold them. `bits` gives each drive's bit number.
+
+    Blobs beyond the first `SETS_MAX` drive sets are in `coarse`, which records only their tolerance
+    at the time.
+    """
 
     bits: Mapping[DriveId, int]
     held: Mapping[Places, Amount]
     coarse: Mapping[int, Amount]
     m: int
-    """The most that any blob can lose."""
+    """The highest parity count of any blob."""
 
 
 def tolerance_of(counted: Counted, live: frozenset[DriveId]) -> dict[int, Amount]:
-    """What can lose so many drives more, from `LOST` to m, while these can be read. Blobs of which
-    the drives are not known lose one with every drive that went: so much at least they can lose."""
+    """Return the totals for each remaining tolerance from `LOST` to m, given the readable drives.
+
+    Coarsely counted blobs are assumed to lose a shard with every offline drive, which gives a lower
+    bound.
+    """
     mask = sum(1 << bit for drive, bit in counted.bits.items() if drive in live)
     gone = len(counted.bits) - mask.bit_count()
     told = dict.fromkeys(range(LOST, counted.m + 1), NOTHING)
@@ -90,7 +104,7 @@ def tolerance_of(counted: Counted, live: frozenset[DriveId]) -> dict[int, Amount
 
 
 class Counting:
-    """A count under way."""
+    """Accumulates a redundancy count, one blob at a time."""
 
     def __init__(self, sets_max: int = SETS_MAX) -> None:
         self._sets_max = sets_max
@@ -100,7 +114,7 @@ class Counting:
         self._m = 0
 
     def add(self, blob: Found) -> None:
-        """One more blob, with the shards that it has now."""
+        """Count a blob with its current shard locations."""
         self._m = max(self._m, blob.ref.m)
         one = Amount(1, blob.ref.size_bytes)
         places = self._places(blob)
@@ -111,7 +125,7 @@ class Counting:
             self._coarse[left] = self._coarse.get(left, NOTHING).plus(one)
 
     def counted(self) -> Counted:
-        """What was added. Nothing may be added any more."""
+        """Return the finished count. No blob may be added afterward."""
         return Counted(self._bits, self._held, self._coarse, self._m)
 
     def _places(self, blob: Found) -> Places:
@@ -134,7 +148,10 @@ class Counting:
 
 
 class ToleranceCounts:
-    """The duty, and the newest count. `waits` tells the drives that are away and may come back."""
+    """The background job that keeps the redundancy count current.
+
+    `waits` returns the offline drives that may return.
+    """
 
     def __init__(
         self,
@@ -150,28 +167,31 @@ class ToleranceCounts:
         self._waits = waits
         self._clock = clock
         self.damaged = 0
-        """Records that the last count could not decode; an inventory mends them."""
+        """The number of records that the last count could not decode. A shard scan repairs them."""
         self._newest: Counted | None = None
         self._began_at = 0.0
         self._again_at = 0.0
         self._told: tuple[frozenset[DriveId], dict[int, Amount]] | None = None
 
     def take(self, counting: Counting, began: float) -> None:
-        """A walk over all blobs has ended that began then, by the monotonic clock."""
+        """Store the result of a complete scan that started at the monotonic time `began`."""
         now = self._clock.monotonic()
         self._newest, self._told = counting.counted(), None
         self._began_at = round(self._clock.now_ns() / 1e9 - (now - began), 3)
         self._again_at = now + max(AGAIN_SECONDS, AGAIN_FACTOR * (now - began))
 
     async def work(self) -> None:
-        """Count anew when that is due. The first count is an inventory's. While a drive is away that
-        may come back, the old count stands: a new one would not know what that drive holds."""
+        """Count again if that is due. The first count always comes from repair's shard scan.
+
+        The old count is kept while a drive that may return is offline, because a new count would
+        miss its shards.
+        """
         if self._newest is None or self._waits() or self._clock.monotonic() < self._again_at:
             return
         began = turn = self._clock.monotonic()
         counting = Counting()
         damaged: set[bytes] = set()
-        # Of what cannot be read, the list of parts itself is counted as lost.
+        # An unreadable part table counts as one lost blob.
         async for refs in blobs(
             self._metastore, self._objects, lambda *_: None, lambda kv: damaged.add(kv.key)
         ):
@@ -184,8 +204,12 @@ class ToleranceCounts:
             self.take(counting, began)
 
     def told(self, live: frozenset[DriveId]) -> dict[str, Any] | None:
-        """The newest count while these drives can be read; None when there is none yet. It began at
-        `began_at_seconds` since the Unix epoch; of `coarse` blobs the tolerance is only a lower bound."""
+        """Return the latest count for the admin API, given the readable drives, or None if there is
+        none.
+
+        `began_at_seconds` is a Unix time. For the `coarse` blobs, the tolerance is only a lower
+        bound.
+        """
         if self._newest is None:
             return None
         if self._told is None or self._told[0] != live:

@@ -1,7 +1,7 @@
-"""Re-encodes objects that were stored on too few drives to their full width.
+"""Re-encodes objects that were written at reduced width, once enough drives are online.
 
-A write that found fewer than k + m live drives used a narrower scheme of the same m and queued its
-record. When the drives are back, the object is stored again under the scheme that it was meant for.
+A write that finds fewer than k + m live drives uses a narrower scheme with the same m, and queues
+its record. When the drives return, the object is re-encoded with its intended scheme.
 """
 
 import logging
@@ -25,15 +25,17 @@ from placement.runtime.clock import Clock
 
 PAGE_ENTRIES = 100
 FUTILE_SECONDS = 60.0
-"""Where nothing of the queue fits on the drives that there are, it is gone through again after so long,
-or with other drives: what was queued since may fit, or what the map asks for by now."""
+"""The delay after a pass in which no object fit on the live drives, unless their number changes.
+
+By then, new entries or a changed scheme may fit.
+"""
 
 log = logging.getLogger("ostraka.keeper.reencode")
 
 
 @dataclass(slots=True)
 class WidthRestorationProgress:
-    """What the gauges show."""
+    """The number of objects that are queued for re-encoding, and that were re-encoded."""
 
     pending: int = 0
     done: int = 0
@@ -41,8 +43,11 @@ class WidthRestorationProgress:
 
 @dataclass(slots=True)
 class _Walk:
-    """Once through the queue, as far as it has come. Every entry is held against the drives that took
-    writes when it began: what is found of some must not be believed of others."""
+    """The state of one pass over the queue.
+
+    All entries are checked against `live`, the number of writable drives at the start, so that the
+    pass's result holds for that number.
+    """
 
     live: int
     after: bytes = keys.REDUCED_WIDTH
@@ -51,7 +56,7 @@ class _Walk:
 
 
 class WidthRestoration:
-    """The duty."""
+    """The background job that re-encodes reduced-width objects at their full width."""
 
     def __init__(self, metastore: Metastore, recoding: SchemeChange, clock: Clock) -> None:
         self._metastore = metastore
@@ -63,8 +68,10 @@ class WidthRestoration:
         self.progress = WidthRestorationProgress()
 
     async def work(self) -> bool:
-        """One page of the queue. True if there may be more to do at once. What cannot be done now
-        stays queued, and is met again when the queue is gone through anew."""
+        """Process one page of the queue, and return True if more may be due immediately.
+
+        An object that cannot be re-encoded stays queued for the next pass.
+        """
         walk = self._walk or _Walk(self._recoding.live_drives())
         end = prefix_end(keys.REDUCED_WIDTH)
         page = await self._metastore.range(Range(walk.after, end, limit=PAGE_ENTRIES))
@@ -74,15 +81,15 @@ class WidthRestoration:
                 return False
             self._walk = walk
         for entry in page.kvs:
-            # Whatever comes of this one, the others have their turn before it is met again.
+            # Advance first, so that a failing entry cannot block the others.
             walk.after = entry.key + b"\x00"
             try:
                 await self._reencode(entry, walk)
             except NotEnoughDrives as error:
-                log.info("re-encoding waits: %s", error)  # drives went again meanwhile
+                log.info("re-encoding is postponed: %s", error)  # drives went offline again
                 return False
             except (ObjectsError, RecordError) as error:
-                log.warning("%r stays as it is: %s", entry.key, error)
+                log.warning("%r was not re-encoded: %s", entry.key, error)
         if page.more:
             return True
         self._walk = None
@@ -91,7 +98,7 @@ class WidthRestoration:
         return False
 
     def _is_futile(self, live: int) -> bool:
-        """Nothing fitted on so many drives, a moment ago."""
+        """Return whether a recent pass found that no object fits on `live` drives."""
         age = self._clock.monotonic() - self._futile_since
         return self._futile_with == live and age < FUTILE_SECONDS
 

@@ -1,8 +1,9 @@
 """Queues the existing objects of a bucket for replication, in pages.
 
-What is current comes first, so that a version which a newer one replaces meanwhile is found behind it; and
-once more in the end, for one that is current again. A store that gives versions ids of its own gets the
-current ones only, since a page may begin amid the versions of a key, newest first.
+Current objects come first, so that a version that is superseded during the scan is found among the
+old versions. They are scanned again at the end, for versions that have become current again. A
+remote store that assigns its own version ids gets only current objects, because a page may begin in
+the middle of a key's versions, which are listed newest first.
 """
 
 import logging
@@ -26,7 +27,9 @@ from placement.metastore.interface import (
 )
 
 PAGE_RECORDS: Final = 60
-"""With a version behind each, one transaction queues them."""
+"""Small enough that one transaction can queue a page of delete markers and a version behind
+each.
+"""
 
 log = logging.getLogger("ostraka.keeper.replication")
 
@@ -34,8 +37,11 @@ log = logging.getLogger("ostraka.keeper.replication")
 async def queue_existing(
     metastore: Metastore, entry: BucketEntry, begun: KeyValue, *, keeps_ids: bool
 ) -> None:
-    """The next page of what `begun` tells of; after the last one that is deleted. `keeps_ids`: the other
-    store does."""
+    """Queue the next page of existing objects, and advance the cursor `begun` or delete it at the
+    end.
+
+    `keeps_ids` is whether the remote store preserves version ids.
+    """
     destination = keys.destination_of_queue(keys.queue_of_backfill(begun.key))
     objects = keys.objects_of(entry.bucket_id)
     families = [objects]
@@ -56,19 +62,22 @@ async def queue_existing(
     await _go_on(metastore, begun, (DeleteRange(begun.key),))
     assert entry.replication is not None
     name = entry.replication.destinations.get(destination)
-    log.info("what bucket %s held before is queued for its replication to %s", entry.name, name)
+    log.info("the existing objects of bucket %s are queued for replication to %s", entry.name, name)
 
 
 async def _behind(metastore: Metastore, markers: tuple[KeyValue, ...]) -> list[KeyValue]:
-    """The newest version behind each delete marker. It is sent first: a rule of the other bucket may end
-    a marker that stands alone, and what comes later would be there again."""
+    """Return the newest version behind each delete marker.
+
+    That version is sent first. Otherwise the remote bucket's lifecycle rules could remove the lone
+    marker, and the object would reappear.
+    """
     versions = [keys.versions_of(keys.object_of(kv.key)) for kv in markers]
     found = await metastore.read([Range(each, prefix_end(each), limit=1) for each in versions])
     return [kv for each in found for kv in each.kvs]
 
 
 async def _go_on(metastore: Metastore, begun: KeyValue, writes: tuple[Operation, ...]) -> None:
-    """Unless it was begun anew meanwhile."""
+    """Apply the writes, unless the backfill was restarted concurrently."""
     await metastore.txn(Txn((unchanged(begun.key, begun.mod_revision),), writes))
 
 

@@ -1,6 +1,7 @@
-"""Replication queues: one per bucket and destination.
+"""The replication queues, one per bucket and destination.
 
-What was queued when buckets had only one destination is in none. It is moved first, and keeps its order.
+Tasks from releases with one destination per bucket are in no queue. They are moved into queues
+first, in order.
 """
 
 import contextlib
@@ -28,27 +29,32 @@ from placement.metastore.pages import all_under, groups_under, pages_under
 _PAGE_BUCKETS: Final = 500
 _PAGE_TASKS: Final = 1000
 _FEW_TASKS: Final = 32
-"""A page of so many costs etcd less than the first alone where very many wait
-(`placement.metastore.etcd.paging`)."""
+"""In a very long queue, etcd reads this many tasks faster than a single one
+(`placement.metastore.etcd.paging`).
+"""
 _NOWHERE: Final = destination_id("")
-"""No bucket has this destination: what waits for it is forgotten as all is that nobody asks for."""
+"""A destination that no bucket has. Tasks moved to it are discarded like those of a removed
+rule.
+"""
 
 
 class Waiting(NamedTuple):
-    """A task as it was read."""
+    """A replication task with its metadata key and revision."""
 
     kv: KeyValue
     task: ReplicationTask
 
 
 def tasks_in(kvs: Iterable[KeyValue]) -> list[Waiting]:
-    """What waits there. Raises RecordError."""
+    """Decode queued replication tasks. Raises RecordError."""
     return [Waiting(kv, decode(ReplicationTask, kv.value)) for kv in kvs]
 
 
 async def queues_waited_for(metastore: Metastore) -> list[bytes]:
-    """All that hold something, or are to be filled with what was there before; of a bucket whose tasks
-    are still to be moved only the prefix of these."""
+    """Return the prefixes of the queues that have tasks or a pending backfill.
+
+    For a bucket with tasks in the old format, only the prefix of those tasks is returned.
+    """
     begun = all_under(metastore, keys.BACKFILLS, page_keys=_PAGE_TASKS, keys_only=True)
     found = {keys.queue_of_backfill(kv.key): None async for kv in begun}
     found |= dict.fromkeys(
@@ -63,8 +69,10 @@ async def queues_waited_for(metastore: Metastore) -> list[bytes]:
 
 
 async def begun_and_bucket(metastore: Metastore, queue: bytes) -> tuple[KeyValue | None, str]:
-    """How far the queue is filled with what was there before, if it is to be; and the name that its
-    bucket had, "" when nothing waits. Raises RecordError."""
+    """Return a queue's backfill cursor (or None) and its bucket's name. Raises RecordError.
+
+    The name is "" if the queue is empty.
+    """
     begun, first = await metastore.read(
         (Range(keys.backfill(queue)), Range(queue, prefix_end(queue), limit=_FEW_TASKS))
     )
@@ -74,8 +82,9 @@ async def begun_and_bucket(metastore: Metastore, queue: bytes) -> tuple[KeyValue
 
 
 async def look_anew(metastore: Metastore, queue: bytes) -> None:
-    """Where something of a queue cannot be read: that goes, and whatever is not replicated yet is looked for
-    in the bucket, if it still is."""
+    """Delete a queue's damaged tasks, and start a backfill to find the unreplicated objects
+    again.
+    """
     existing = keys.backfill(queue)
     bucket = await _name_of(metastore, keys.bucket_of_queue(queue))
     anew = Put(existing, encode(BackfillRecord(bucket=bucket))) if bucket else DeleteRange(existing)
@@ -103,8 +112,9 @@ def _is_readable(task: KeyValue) -> bool:
 
 
 async def move_tasks(metastore: Metastore, bucket: bytes, destinations: Collection[bytes]) -> None:
-    """Queue for all `destinations` of a bucket a page of what is in no queue. `bucket` is the prefix of
-    what waits in it."""
+    """Move a page of old-format tasks under the prefix `bucket` into the queues of all
+    `destinations`.
+    """
     destinations = destinations or (_NOWHERE,)
     limit = OPERATIONS_MAX // (1 + len(destinations))
     begun, waiting, refused = await metastore.read(

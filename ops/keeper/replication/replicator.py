@@ -1,10 +1,10 @@
-"""Replicates queued versions to other stores, and records their status.
+"""Replicates queued versions to remote stores, and records their status.
 
-Each destination of a bucket has a queue, and rounds of its own: one that is away holds up no other. Versions
-of one key go one after another, the oldest first; of different keys several at the same time. Those that take
-long go on while the next round sends others. A store that is unwell is asked again after a pause. A version
-that it refuses is marked FAILED and is tried again much later, behind all others, so that it holds none of
-them up.
+Each destination of a bucket has its own queue and rounds, so an offline destination delays no
+other. Versions of one key are sent in order, oldest first, and different keys concurrently. Slow
+transfers continue alongside the next round. An unhealthy store is retried with back-off. A version
+that the store rejects is marked FAILED and retried much later, behind all others, so that it blocks
+none.
 """
 
 import asyncio
@@ -74,34 +74,41 @@ from placement.metastore.interface import (
 from placement.runtime.clock import Clock
 
 ROUND_VERSIONS: Final = 64
-"""Versions of a queue that are read in one go."""
+"""The number of tasks that are read from a queue in one request."""
 UNDER_WAY: Final = 4
-"""Keys of a queue whose versions a round sends at the same time."""
+"""The number of keys that a round sends concurrently."""
 LONG_SECONDS: Final = 10.0
-"""After so long a round takes no more, and others need not wait for what it still sends."""
+"""After this long, a round starts no more keys and lets the next round begin."""
 LONG_MAX: Final = 4
-"""Keys of a queue that are sent beside its next round."""
+"""The most slow keys of a queue that may continue alongside its next round."""
 ROUNDS_OF_STORE: Final = 64
-"""To one store at the same time: after an outage of it thousands of buckets may wait."""
+"""The most concurrent rounds per remote store. After an outage, thousands of buckets may be
+waiting.
+"""
 REFUSED_SECONDS: Final = 900.0
-"""After so long a version that was refused is tried again."""
+"""The delay before a rejected version is retried."""
 WAITING_MAX: Final = 1_000_000
-"""Versions of one bucket that are queued for one destination: some 200 MB of metadata."""
+"""The most versions queued for one bucket and destination, which take about 200 MB of metadata."""
 _FAILED_KEYS_MAX: Final = 4096
-"""Of one queue: behind so many that never go the others are still found."""
+"""The most failing keys that are remembered per queue, so that rounds can skip past them."""
 _PUT_OFF_AT_ONCE: Final = 10_000
 _LARGE: Final = 10_000
 _COUNT_SECONDS: Final = 10.0
-"""To count a large queue costs more than to send some of it: it is done so often."""
+"""How often a large queue is counted, because counting costs more than sending a page."""
 _RACES_MAX: Final = 8 + DESTINATIONS_MAX
-"""Each of the other destinations may note at the same time that it has the version."""
+"""Attempts to update a version's status. Every other destination may be updating it
+concurrently.
+"""
 _FAILED: Final = EventCause("Replication:OperationFailedReplication", SERVICE, SERVICE)
 _REASONS: Final = {
     "AccessDenied": "DstPutObjectNotPermitted",
     "KMS.NotFoundException": "DstKmsKeyNotFound",
     "KMS.DisabledException": "DstKmsKeyInvalidState",
 }
-"""By the code of the other store's answer. Source: S3 User Guide, "Amazon S3 replication failure reasons"."""
+"""Failure reasons by the remote store's error code.
+
+Source: S3 User Guide, "Amazon S3 replication failure reasons".
+"""
 _UNREADABLE: Final = (
     *(S3Error, ObjectsError, EncryptionError, KeyServiceError, RecordError, MetadataError),
 )
@@ -109,11 +116,11 @@ _UNREADABLE: Final = (
 log = logging.getLogger("ostraka.keeper.replication")
 
 Dial = Callable[[RemoteRecord, str], Store]
-"""Makes the client of a store; the text is its secret key."""
+"""Creates the client for a remote store from its record and its secret key."""
 
 
 def dialler(clock: Clock) -> Dial:
-    """What makes clients that speak HTTP."""
+    """Return a factory for HTTP clients of remote stores."""
 
     def dial(remote: RemoteRecord, secret_key: str) -> S3Client:
         return S3Client(
@@ -125,8 +132,10 @@ def dialler(clock: Clock) -> Dial:
 
 @dataclass(slots=True)
 class Headway:
-    """How it goes from one bucket to one destination, since the process began. `waiting` and `refused`
-    are as they were counted last."""
+    """Replication counters for one bucket and destination since the process started.
+
+    `waiting` and `refused` are the queue sizes at the last count.
+    """
 
     waiting: int = 0
     refused: int = 0
@@ -136,7 +145,7 @@ class Headway:
 
 
 class Replications:
-    """The duty: begins a round of each queue that has something to send and none under way."""
+    """The background job that replicates queued versions, in one round at a time per queue."""
 
     def __init__(self, context: Context, dial: Dial) -> None:
         self._context = context
@@ -148,28 +157,28 @@ class Replications:
         self._turns: defaultdict[str, asyncio.Semaphore] = defaultdict(
             lambda: asyncio.Semaphore(ROUNDS_OF_STORE)
         )
-        """By store."""
+        """Limits the concurrent rounds of each remote store."""
         self._under_way: dict[bytes, set[bytes]] = {}
-        """By queue the keys whose versions are being sent."""
+        """The object keys that are being sent, by queue."""
         self._counted_at: dict[bytes, float] = {}
-        """Of large queues."""
+        """When each large queue was last counted."""
         self._failed_keys: defaultdict[bytes, set[bytes]] = defaultdict(set)
         self._told: dict[bytes, tuple[str, str]] = {}
         self.headways: dict[tuple[str, str], Headway] = {}
-        """By the names of bucket and destination."""
+        """The counters by (bucket name, destination)."""
 
     @property
     def sent(self) -> int:
-        """Versions, since the process began."""
+        """The number of versions sent since the process started."""
         return sum(each.sent for each in self.headways.values())
 
     @property
     def waiting(self) -> int:
-        """Versions, as of the last rounds."""
+        """The number of queued versions, as of each queue's last count."""
         return sum(each.waiting for each in self.headways.values())
 
     def told(self) -> dict[str, Any]:
-        """For the admin port: what there is to say of each destination of a bucket."""
+        """Return the counters of each bucket and destination for the admin API."""
         replicated = [
             {"bucket": bucket, "destination": destination, **asdict(each)}
             for (bucket, destination), each in self.headways.items()
@@ -177,7 +186,9 @@ class Replications:
         return {"replicated": replicated}
 
     async def work(self) -> bool:
-        """Whether there is more to send at once, or something is under way."""
+        """Start the rounds that are due. Return whether a round is running or more tasks are
+        ready.
+        """
         for queue in await queues_waited_for(self._metastore):
             name = queue.hex()
             if self._rounds.may_begin(name):
@@ -185,14 +196,16 @@ class Replications:
         return await self._rounds.wait()
 
     async def close(self) -> None:
-        """Break off what is under way: it is sent again by whoever comes next."""
+        """Cancel the running rounds and close the clients. The next leader sends their versions
+        again.
+        """
         await self._rounds.close()
         for _, store in self._stores.values():
             store.close()
         self._stores.clear()
 
     async def _in_turn(self, queue: bytes) -> bool:
-        """A round, once its store has not too many."""
+        """Run a round as soon as the remote store's concurrency limit allows it."""
         turns = self._turns[await self._store_of(queue)]
         with contextlib.ExitStack() as turn:
             await turns.acquire()
@@ -200,7 +213,7 @@ class Replications:
             return await self._round(queue, turn)
 
     async def _store_of(self, queue: bytes) -> str:
-        """The store that the queue is for; "" while nobody knows."""
+        """Return the name of the queue's remote store, or "" if it is unknown."""
         if queue in self._told:
             return _store_in(self._told[queue][1])
         with contextlib.suppress(RecordError):
@@ -212,13 +225,16 @@ class Replications:
         return ""
 
     async def _round(self, queue: bytes, turn: contextlib.ExitStack) -> bool:
-        """Whether there is more to send at once. `turn` is closed early when others need not wait."""
+        """Send one page of a queue, and return whether more is ready.
+
+        `turn` holds the remote store's concurrency slot, and is closed early to release it.
+        """
         destination = keys.destination_of_queue(queue)
         try:
             tasks, is_more = await self._page(queue) if destination else ([], True)
             begun, bucket = await begun_and_bucket(self._metastore, queue)
         except RecordError as error:
-            log.warning("what waits for its replication is looked for anew: %s", error)
+            log.warning("a replication queue has a damaged entry, rescanning its bucket: %s", error)
             await look_anew(self._metastore, queue)
             return True
         entry = await self._bucket(bucket, queue)
@@ -227,11 +243,12 @@ class Replications:
         if not destination:
             await move_tasks(self._metastore, queue, destinations)
             return True
-        if entry is None or destination not in destinations:  # nobody asks for it any more
+        if entry is None or destination not in destinations:  # the bucket or the rule was deleted
             self._failed_keys.pop(queue, None)
             self._counted_at.pop(queue, None)
             told = self._told.pop(queue, None)
-            if told is not None and told not in self._told.values():  # else of a bucket made anew
+            # else a recreated bucket uses these counters
+            if told is not None and told not in self._told.values():
                 self.headways.pop(told, None)
             await self._forget(entry, tasks, begun)
             return is_more
@@ -246,12 +263,13 @@ class Replications:
         try:
             sender = await self._sender(entry, destinations[destination])
             failure = await self._send_all(entry, sender, queue, tasks, headway, turn)
-            # Also behind some that cannot be sent: it takes no more than a store that answers.
+            # Continue the backfill even if some versions failed: it only needs a store that
+            # responds.
             if begun is not None and not is_more:
                 keeps_ids = await sender.keeps_ids()
                 await queue_existing(self._metastore, entry, begun, keeps_ids=keeps_ids)
         except NoSuchBucket:
-            return True  # what is left of it is forgotten
+            return True  # the next round discards the queue
         except (RemoteRequestError, *_UNREADABLE) as error:
             failure = str(error)
         await self._count(entry, queue, headway, is_more=is_more)
@@ -261,13 +279,17 @@ class Replications:
             return is_more or begun is not None
         headway.failed += 1
         if self._rounds.pause(name, progressed=headway.sent > sent_before):
-            log.warning("bucket %s is not replicated to %s, it waits: %s", *told, failure)
+            log.warning(
+                "replication of bucket %s to %s failed and will be retried: %s", *told, failure
+            )
         return False
 
     async def _forget(
         self, entry: BucketEntry | None, tasks: Sequence[Waiting], begun: KeyValue | None
     ) -> None:
-        """What waits in a bucket that is gone, or for a destination that no rule names any more."""
+        """Discard the tasks and the backfill of a deleted bucket, or of a destination that no rule
+        names.
+        """
         if entry is not None:
             for each in tasks:
                 await self._settle(entry, each, await self._version(entry, each.task), "")
@@ -277,13 +299,18 @@ class Replications:
             await self._metastore.txn(Txn((), tuple(DeleteRange(key) for key in some)))
 
     async def _page(self, queue: bytes) -> tuple[list[Waiting], bool]:
-        """The oldest that wait, and more of them where all those have failed before, or are being sent; and
-        behind them those that were refused, when their time has come."""
-        sent_now = frozenset(self._under_way.get(queue, ()))  # before what waits is read
+        """Return the next tasks to send, and whether more are queued.
+
+        Reading continues past pages whose keys have all failed before or are being sent. Rejected
+        versions that are due for a retry come last.
+        """
+        # must be taken before the queue is read
+        sent_now = frozenset(self._under_way.get(queue, ()))
         refused = keys.failed_replications(queue)
         now_ms, pause_ms = self._context.clock.now_ms(), int(REFUSED_SECONDS * 1000)
         due = refused + max(now_ms - pause_ms, 0).to_bytes(8, "big")
-        ahead = refused + (now_ms + pause_ms).to_bytes(8, "big")  # by a clock that was
+        # written by a clock that was ahead
+        ahead = refused + (now_ms + pause_ms).to_bytes(8, "big")
         waiting, again, early = await self._metastore.read(
             (
                 Range(queue, refused, limit=ROUND_VERSIONS),
@@ -324,12 +351,14 @@ class Replications:
             self._counted_at[queue] = now
         else:
             self._counted_at.pop(queue, None)
-        # All of them: in the longest pause more may come than are put off at once.
+        # Loop, because more than one batch can accumulate during the longest back-off.
         for _ in range(WAITING_MAX, waiting.count, _PUT_OFF_AT_ONCE):
             await self._put_off(entry, queue)
 
     async def _put_off(self, entry: BucketEntry, queue: bytes) -> None:
-        """Too many wait for the metadata to hold them: the oldest are looked for in the bucket later."""
+        """Drop the oldest tasks of a full queue, and start a backfill that queues their objects
+        again later.
+        """
         first = await self._metastore.range(
             Range(queue, prefix_end(queue), limit=_PUT_OFF_AT_ONCE, keys_only=True)
         )
@@ -343,7 +372,7 @@ class Replications:
         await self._metastore.txn(Txn((), writes))
 
     async def _bucket(self, name: str, queue: bytes) -> BucketEntry | None:
-        """The bucket whose versions wait there, if it still is."""
+        """Return the queue's bucket, or None if it was deleted or recreated."""
         try:
             entry = await self._metadata.buckets.read_unchecked(name)
         except NoSuchBucket:
@@ -351,10 +380,12 @@ class Replications:
         return entry if entry.bucket_id == keys.bucket_of_queue(queue) else None
 
     async def _sender(self, entry: BucketEntry, destination: str) -> ReplicaSender:
-        """Raises RemoteFailed when the destination is in no store that the operator knows."""
+        """Return a sender for the destination. Raises RemoteRequestError if its store is not
+        configured.
+        """
         remote = await self._metadata.remotes.read(_store_in(destination))
         if remote is None or not remote.allows_account(entry.record.owner):
-            raise RemoteRequestError("the operator has named no such store")
+            raise RemoteRequestError("the remote store is not configured for this bucket's owner")
         known = self._stores.get(remote.name)
         if known is None or known[0] != remote:
             if known is not None:
@@ -372,8 +403,10 @@ class Replications:
         headway: Headway,
         turn: contextlib.ExitStack,
     ) -> str | None:
-        """What the first failed with that was not refused by itself. What failed before comes last: perhaps
-        the others do not. Raises NoSuchBucket and PlacementError."""
+        """Send the tasks, and return the first error other than a rejected version, or None.
+
+        Keys that failed before are sent last. Raises NoSuchBucket and PlacementError.
+        """
         by_key = sorted(tasks, key=lambda each: (each.task.object_key, each.kv.key))
         lines = [(key, [*line]) for key, line in groupby(by_key, lambda each: each.task.object_key)]
         failed_keys = self._failed_keys[queue]
@@ -429,7 +462,10 @@ class Replications:
     async def _send(
         self, entry: BucketEntry, sender: ReplicaSender, waiting: Waiting, headway: Headway
     ) -> None:
-        """One version; raises RemoteFailed, and what reading it raises: then it waits on."""
+        """Replicate one version and record its status.
+
+        Raises RemoteRequestError or a read error, in which case the task stays queued.
+        """
         task = waiting.task
         if task.upload_id:
             key = keys.key_of_object(task.object_key).decode()
@@ -448,13 +484,14 @@ class Replications:
             and not is_current
             and not await sender.keeps_ids()
         ):
-            # Newer ones were sent meanwhile: it would come in front of them.
+            # Newer versions were sent since, and this one would supersede them.
             await self._settle(entry, waiting, None, "")
             return
         try:
             note = partial(self._note_upload, waiting)
             is_made = task.is_new and await sender.send(version, rule, note)
-            # What was made there just now came with all of this but tags that no header holds.
+            # A new replica already has these attributes, except tags that are too long for a
+            # header.
             if not is_made or has_long_tags(version.record):
                 await sender.amend(
                     version,
@@ -475,8 +512,10 @@ class Replications:
         rule: ReplicationRule,
         reason: Exception,
     ) -> None:
-        """To be tried again much later, unless it was deleted. Raises the `reason` when it was merely read
-        at the wrong moment."""
+        """Mark a rejected version FAILED and requeue it for much later, unless it was deleted.
+
+        Raises `reason` if it is only a transient read error.
+        """
         now = await self._version(entry, waiting.task)
         if now is None:
             await self._settle(entry, waiting, None, "")
@@ -487,7 +526,7 @@ class Replications:
         ):
             raise reason
         log.warning(
-            "version %s of %s/%s is refused by %s: %s",
+            "version %s of %s/%s was rejected by %s: %s",
             *(waiting.task.version_id.hex(), entry.name, version.key, rule.destination, reason),
         )
         failure = FailedReplication(
@@ -518,10 +557,13 @@ class Replications:
         status: str,
         failure: FailedReplication | None = None,
     ) -> None:
-        """End the task, or put it behind the others when it was refused, and note the status in the
-        version's record: unless that was amended since, for then another task tells of it. That one
-        cannot when the version was refused; and there is none when the record did not say yet that the
-        version is for this destination: then it is sent again."""
+        """Finish a task, or requeue it if it was rejected, and store `status` in the version's
+        record.
+
+        If the version was modified since it was sent, the task of that modification sets the status
+        instead. FAILED is stored regardless. If the record had no status for this destination, the
+        modification queued no task, so this task stays and is sent again.
+        """
         done: tuple[Operation, ...] = (DeleteRange(waiting.kv.key),)
         if sent is not None and status == ReplicationStatus.FAILED:
             now_ms = self._context.clock.now_ms()
@@ -556,32 +598,37 @@ class Replications:
 
 
 def _store_in(destination: str) -> str:
-    """The name of the store of a destination."""
+    """Return the name of the remote store in a STORE/BUCKET destination."""
     return destination.rpartition("/")[0]
 
 
 def _reason_told(reason: Exception) -> str:
-    """What events tell of it: a reason that S3 documents, or the code or the words that there are."""
+    """Return the failure reason for an event: S3's documented reason, else the error code or the
+    message.
+    """
     code = reason.code if isinstance(reason, Refused) else ""
     return _REASONS.get(code) or code or str(reason)
 
 
 def _is_told_by_another(waiting: Waiting, status: str) -> bool:
-    """Whether a version that was refused has been sent since, all that was amended included; or will be,
-    with what waits here. `status` is how it stands there."""
+    """Return whether another task makes this one unnecessary, given the version's `status`.
+
+    A rejected version may have been sent since, and the retry of a FAILED version includes later
+    modifications.
+    """
     if keys.is_failed_replication(waiting.kv.key):
         return status == ReplicationStatus.COMPLETED
     return not waiting.task.is_new and status == ReplicationStatus.FAILED
 
 
 def _status_of(entry: BucketEntry, waiting: Waiting, version: ObjectEntry) -> str:
-    """How it stands at the destination that the version waits for."""
+    """Return the version's replication status for the task's destination."""
     assert entry.replication is not None
     statuses = statuses_by_destination(entry.replication, version.record)
     return statuses.get(keys.destination_of_queue(waiting.kv.key), "")
 
 
 def _rule_of(entry: BucketEntry, waiting: Waiting, version: ObjectEntry) -> ReplicationRule | None:
-    """The one that sends it there."""
+    """Return the rule that replicates the version to the task's destination, or None."""
     rules = rules_of_version(entry, waiting.task.object_key, version.record)
     return rules.get(keys.destination_of_queue(waiting.kv.key))

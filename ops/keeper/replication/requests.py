@@ -25,14 +25,16 @@ from gateway.s3.headers import format_iso8601, parse_iso8601
 from gateway.s3.xml import document, element
 
 _BY_DEFAULT = "CRC64NVME"
-"""Stores compute this one without being asked, or do not know it."""
+"""The default checksum algorithm. Stores either compute it unasked or do not support it."""
 
 _TAGGING_SIZE_MAX = 4096
 
 
 class SentPart(NamedTuple):
-    """A part that the other store has taken; `checksum` as an element, or "". The ETag of one that it has
-    encrypted may tell nothing."""
+    """A part that the remote store has accepted. `checksum` is an XML element, or "".
+
+    If the store encrypted the part, its ETag may not be an MD5.
+    """
 
     number: int
     etag: str
@@ -41,15 +43,18 @@ class SentPart(NamedTuple):
 
 
 def without_past_retention(record: ObjectRecord, now_ms: int) -> ObjectRecord:
-    """Stores refuse a retention that is over."""
+    """Return the record without an expired retention, which remote stores would reject."""
     if record.retention is None or record.retention[1] > now_ms:
         return record
     return msgspec.structs.replace(record, retention=None)
 
 
 def id_there(record: ObjectRecord) -> bytes:
-    """The id that the version has there. That of a null version follows from what never changes of it, its
-    date above all, so that it has its place and is there once."""
+    """Return the version's id in the remote store.
+
+    The id of a null version is derived from its time and ETag, so that it sorts correctly and is
+    stored only once.
+    """
     if record.version_id:
         return record.version_id
     order = record.order or record.modified_ms * 10**6
@@ -58,13 +63,14 @@ def id_there(record: ObjectRecord) -> bytes:
 
 
 def replica_header(record: ObjectRecord) -> dict[str, str]:
-    """Which version it is, and when it was made. Stores that do not know the header give an id and a date
-    of their own."""
+    """Return the header that carries the version's id and time. Stores that ignore it assign their
+    own.
+    """
     return {REPLICA_HEADER: replica_text(Replica(id_there(record), record.modified_ms))}
 
 
 def headers_of_object(record: ObjectRecord, rule: ReplicationRule) -> dict[str, str]:
-    """All that a PutObject or CreateMultipartUpload says of the object."""
+    """Return the headers that describe the object in PutObject and CreateMultipartUpload."""
     headers = dict(record.headers)
     if record.content_type:
         headers["content-type"] = record.content_type
@@ -85,12 +91,12 @@ def headers_of_object(record: ObjectRecord, rule: ReplicationRule) -> dict[str, 
 
 
 def has_long_tags(record: ObjectRecord) -> bool:
-    """Whether the tags must be sent by a request of their own: S3 takes 8 KB of headers."""
+    """Return whether the tags need a separate request, because S3 limits headers to 8 KB."""
     return len(urlencode(record.tags)) > _TAGGING_SIZE_MAX
 
 
 def headers_of_body(record: ObjectRecord) -> dict[str, str]:
-    """By which the other store proves that it has the bytes of an object that was sent whole."""
+    """Return the checksum headers with which the remote store verifies a single-part object."""
     headers = {"content-md5": b64encode(record.etag).decode()}
     checksum = record.checksum
     if checksum is not None and checksum.algorithm != _BY_DEFAULT:
@@ -100,7 +106,9 @@ def headers_of_body(record: ObjectRecord) -> dict[str, str]:
 
 
 def headers_of_upload(record: ObjectRecord, *, is_wanted: bool = False) -> dict[str, str]:
-    """Which checksums the parts of an upload have; `is_wanted` as `part_checksum` has it."""
+    """Return the checksum headers for CreateMultipartUpload. See `part_checksum` for
+    `is_wanted`.
+    """
     checksum = _checksum_of_parts(record, is_wanted=is_wanted)
     if checksum is None:
         return {}
@@ -111,12 +119,14 @@ def headers_of_upload(record: ObjectRecord, *, is_wanted: bool = False) -> dict[
 
 
 def is_locked(record: ObjectRecord) -> bool:
-    """Whether it comes with a retention or a legal hold: each part must then have a checksum."""
+    """Return whether the version has a retention or a legal hold, so that each part needs a
+    checksum.
+    """
     return record.legal_hold or record.retention is not None
 
 
 def _checksum_of_parts(record: ObjectRecord, *, is_wanted: bool = False) -> Checksum | None:
-    """The one that is told, if any."""
+    """Return the object's checksum if its parts are sent with checksums, or None."""
     checksum = record.checksum
     if checksum is None or (
         checksum.algorithm == _BY_DEFAULT and not (is_wanted or is_locked(record))
@@ -128,8 +138,11 @@ def _checksum_of_parts(record: ObjectRecord, *, is_wanted: bool = False) -> Chec
 def part_checksum(
     record: ObjectRecord, value: bytes, *, is_wanted: bool = False
 ) -> tuple[dict[str, str], str]:
-    """The header that a part is sent with, and what the completion says of it. `is_wanted`: the other
-    store takes no part without a checksum, be it the one that it computes by default."""
+    """Return a part's checksum header, and its checksum element for CompleteMultipartUpload.
+
+    `is_wanted` means that the remote store requires a checksum, even one with the default
+    algorithm.
+    """
     checksum = _checksum_of_parts(record, is_wanted=is_wanted)
     if checksum is None or not value:
         return {}, ""
@@ -139,7 +152,9 @@ def part_checksum(
 
 
 def is_same(record: ObjectRecord, parts: Sequence[SentPart]) -> bool:
-    """Whether the parts that the other store has are those of the object, as far as ETags can tell."""
+    """Return whether the ETags of the sent parts match the object's ETag. Encrypted parts always
+    match.
+    """
     if any(part.is_encrypted for part in parts):
         return True
     try:
@@ -150,7 +165,7 @@ def is_same(record: ObjectRecord, parts: Sequence[SentPart]) -> bool:
 
 
 def completion(parts: Iterable[SentPart]) -> bytes:
-    """The body of CompleteMultipartUpload."""
+    """Return the body of a CompleteMultipartUpload request."""
     return document(
         "CompleteMultipartUpload",
         (
@@ -162,21 +177,23 @@ def completion(parts: Iterable[SentPart]) -> bytes:
 
 
 def proof_of(body: bytes) -> dict[str, str]:
-    """By which the other store knows that it has a document whole; some it takes only so."""
+    """Return the Content-MD5 header for a request body, which some operations require."""
     if not body:
         return {}
     return {"content-md5": b64encode(md5(body, usedforsecurity=False).digest()).decode()}
 
 
 def tagging(tags: Tags) -> bytes:
-    """The body of PutObjectTagging."""
+    """Return the body of a PutObjectTagging request."""
     shown = (f"<Tag>{element('Key', key)}{element('Value', value)}</Tag>" for key, value in tags)
     return document("Tagging", ("<TagSet>", *shown, "</TagSet>"))
 
 
 def yields_governance(there: Mapping[str, str], wanted: Retention | None, now_ms: int) -> bool:
-    """Whether the version is kept there in governance mode, by the headers that tell of it, and would be
-    for less time, or otherwise: who asks for that must say so, and be allowed to."""
+    """Return whether setting the retention `wanted` requires a governance bypass.
+
+    `there` are the response headers of the remote version.
+    """
     until_ms = parse_iso8601(there.get(UNTIL, ""))
     if there.get(MODE) != GOVERNANCE or until_ms is None:
         return False
@@ -184,7 +201,7 @@ def yields_governance(there: Mapping[str, str], wanted: Retention | None, now_ms
 
 
 def retention(kept: Retention | None) -> bytes:
-    """The body of PutObjectRetention; one that says nothing ends it."""
+    """Return the body of a PutObjectRetention request. With None, it removes the retention."""
     if kept is None:
         return document("Retention", ())
     mode, until_ms = kept
@@ -194,5 +211,5 @@ def retention(kept: Retention | None) -> bytes:
 
 
 def legal_hold(record: ObjectRecord) -> bytes:
-    """The body of PutObjectLegalHold."""
+    """Return the body of a PutObjectLegalHold request."""
     return document("LegalHold", (element("Status", format_legal_hold(hold=record.legal_hold)),))

@@ -1,6 +1,6 @@
-"""Copies one version or delete marker to a bucket of another store.
+"""Copies one version or delete marker to a bucket of a remote store.
 
-A multipart object goes in the parts that it has, so that it gets the same ETag there.
+A multipart object is sent in its original parts, so that the replica gets the same ETag.
 """
 
 import contextlib
@@ -21,7 +21,7 @@ from gateway.operations.objects.lock_headers import BYPASS
 from gateway.operations.objects.ranges import stream_range
 from gateway.s3.elements import name_of, parse_document
 from gateway.s3.errors import S3Error
-from ops.keeper.replication import requests as says
+from ops.keeper.replication import requests
 from placement.buffer import Buffer
 
 _TRY_AGAIN: Final = frozenset({401, 407, 408, 425, 429})
@@ -31,25 +31,31 @@ _OF_EVERY_VERSION: Final = frozenset(
         *("AuthorizationHeaderMalformed", "PermanentRedirect", "TemporaryRedirect"),
     }
 )
-"""Errors that say nothing of the version which is sent: were each refused for them, those that are not
-current any more would never come to a store that gives ids of its own."""
+"""Error codes that concern the remote store, not the version, and are therefore retried.
+
+If they rejected versions, old versions would never reach a store that assigns its own ids.
+"""
 _OF_WHAT_IS_SENT: Final = frozenset({400, 411, 413, 414, 431, 501})
-"""Statuses that say something of the version even where no error of S3 comes with them. Any other answer
-without one is not the store's but of what stands before it: a proxy, a login, a page that says "back soon"."""
+"""Statuses that reject the version even without an S3 error code.
+
+Any other response without a code probably comes from a proxy, a login page or a maintenance page.
+"""
 _DELETED_THERE: Final = frozenset({"NoSuchKey", "NoSuchVersion", "MethodNotAllowed"})
-"""Errors of what would change a version that was deleted, or is behind a delete marker."""
+"""Error codes for modifying a remote version that was deleted or is behind a delete marker."""
 _PART_PAUSES_SECONDS: Final = (1.0, 4.0, 16.0)
-"""Before a part is sent again: of thousands one may fail, and all would begin anew."""
+"""The delays before each retry of a part, so that one failed part does not restart the whole
+upload.
+"""
 _AT_ONCE_SIZE_BYTES_MAX: Final = 256 << 10
-"""Bodies up to this go with the head of their request; larger ones when the store has said that it wants
-them."""
+"""Bodies up to this size are sent with the request headers. Larger ones wait for 100 Continue."""
 Query = tuple[tuple[str, str], ...]
 Note = Callable[[str], Awaitable[None]]
 
 
 class Refused(Exception):
-    """The other store will not take this version as it is; it may take others. `code` is that of its
-    answer, if there is one."""
+    """The remote store rejected this version, but may accept others. `code` is its error code, if
+    any.
+    """
 
     def __init__(self, told: str, code: str = "") -> None:
         super().__init__(told)
@@ -57,16 +63,19 @@ class Refused(Exception):
 
 
 class _InvalidRequest(Refused):
-    """The code of the answer. Among others, a part without a checksum is refused so."""
+    """The remote store returned InvalidRequest, for example for a part without a checksum."""
 
 
 class _IsThere(Refused):
-    """The other store has this version already: the answer to an earlier try was lost. Of what changes a
-    version this is a refusal like others: nobody makes a condition there."""
+    """The remote store already has this version, because the response to an earlier attempt was
+    lost.
+
+    Requests that modify a version are unconditional, so for them this is an ordinary rejection.
+    """
 
 
 class Store(Protocol):
-    """Another store, as `gateway.http_client.s3_client.S3Client` speaks to it."""
+    """A client of a remote S3 store, as implemented by `gateway.http_client.s3_client.S3Client`."""
 
     async def request(
         self,
@@ -78,16 +87,16 @@ class Store(Protocol):
         body: bytes | AsyncIterator[Buffer] = b"",
         size_bytes: int = 0,
     ) -> RemoteResponse:
-        """Raises RemoteFailed when there is no answer."""
+        """Send one S3 request. Raises RemoteRequestError if there is no response."""
         ...
 
     def close(self) -> None:
-        """After the last question."""
+        """Close the client's connections."""
         ...
 
 
 class ReplicaSender:
-    """To one bucket there."""
+    """Sends object versions to one bucket of a remote store."""
 
     def __init__(self, context: Context, store: Store, bucket: str) -> None:
         self._context = context
@@ -97,63 +106,72 @@ class ReplicaSender:
         self._wants_checksums = False
 
     async def send(self, version: ObjectEntry, rule: ReplicationRule, note: Note) -> bool:
-        """Whether the store did not have it yet. `note` is told of an upload that begins: whoever goes on
-        after this process ends it. Raises Refused; RemoteFailed when the store is unwell; and what reading
-        the object raises."""
+        """Send a version, and return False if the remote store already had it.
+
+        `note` is called with the id of a new multipart upload, so that another keeper can abort it.
+        Raises Refused, RemoteRequestError if the store is unhealthy, and any error from reading the
+        object.
+        """
         record, key = self._record(version), version.key
         with contextlib.suppress(_IsThere):
             if record.delete_marker:
-                done = await self._ask("DELETE", key, headers=says.replica_header(record))
+                done = await self._ask("DELETE", key, headers=requests.replica_header(record))
                 if done.status != HTTPStatus.NO_CONTENT:
                     raise _no_answer_of_s3(done)
             elif record.etag_parts:
                 await self._send_parts(record, key, rule, note)
             else:
                 headers = {
-                    **says.headers_of_object(record, rule),
-                    **says.headers_of_body(record),
-                    **says.replica_header(record),
+                    **requests.headers_of_object(record, rule),
+                    **requests.headers_of_body(record),
+                    **requests.replica_header(record),
                 }
                 await self._send_bytes(record, key, (), headers, 0, record.size_bytes)
             return True
         return False
 
     async def end_upload(self, key: str, upload_id: str) -> None:
-        """One that will not be completed, if it is still there. Raises RemoteFailed."""
+        """Abort a remote multipart upload if it still exists. Raises RemoteRequestError."""
         query = (("uploadId", upload_id),)
         _demand_well(await self._store.request("DELETE", self._bucket, key, query))
 
     async def keeps_ids(self) -> bool:
-        """Whether versions have the same ids there, and so the same order, in whatever order they are
-        sent. Raises as `send`."""
+        """Return whether the remote store preserves version ids, so that versions can be sent in
+        any order.
+
+        Raises RemoteRequestError.
+        """
         answer = await self._store.request("HEAD", self._bucket)
         _demand_well(answer)
         if answer.status == HTTPStatus.NOT_FOUND:
             raise _no_answer_of_s3(answer)
-        # Many a proxy puts its own name in place of the store's.
+        # Check both headers, because many proxies replace the Server header.
         return REPLICA_HEADER in answer.headers or answer.headers.get("server") == SERVER_NAME
 
     async def amend(
         self, version: ObjectEntry, *, is_current: bool, may_end_retention: bool
     ) -> None:
-        """Send what may change of a version that was sent: tags, retention, legal hold. A store that
-        gave it another id is told of the current one only. `may_end_retention`: one that the version has
-        there may be left from here; else it is the other bucket's own, and stays. Raises as `send`."""
+        """Send the tags, retention and legal hold of a version that is already replicated.
+
+        In a store that assigns its own ids, only the current version is updated.
+        `may_end_retention` allows shortening the remote retention, which may have come from here.
+        Otherwise it is the remote bucket's own, and stays. Raises the same errors as `send`.
+        """
         record, key = self._record(version), version.key
-        query: Query = (("versionId", version_text(says.id_there(record))),)
+        query: Query = (("versionId", version_text(requests.id_there(record))),)
         found = await self._look_at(key, query)
         if found.status >= 300 and not await self.keeps_ids():
             if not is_current:
                 return
             query = ()
             found = await self._look_at(key, query)
-        yields = may_end_retention and says.yields_governance(
+        yields = may_end_retention and requests.yields_governance(
             found.headers, record.retention, self._context.clock.now_ms()
         )
         try:
             await self._change(record, key, query, yields=yields)
         except Refused as refusal:
-            # Why it could not be looked at is told only now: no body comes with a HEAD.
+            # A HEAD response has no body, so only this error shows whether the version was deleted.
             if found.status < 300 or refusal.code not in _DELETED_THERE:
                 raise
 
@@ -165,20 +183,22 @@ class ReplicaSender:
         return found
 
     async def _change(self, record: ObjectRecord, key: str, query: Query, *, yields: bool) -> None:
-        """`yields`: a retention in governance mode is to be passed over."""
+        """Write the remote version's tags, retention and legal hold. `yields` bypasses governance
+        mode.
+        """
         if record.tags:
-            await self._ask("PUT", key, (("tagging", ""), *query), says.tagging(record.tags))
+            await self._ask("PUT", key, (("tagging", ""), *query), requests.tagging(record.tags))
         else:
             await self._ask("DELETE", key, (("tagging", ""), *query))
         if record.retention is not None or yields:
             headers = {BYPASS: "true"} if yields else {}
-            body = says.retention(record.retention)
+            body = requests.retention(record.retention)
             await self._ask("PUT", key, (("retention", ""), *query), body, headers)
         if record.hold is not None:
-            await self._ask("PUT", key, (("legal-hold", ""), *query), says.legal_hold(record))
+            await self._ask("PUT", key, (("legal-hold", ""), *query), requests.legal_hold(record))
 
     def _record(self, version: ObjectEntry) -> ObjectRecord:
-        return says.without_past_retention(version.record, self._context.clock.now_ms())
+        return requests.without_past_retention(version.record, self._context.clock.now_ms())
 
     async def _send_parts(
         self, record: ObjectRecord, key: str, rule: ReplicationRule, note: Note
@@ -187,9 +207,10 @@ class ReplicaSender:
         try:
             await self._send_upload(record, key, rule, note, is_wanted=is_wanted)
         except _InvalidRequest:
-            if is_wanted or says.is_locked(record):
+            if is_wanted or requests.is_locked(record):
                 raise
-            # A bucket with a default retention takes no part without one, and does not say so before.
+            # A bucket with a default retention requires part checksums, which only a rejected part
+            # reveals.
             await self._send_upload(record, key, rule, note, is_wanted=True)
             self._wants_checksums = True
 
@@ -202,10 +223,10 @@ class ReplicaSender:
         *,
         is_wanted: bool,
     ) -> None:
-        """`is_wanted`: checksums of the parts are (`replica_requests.part_checksum`)."""
+        """Send the object as one multipart upload. `is_wanted` forces checksums on all parts."""
         headers = {
-            **says.headers_of_object(record, rule),
-            **says.headers_of_upload(record, is_wanted=is_wanted),
+            **requests.headers_of_object(record, rule),
+            **requests.headers_of_upload(record, is_wanted=is_wanted),
         }
         begun = await self._ask("POST", key, (("uploads", ""),), headers=headers)
         upload_id = _text_in(begun, "InitiateMultipartUploadResult", "UploadId")
@@ -214,15 +235,15 @@ class ReplicaSender:
             await note(upload_id)
             sent, offset = [], 0
             for part in await parts_of(record, self._context.objects):
-                proof = says.part_checksum(record, part.checksum, is_wanted=is_wanted)
+                proof = requests.part_checksum(record, part.checksum, is_wanted=is_wanted)
                 sent.append(await self._send_part(record, key, upload, part, offset, proof))
                 offset += part.size_bytes
-            if not says.is_same(record, sent):
-                raise Refused("the parts have other ETags there")
-            body = says.completion(sent)
-            done = await self._ask("POST", key, upload, body, says.replica_header(record))
+            if not requests.is_same(record, sent):
+                raise Refused("the remote store computed different ETags for the parts")
+            body = requests.completion(sent)
+            done = await self._ask("POST", key, upload, body, requests.replica_header(record))
             _text_in(done, "CompleteMultipartUploadResult", "ETag")
-        except Exception:  # who breaks it off cannot wait for a store
+        except Exception:  # not on cancellation, which must not wait for the remote store
             with contextlib.suppress(RemoteRequestError):
                 await self.end_upload(key, upload_id)
             raise
@@ -235,7 +256,7 @@ class ReplicaSender:
         part: PartRef,
         offset: int,
         proof: tuple[dict[str, str], str],
-    ) -> says.SentPart:
+    ) -> requests.SentPart:
         headers, checksum = proof
         query = (("partNumber", str(part.number)), *upload)
         pauses = iter(_PART_PAUSES_SECONDS)
@@ -251,7 +272,7 @@ class ReplicaSender:
                 await self._context.clock.sleep(seconds)
         is_encrypted = "x-amz-server-side-encryption" in answer.headers
         etag = answer.headers.get("etag", "")
-        return says.SentPart(part.number, etag, checksum, is_encrypted)
+        return requests.SentPart(part.number, etag, checksum, is_encrypted)
 
     async def _send_bytes(
         self,
@@ -292,7 +313,7 @@ class ReplicaSender:
         body: bytes = b"",
         headers: Mapping[str, str] | None = None,
     ) -> RemoteResponse:
-        said = {**(headers or {}), **says.proof_of(body)}
+        said = {**(headers or {}), **requests.proof_of(body)}
         answer = await self._store.request(method, self._bucket, key, query, said, body, len(body))
         _demand_taken(answer)
         return answer
@@ -302,31 +323,37 @@ def _demand_well(answer: RemoteResponse) -> None:
     is_unable = answer.status >= 500 and answer.status != HTTPStatus.NOT_IMPLEMENTED
     is_elsewhere = 300 <= answer.status < 400
     if is_unable or is_elsewhere or answer.status in _TRY_AGAIN:
-        raise RemoteRequestError(f"it answered {answer.status} {_code_of(answer.body)}".strip())
+        raise RemoteRequestError(
+            f"the remote store returned {answer.status} {_code_of(answer.body)}".strip()
+        )
 
 
 def _demand_taken(answer: RemoteResponse) -> None:
-    """Raises Refused, RemoteFailed, _IsThere."""
+    """Raise Refused or RemoteRequestError unless the response is a success."""
     _demand_well(answer)
     if answer.status == HTTPStatus.PRECONDITION_FAILED:  # the only condition is `REPLICA_HEADER`
-        raise _IsThere(f"it answered {answer.status}")
+        raise _IsThere(f"the remote store returned {answer.status}")
     if not 200 <= answer.status < 300:
         code = _code_of(answer.body)
         if not code and answer.status not in _OF_WHAT_IS_SENT:
             raise _no_answer_of_s3(answer)
-        told = f"it answered {answer.status} {code}".strip()
+        told = f"the remote store returned {answer.status} {code}".strip()
         if code in _OF_EVERY_VERSION:
             raise RemoteRequestError(told)
         raise (_InvalidRequest if code == "InvalidRequest" else Refused)(told, code)
 
 
 def _no_answer_of_s3(answer: RemoteResponse) -> RemoteRequestError:
-    return RemoteRequestError(f"it answered {answer.status}, and not as a store of S3 does")
+    return RemoteRequestError(
+        f"the remote store returned {answer.status}, but not as an S3 response"
+    )
 
 
 def _text_in(answer: RemoteResponse, root: str, name: str) -> str:
-    """The text of an element in the answer. One of success may hold an error after all (S3 API
-    Reference, CompleteMultipartUpload)."""
+    """Return the text of the element `name` in an XML response.
+
+    A 200 response can still hold an error (S3 API Reference, CompleteMultipartUpload).
+    """
     try:
         tree = parse_document(answer.body, root)
     except S3Error as error:
@@ -334,16 +361,16 @@ def _text_in(answer: RemoteResponse, root: str, name: str) -> str:
         if not code:
             raise _no_answer_of_s3(answer) from error
         if code in ("InternalError", "ServiceUnavailable", "SlowDown"):
-            raise RemoteRequestError(f"it answered {code}") from error
-        raise Refused(f"it answered what is no {root}: {code}", code) from error
+            raise RemoteRequestError(f"the remote store returned {code}") from error
+        raise Refused(f"the remote store returned {code} instead of a {root}", code) from error
     for child in tree:
         if name_of(child) == name:
             return child.text or ""
-    raise Refused(f"it answered a {root} without {name}")
+    raise Refused(f"the remote store returned a {root} without {name}")
 
 
 def _code_of(body: bytes) -> str:
-    """The code of an S3 error, for the log."""
+    """Return the error code in an S3 error response body, or ""."""
     try:
         return next(
             (

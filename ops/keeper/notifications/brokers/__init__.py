@@ -1,2 +1,4 @@
-"""Message brokers as destinations of event notifications: one module a system, each the only one that
-imports its client library."""
+"""Message brokers as destinations of event notifications.
+
+Each broker has one module, which is the only one to import its client library.
+"""

@@ -1,4 +1,4 @@
-"""Publishes events to RabbitMQ and others that speak AMQP 0-9-1, through aiormq."""
+"""Publishes events to RabbitMQ and other AMQP 0-9-1 brokers through aiormq."""
 
 from urllib.parse import quote
 
@@ -12,7 +12,7 @@ _PERSISTENT = 2
 
 
 class AmqpPublisher:
-    """Taken is what the broker confirmed, and could put into a queue at least."""
+    """Counts an event as delivered once the broker has confirmed it and routed it to a queue."""
 
     def __init__(
         self,
@@ -27,7 +27,6 @@ class AmqpPublisher:
         self._routing_key = routing_key
 
     async def publish(self, key: str, message: bytes) -> None:
-        """See `Publisher`."""
         await self._channel.basic_publish(
             message,
             exchange=self._exchange,
@@ -39,12 +38,11 @@ class AmqpPublisher:
         )
 
     async def close(self) -> None:
-        """See `Publisher`."""
         await self._connection.close()
 
 
 async def connect(address: BrokerAddress, login: Login) -> AmqpPublisher:
-    """See `Client`."""
+    """Connect to an AMQP broker and open a channel with publisher confirms."""
     scheme = "amqp" if login.tls is None else "amqps"
     user = f"{quote(login.user, safe='')}:{quote(login.password, safe='')}@" if login.user else ""
     virtual_host = quote(address.target.removeprefix("/"), safe="")

@@ -1,4 +1,4 @@
-"""Which client library serves which message broker, and whether it is installed."""
+"""Loads the client library of a message broker, and checks that it is installed."""
 
 import importlib.util
 import logging
@@ -25,11 +25,11 @@ REQUIREMENTS: Final = {
 
 
 class ClientMissing(Exception):
-    """The library is not installed; the text says how to install it."""
+    """A broker's client library is not installed. The message gives the command to install it."""
 
 
 def demand_client(system: str) -> None:
-    """Raises ClientMissing."""
+    """Raise ClientMissing unless the client library for the broker `system` is installed."""
     if importlib.util.find_spec(_LIBRARIES[system]) is None:
         raise ClientMissing(
             f"the client for {system} is not installed:"
@@ -38,9 +38,12 @@ def demand_client(system: str) -> None:
 
 
 def client_of(system: str) -> Client:
-    """Imported when it is first needed: most stores need none. Raises ClientMissing."""
+    """Import and return the client for the broker `system`. Raises ClientMissing.
+
+    The import is lazy, because most stores use no broker.
+    """
     demand_client(system)
-    # What goes wrong is raised, and told once by the duty: not at each attempt.
+    # Silence the library: its errors are raised, and the delivery job logs them once.
     logging.getLogger(_LIBRARIES[system]).setLevel(logging.CRITICAL)
     match system:
         case "kafka":

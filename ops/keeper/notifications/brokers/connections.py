@@ -1,4 +1,4 @@
-"""Keeps a connection to each message broker that events go to."""
+"""Keeps one connection to each message broker that receives events."""
 
 import asyncio
 import logging
@@ -20,7 +20,9 @@ log = logging.getLogger("ostraka.keeper.notifications")
 
 
 class _Connection:
-    """To one target, opened by whoever publishes first. After a failure it is not used again."""
+    """A connection to one broker target. It opens on first use, and is not reused after a
+    failure.
+    """
 
     def __init__(self, target: Target, client: Client) -> None:
         self._target = target
@@ -30,32 +32,32 @@ class _Connection:
         self._publisher: Publisher | None = None
         self.failure = ""
         self.may_be_stale = False
-        """It took messages before: what lies between may have cut it since."""
+        """True once a message was sent, because the connection may have been dropped since."""
         self.users = 0
         self.used_at = 0.0
 
     async def publish(self, key: str, message: bytes) -> None:
-        """Raises DeliveryFailed."""
+        """Publish a message, connecting first if necessary. Raises DeliveryFailed."""
         try:
             async with asyncio.timeout(TIMEOUT_SECONDS):
                 publisher = await self._opened()
                 await publisher.publish(key, message)
         except TimeoutError:
             self.may_be_stale = False
-            self.failure = f"no answer within {TIMEOUT_SECONDS:.0f} s"
+            self.failure = f"no response within {TIMEOUT_SECONDS:.0f} s"
         except self._failures as error:
             self.failure = f"{type(error).__name__}: {error}"
         except asyncio.CancelledError:
             if is_being_cancelled():
                 raise
-            self.failure = "the connection was broken off"  # by the client itself
+            self.failure = "the connection was aborted"  # canceled by the client library
         else:
             self.may_be_stale = True
             return
         raise DeliveryFailed(self.failure)
 
     async def close(self) -> None:
-        """Whatever state it is in."""
+        """Close the connection in any state, ignoring the client library's errors."""
         publisher, self._publisher = self._publisher, None
         if publisher is None:
             return
@@ -63,7 +65,7 @@ class _Connection:
             async with asyncio.timeout(_CLOSE_SECONDS):
                 await publisher.close()
         except self._failures as error:
-            log.debug("a connection to a broker did not end well: %r", error)
+            log.debug("a broker connection did not close cleanly: %r", error)
         except asyncio.CancelledError:
             if is_being_cancelled():
                 raise
@@ -85,7 +87,7 @@ class _Connection:
 
 
 class BrokerConnections:
-    """One a process."""
+    """The pool of broker connections of one process."""
 
     def __init__(self, clock: Clock, client_of: Callable[[str], Client] = client_of) -> None:
         self._clock = clock
@@ -93,8 +95,10 @@ class BrokerConnections:
         self._connections: dict[Target, _Connection] = {}
 
     async def publish(self, target: Target, key: str, message: bytes) -> None:
-        """Return once the broker has acknowledged the message. Raises DeliveryFailed: it may have got
-        it."""
+        """Publish a message and wait for the broker's acknowledgment.
+
+        Raises DeliveryFailed, in which case the broker may still have received the message.
+        """
         connection = self._connection_to(target)
         try:
             await self._publish(connection, target, key, message)
@@ -104,7 +108,7 @@ class BrokerConnections:
             await self._publish(self._connection_to(target), target, key, message)
 
     async def close_idle(self) -> None:
-        """Those that nobody used for a while: their destination may have changed."""
+        """Close the connections that were not used recently. Their destination may have changed."""
         latest = self._clock.monotonic() - IDLE_SECONDS
         for target, connection in tuple(self._connections.items()):
             if not connection.users and connection.used_at < latest:
@@ -112,7 +116,7 @@ class BrokerConnections:
                 await connection.close()
 
     async def close(self) -> None:
-        """After the last message."""
+        """Close all connections."""
         while self._connections:
             await self._connections.popitem()[1].close()
 

@@ -1,4 +1,4 @@
-"""What every message broker's client offers here."""
+"""The interface that each message broker's client implements."""
 
 import ssl
 from collections.abc import Awaitable, Callable
@@ -7,11 +7,13 @@ from typing import NamedTuple, Protocol
 from gateway.domain.broker_addresses import BrokerAddress
 
 CONNECT_SECONDS = 8.0
-"""Less than a delivery may take in all, so that a client's own error is told where it has one."""
+"""Shorter than the delivery timeout, so that the client library's more specific error is
+reported.
+"""
 
 
 class Target(NamedTuple):
-    """A destination's address, and the credentials for it ("" for none): USER:PASSWORD, or a token."""
+    """A destination's URL and credentials. `authorization` is USER:PASSWORD, a token, or ""."""
 
     url: str
     authorization: str = ""
@@ -21,21 +23,26 @@ class Target(NamedTuple):
 
 
 class Publisher(Protocol):
-    """A connection to one address. Both methods raise the client's failures."""
+    """A connection to one broker address. Its methods raise the client library's errors."""
 
     async def publish(self, key: str, message: bytes) -> None:
-        """Return once the broker has acknowledged the message. Of the same `key` the order is kept if
-        each is awaited before the next."""
+        """Publish a message and wait for the broker's acknowledgment.
+
+        Messages with the same `key` stay in order if each is awaited before the next.
+        """
         ...
 
     async def close(self) -> None:
-        """Nothing is published after it."""
+        """Close the connection."""
         ...
 
 
 class Login(NamedTuple):
-    """How to connect. `user` and `password` are "" without credentials; a token is a password alone.
-    `tls` is None where none is spoken."""
+    """The credentials and TLS context for a broker connection.
+
+    `user` and `password` are "" without credentials, and a token is a password without a user.
+    `tls` is None for plain TCP.
+    """
 
     user: str = ""
     password: str = ""
@@ -46,7 +53,9 @@ class Login(NamedTuple):
 
 
 class Client(NamedTuple):
-    """One system's. `failures` are the library's own errors; OSError and TimeoutError come besides."""
+    """A broker's connect function, and the errors that its library raises besides OSError and
+    TimeoutError.
+    """
 
     connect: Callable[[BrokerAddress, Login], Awaitable[Publisher]]
     failures: tuple[type[Exception], ...]

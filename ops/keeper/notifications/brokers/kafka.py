@@ -8,24 +8,24 @@ from ops.keeper.notifications.brokers.interface import CONNECT_SECONDS, Client, 
 
 
 class KafkaPublisher:
-    """Taken is what all in-sync replicas have. The message key decides the partition, and with it the
-    order that consumers see."""
+    """Counts an event as delivered once all in-sync replicas have it.
+
+    The message key determines the partition, and thus the order that consumers see.
+    """
 
     def __init__(self, producer: AIOKafkaProducer, topic: str) -> None:
         self._producer = producer
         self._topic = topic
 
     async def publish(self, key: str, message: bytes) -> None:
-        """See `Publisher`."""
         await self._producer.send_and_wait(self._topic, message, key=key.encode())
 
     async def close(self) -> None:
-        """See `Publisher`."""
         await self._producer.stop()
 
 
 async def connect(address: BrokerAddress, login: Login) -> KafkaPublisher:
-    """See `Client`."""
+    """Start a Kafka producer for the topic in the address."""
     transport = "PLAINTEXT" if login.tls is None else "SSL"
     producer = AIOKafkaProducer(
         bootstrap_servers=address.endpoints,

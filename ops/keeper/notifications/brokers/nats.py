@@ -42,7 +42,6 @@ class NatsPublisher:
             raise ConnectionError(str(self._errors[-1]))
 
     async def close(self) -> None:
-        """Close the connection."""
         await self._connection.close()
 
 
@@ -66,7 +65,6 @@ class JetStreamPublisher:
             raise
 
     async def close(self) -> None:
-        """Close the connection."""
         await self._connection.close()
 
 

@@ -1,4 +1,4 @@
-"""Publishes events to Redis, and what speaks like it, through redis-py."""
+"""Publishes events to Redis and compatible servers through redis-py."""
 
 import ssl
 
@@ -12,8 +12,9 @@ from ops.keeper.notifications.brokers.interface import CONNECT_SECONDS, Client, 
 
 
 class RedisPublisher:
-    """Taken is what Redis has appended to the list, or handed to whoever is subscribed to the channel at
-    that moment."""
+    """Counts an event as delivered once Redis has appended it to the list or sent it to current
+    subscribers.
+    """
 
     def __init__(self, redis: Redis, kind: str, place: str) -> None:
         self._redis = redis
@@ -21,19 +22,17 @@ class RedisPublisher:
         self._place = place
 
     async def publish(self, key: str, message: bytes) -> None:
-        """See `Publisher`."""
         if self._kind == "list":
             await self._redis.rpush(self._place, message)
         else:
             await self._redis.publish(self._place, message)
 
     async def close(self) -> None:
-        """See `Publisher`."""
         await self._redis.aclose()
 
 
 async def connect(address: BrokerAddress, login: Login) -> RedisPublisher:
-    """See `Client`."""
+    """Create a Redis client for the list or channel in the address."""
     redis = Redis(
         host=address.host,
         port=address.port,
@@ -45,7 +44,7 @@ async def connect(address: BrokerAddress, login: Login) -> RedisPublisher:
         socket_timeout=CONNECT_SECONDS,
         socket_connect_timeout=CONNECT_SECONDS,
         retry=Retry(NoBackoff(), 0),
-        protocol=2,  # all versions speak it, and nothing here needs a newer one
+        protocol=2,  # all servers support RESP2, and nothing here needs RESP3
         single_connection_client=True,
     )
     [(kind, place)] = address.options.items()

@@ -471,7 +471,7 @@ def test_a_keeper_that_stops_does_not_wait_for_stuck_drives(
         monkeypatch.setattr(duty, "FINISH_SECONDS", 0.05)
         monkeypatch.setattr(store.node, "put", put)
         await store.duty.finish()
-        assert "could not be written in time" in caplog.text
+        assert "could not be written to the drives in time" in caplog.text
         answers.set()
 
     run(story, monkeypatch)
@@ -487,7 +487,7 @@ def test_a_keeper_that_stops_without_drives_or_metadata_says_so(
         store.node.down = True
         await store.topology.poll()
         await store.duty.finish()
-        assert "are not written" in caplog.text
+        assert "were not written" in caplog.text
 
     run(story, monkeypatch)
 

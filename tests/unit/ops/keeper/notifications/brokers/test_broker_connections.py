@@ -97,7 +97,7 @@ def test_a_server_that_never_answers_has_not_taken_the_event(
         brokers = BrokerConnections(TestClock())
         async with listener as place:
             target = Target(ADDRESSES[system].format(place))
-            with pytest.raises(DeliveryFailed, match="no answer"):
+            with pytest.raises(DeliveryFailed, match="no response"):
                 await brokers.publish(target, "b/k", b"{}")
             assert listener.connections
             await eventually_async(lambda: listener.open == 0)
@@ -385,7 +385,7 @@ def test_what_a_client_cancels_by_itself_is_not_taken() -> None:
 
     async def scene() -> None:
         brokers = BrokerConnections(TestClock(), lambda _: Client(Cancels().connect, (Broken,)))
-        with pytest.raises(DeliveryFailed, match="broken off"):
+        with pytest.raises(DeliveryFailed, match="was aborted"):
             await brokers.publish(Target("amqp://a/?routing_key=r"), "k", b"")
 
     asyncio.run(scene())
