@@ -8,7 +8,7 @@ from gateway.metadata.errors import DestinationExists, DestinationInvalid, NoSuc
 from gateway.metadata.settings.destinations import DestinationRecord
 from gateway.metadata.store import Metadata
 from ops.admin.errors import AdminError
-from ops.keeper.notifications.brokers.clients import ClientMissing, demand_client
+from ops.keeper.notifications.brokers.clients import ClientMissing, require_client
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +39,7 @@ class DestinationsOfStore:
         try:
             system = system_of(url)
             if system:
-                demand_client(system)
+                require_client(system)
             made = await self._destinations.create(name, url, authorization, replace=replace)
             return _shown(made)
         except (DestinationInvalid, ClientMissing) as error:

@@ -4,7 +4,7 @@ from typing import Any
 
 from gateway.metadata import keys
 from ops.admin.errors import AdminError
-from ops.history.sizes import full_in_seconds, samples_in
+from ops.history.sizes import decode_samples, full_in_seconds
 from ops.history.traffic import SPANS, rates_of
 from ops.history.traffic_log import read_traffic
 from placement.metastore.interface import Metastore
@@ -34,5 +34,5 @@ class History:
         return {
             "slot_seconds": SPANS[span].slot_seconds,
             "rates": rates_of(SPANS[span], traffic, self._clock.now_ns() / 1e9)._asdict(),
-            "full_in_seconds": full_in_seconds(samples_in(space)),
+            "full_in_seconds": full_in_seconds(decode_samples(space)),
         }

@@ -19,7 +19,7 @@ from gateway.metadata.unreadable import record_or_placeholder
 from gateway.objects.errors import BlobDamaged
 from gateway.objects.manifest import decode_parts
 from ops.admin.errors import invalid_cursor, no_such_bucket, unavailable
-from ops.keeper.repair.shard_scan import Found, placed, versions
+from ops.keeper.repair.shard_scan import LocatedBlob, merge_locations, scan_versions
 from ops.store.clients import Clients
 from placement.cluster_map import MapDrive
 from placement.errors import MetastoreUnavailable, PeerUnavailable
@@ -141,7 +141,7 @@ class Loss:
     blobs: int = 0
     drives: dict[DriveId, MapDrive] = field(default_factory=dict)
 
-    def add(self, blob: Found, drives: Iterable[MapDrive]) -> None:
+    def add(self, blob: LocatedBlob, drives: Iterable[MapDrive]) -> None:
         """A blob that cannot be read, and the drives that may hold what it misses."""
         left = _indexes(blob)
         if not self.blobs or left - blob.ref.k < self.left - self.needed:
@@ -150,7 +150,7 @@ class Loss:
         self.drives |= {drive.drive_id: drive for drive in drives}
 
 
-def _indexes(blob: Found) -> int:
+def _indexes(blob: LocatedBlob) -> int:
     """How many different shards are there, on however few drives."""
     return blob.ref.k + blob.ref.m - len(blob.missing)
 
@@ -194,7 +194,7 @@ class LostObjects:
         async for name, record in self._buckets(position, wanted):
             within = record.bucket_id + prefix
             start = record.bucket_id + (position.start if name == position.bucket else b"")
-            async for kvs in versions(self._clients.metastore, within, start):
+            async for kvs in scan_versions(self._clients.metastore, within, start):
                 for batch in _batched(name, kvs):
                     yield batch
             yield Batch((), Position(f"{name}\x00"))
@@ -285,7 +285,7 @@ class Look:
                 losses.append((version, loss))
         return losses
 
-    async def _look_at_parts(self, loss: Loss, manifest: Found) -> None:
+    async def _look_at_parts(self, loss: Loss, manifest: LocatedBlob) -> None:
         try:
             parts = decode_parts(await self._clients.objects.read_bytes(manifest.ref))
         except BlobDamaged:
@@ -296,13 +296,13 @@ class Look:
             found = await self._find(refs)
             self._take(loss, [found[ref.blob] for ref in refs])
 
-    def _take(self, loss: Loss, blobs: Sequence[Found]) -> None:
+    def _take(self, loss: Loss, blobs: Sequence[LocatedBlob]) -> None:
         for blob in blobs:
             # Of nothing every byte can be read, without asking a drive.
             if blob.ref.size_bytes and _indexes(blob) < blob.ref.k:
                 loss.add(blob, self._absent(blob))
 
-    async def _find(self, refs: Sequence[BlobRef]) -> dict[bytes, Found]:
+    async def _find(self, refs: Sequence[BlobRef]) -> dict[bytes, LocatedBlob]:
         if not refs:
             return {}
         unique = tuple({ref.blob: ref for ref in refs}.values())
@@ -312,9 +312,9 @@ class Look:
         told = await asyncio.gather(*(_told(nodes[name], wanted) for name in asked))
         answers = {name: one for name, one in zip(asked, told, strict=True) if one is not None}
         self._silent.update(set(asked) - answers.keys())
-        return {found.ref.blob: found for found in placed(unique, answers)}
+        return {found.ref.blob: found for found in merge_locations(unique, answers)}
 
-    def _absent(self, blob: Found) -> list[MapDrive]:
+    def _absent(self, blob: LocatedBlob) -> list[MapDrive]:
         """Drives that cannot be read and may hold what a blob misses: by the newest map, and by earlier
         ones only where their drives are too few to bring the blob back."""
         placement = self._clients.topology.placement

@@ -13,7 +13,7 @@ import msgspec
 from ops.build import EARLIER_RELEASE
 from ops.health.inputs import EmptyDirectory, Etcd, EtcdMember, LastSeen
 from ops.health.system_rules import CLOCK_SKEW_SECONDS_MAX
-from ops.keeper.repair.drive_last_seen import Sightings
+from ops.keeper.repair.drive_last_seen import LastSeenDrives
 from ops.runtime.process_metrics import MetadataStats
 from ops.store.clients import Clients
 from ops.store.drive_reports import REPORT_TIMEOUT_SECONDS
@@ -81,7 +81,7 @@ def _is_full(statuses: Sequence[MemberStatus]) -> bool:
     )
 
 
-def last_seen_of(sightings: Sightings, *, is_current: bool) -> dict[DriveId, LastSeen]:
+def last_seen_of(sightings: LastSeenDrives, *, is_current: bool) -> dict[DriveId, LastSeen]:
     """Convert the keeper's record of drives.
 
     Unless the record `is_current`, it may be ten minutes old. A drive that was online when it was written went
@@ -99,7 +99,7 @@ def last_seen_of(sightings: Sightings, *, is_current: bool) -> dict[DriveId, Las
 
 
 def empty_directories_of(
-    found: Mapping[str, EmptyPath], sightings: Sightings
+    found: Mapping[str, EmptyPath], sightings: LastSeenDrives
 ) -> dict[DriveId, EmptyDirectory]:
     """Compare each empty directory's filesystem with the one on which its drive was last seen."""
     return {

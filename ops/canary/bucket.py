@@ -116,7 +116,7 @@ class CanaryObjects(ObjectStore):
         blob, self._last = self._last, None
         if not isinstance(blob, StagedBytes):
             return b""
-        is_gone = True
+        is_deleted = True
         # A shard may also have reached a drive that did not respond in time.
         for index, drive in dict.fromkeys([*blob.stored.items(), *enumerate(blob.plan.targets)]):
             shard = (drive.drive_id, ShardId(BlobId(blob.ref.blob), index))
@@ -124,5 +124,5 @@ class CanaryObjects(ObjectStore):
                 (outcome,) = await self._nodes[drive.node].delete([shard])
             except (KeyError, PeerUnavailable):
                 outcome = Outcome.DRIVE_FAILED
-            is_gone &= outcome in (Outcome.DONE, Outcome.MISSING)
-        return blob.ref.blob if is_gone else b""
+            is_deleted &= outcome in (Outcome.DONE, Outcome.MISSING)
+        return blob.ref.blob if is_deleted else b""

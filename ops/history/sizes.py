@@ -21,7 +21,7 @@ factor.
 FORECAST_SECONDS_MAX: Final = 2 * 365 * DAY_SECONDS
 
 
-class Sample(Record, frozen=True, kw_only=True):
+class SizeSample(Record, frozen=True, kw_only=True):
     """The bytes in use at one time. Samples of the drives also have their capacity."""
 
     at_seconds: int
@@ -32,10 +32,10 @@ class Sample(Record, frozen=True, kw_only=True):
 class SizeHistory(Record, frozen=True, kw_only=True):
     """The size samples of one bucket or of all drives, oldest first. Each holds until the next."""
 
-    samples: tuple[Sample, ...] = ()
+    samples: tuple[SizeSample, ...] = ()
 
 
-def samples_in(found: KeyValue | None) -> tuple[Sample, ...]:
+def decode_samples(found: KeyValue | None) -> tuple[SizeSample, ...]:
     """Decode the samples in a stored size history. Return () if it is missing or unreadable."""
     try:
         return () if found is None else decode(SizeHistory, found.value).samples
@@ -43,12 +43,12 @@ def samples_in(found: KeyValue | None) -> tuple[Sample, ...]:
         return ()
 
 
-def thinned(samples: Sequence[Sample], now_seconds: int) -> tuple[Sample, ...]:
+def thin_samples(samples: Sequence[SizeSample], now_seconds: int) -> tuple[SizeSample, ...]:
     """Return the samples to keep: one per step for two days, then one per day for a month.
 
     Of older samples the newest is kept, because it gives the size at the start of the month.
     """
-    kept: list[Sample] = []
+    kept: list[SizeSample] = []
     for sample in samples:
         age = now_seconds - sample.at_seconds
         if age >= MONTH_SECONDS + DAY_SECONDS:
@@ -67,7 +67,7 @@ def is_due(last_seconds: int, now_seconds: int) -> bool:
     return last_seconds // STEP_SECONDS != now_seconds // STEP_SECONDS
 
 
-def size_at(samples: Sequence[Sample], created_seconds: float, at_seconds: float) -> int | None:
+def size_at(samples: Sequence[SizeSample], created_seconds: float, at_seconds: float) -> int | None:
     """Return a bucket's size at `at_seconds`: 0 before its creation, or None if it was not yet
     sampled.
     """
@@ -77,7 +77,7 @@ def size_at(samples: Sequence[Sample], created_seconds: float, at_seconds: float
     return known[-1].size_bytes if known else None
 
 
-def full_in_seconds(samples: Sequence[Sample]) -> float | None:
+def full_in_seconds(samples: Sequence[SizeSample]) -> float | None:
     """Estimate the seconds until the drives are full.
 
     Return None if usage is not growing, grows too unsteadily, or the history is too short for the
@@ -87,11 +87,11 @@ def full_in_seconds(samples: Sequence[Sample]) -> float | None:
     if len(samples) < 3:
         return None
     last = samples[-1]
-    looked_back = last.at_seconds - samples[0].at_seconds
+    history_seconds = last.at_seconds - samples[0].at_seconds
     paces = [
         (later.size_bytes - before.size_bytes) / (later.at_seconds - before.at_seconds)
         for before, later in combinations(samples, 2)
-        if later.at_seconds - before.at_seconds >= max(looked_back / 3, 1)
+        if later.at_seconds - before.at_seconds >= max(history_seconds / 3, 1)
     ]
     if len(paces) < 2:
         return None
@@ -99,4 +99,6 @@ def full_in_seconds(samples: Sequence[Sample]) -> float | None:
     if pace <= 0 or slow < pace / UNSTEADY_FACTOR or fast > pace * UNSTEADY_FACTOR:
         return None
     seconds = max(last.capacity_bytes - last.size_bytes, 0) / pace
-    return seconds if seconds <= min(FORECAST_FACTOR * looked_back, FORECAST_SECONDS_MAX) else None
+    return (
+        seconds if seconds <= min(FORECAST_FACTOR * history_seconds, FORECAST_SECONDS_MAX) else None
+    )

@@ -17,7 +17,7 @@ WRITTEN_WITHIN_SECONDS: Final = 3
 _FAILURES: Final = frozenset(code.code for code in ErrorCode if code.status >= 500)
 
 
-class Span(NamedTuple):
+class TrafficSpan(NamedTuple):
     """A period of traffic history and its resolution. `letter` identifies it in metadata keys."""
 
     letter: bytes
@@ -26,9 +26,9 @@ class Span(NamedTuple):
 
 
 SPANS: Final = {
-    "hour": Span(b"h", 30, 120),
-    "day": Span(b"d", 300, 288),
-    "month": Span(b"m", 10_800, 240),
+    "hour": TrafficSpan(b"h", 30, 120),
+    "day": TrafficSpan(b"d", 300, 288),
+    "month": TrafficSpan(b"m", 10_800, 240),
 }
 FINEST: Final = SPANS["hour"]
 
@@ -45,7 +45,7 @@ class Traffic(Record, frozen=True, kw_only=True):
     latencies: tuple[int, ...] = ()
 
 
-class Rates(NamedTuple):
+class TrafficRates(NamedTuple):
     """Per-second rates and p50 and p99 latencies in seconds, with one value per slot, oldest
     first.
     """
@@ -71,7 +71,7 @@ def traffic_of(counts: RequestCounts) -> Traffic:
     )
 
 
-def since(before: Traffic, now: Traffic) -> Traffic:
+def traffic_between(before: Traffic, now: Traffic) -> Traffic:
     """Return the traffic between two cumulative counts."""
     return Traffic(
         requests=now.requests - before.requests,
@@ -82,7 +82,7 @@ def since(before: Traffic, now: Traffic) -> Traffic:
     )
 
 
-def together(one: Traffic, other: Traffic) -> Traffic:
+def add_traffic(one: Traffic, other: Traffic) -> Traffic:
     """Return the sum of two traffic counts."""
     return Traffic(
         requests=one.requests + other.requests,
@@ -98,13 +98,13 @@ def _sums(rows: Iterable[Sequence[int]]) -> tuple[int, ...]:
     return tuple(map(sum, zip(*filter(None, rows), strict=False)))
 
 
-def rates_of(span: Span, found: Mapping[int, Traffic], now_seconds: float) -> Rates:
+def rates_of(span: TrafficSpan, found: Mapping[int, Traffic], now_seconds: float) -> TrafficRates:
     """Compute the span's rates from its slots, which are keyed by number. The last slot may be
     partial.
     """
     end = int(now_seconds - WRITTEN_WITHIN_SECONDS) // FINEST.slot_seconds * FINEST.slot_seconds
     last = (end - 1) // span.slot_seconds
-    rates = Rates([], [], [], [], [], [])
+    rates = TrafficRates([], [], [], [], [], [])
     for number in range(last - span.slots + 1, last + 1):
         slot = found.get(number, Traffic())
         seconds = min(end - number * span.slot_seconds, span.slot_seconds)
@@ -112,12 +112,12 @@ def rates_of(span: Span, found: Mapping[int, Traffic], now_seconds: float) -> Ra
         rates.failures.append(slot.failures / seconds)
         rates.received_bytes.append(slot.received_bytes / seconds)
         rates.sent_bytes.append(slot.sent_bytes / seconds)
-        rates.half_seconds.append(answered_within(0.5, slot.latencies))
-        rates.most_seconds.append(answered_within(0.99, slot.latencies))
+        rates.half_seconds.append(latency_quantile(0.5, slot.latencies))
+        rates.most_seconds.append(latency_quantile(0.99, slot.latencies))
     return rates
 
 
-def answered_within(part: float, latencies: Sequence[int]) -> float:
+def latency_quantile(part: float, latencies: Sequence[int]) -> float:
     """Estimate a latency quantile in seconds by interpolating as Prometheus does. Return 0 without
     requests.
     """

@@ -13,7 +13,15 @@ from typing import Final
 from gateway.metadata import keys
 from gateway.metadata.records import RecordError, decode, encode
 from gateway.metrics import RequestCounts
-from ops.history.traffic import FINEST, SPANS, Span, Traffic, since, together, traffic_of
+from ops.history.traffic import (
+    FINEST,
+    SPANS,
+    Traffic,
+    TrafficSpan,
+    add_traffic,
+    traffic_between,
+    traffic_of,
+)
 from placement.errors import MetastoreUnavailable
 from placement.metastore.interface import (
     DeleteRange,
@@ -29,7 +37,7 @@ from placement.metastore.interface import (
 from placement.runtime.clock import Clock, Randomness
 from placement.runtime.supervised_tasks import cancel_and_wait, start_supervised
 
-LOOK_SECONDS: Final = 5.0
+POLL_SECONDS: Final = 5.0
 """How often the workers' counts are polled. Workers exit first, so counts since the last poll are
 lost.
 """
@@ -82,8 +90,8 @@ class TrafficLog:
             await self.take()
             slot_seconds = FINEST.slot_seconds
             left = slot_seconds - self._clock.now_ns() / 1e9 % slot_seconds
-            await self._clock.sleep(min(left, LOOK_SECONDS))
-            if left <= LOOK_SECONDS:
+            await self._clock.sleep(min(left, POLL_SECONDS))
+            if left <= POLL_SECONDS:
                 await self.take()
                 await self._try_to_write()
 
@@ -101,9 +109,9 @@ class TrafficLog:
         before, self._before = self._before, now
         if before is None or now.requests == before.requests:
             return
-        number = int(self._clock.now_ns() / 1e9 - LOOK_SECONDS / 2) // FINEST.slot_seconds
+        number = int(self._clock.now_ns() / 1e9 - POLL_SECONDS / 2) // FINEST.slot_seconds
         known = self._unwritten.get(number, Traffic())
-        self._unwritten[number] = together(known, since(before, now))
+        self._unwritten[number] = add_traffic(known, traffic_between(before, now))
         while len(self._unwritten) > FINEST.slots:
             del self._unwritten[min(self._unwritten)]
 
@@ -122,9 +130,9 @@ class TrafficLog:
             found = await self._metastore.get_many(names)
             changes: list[Operation] = []
             for (span, number), name, kv in zip(slots, names, found, strict=True):
-                changes.append(Put(name, encode(together(_traffic_in(kv), counted))))
+                changes.append(Put(name, encode(add_traffic(_decode_traffic(kv), counted))))
                 if kv is None:
-                    changes += _outdated(span, number)
+                    changes += _expired_slot_deletions(span, number)
             compares = [
                 unchanged(name, 0 if kv is None else kv.mod_revision)
                 for name, kv in zip(names, found, strict=True)
@@ -138,21 +146,21 @@ class TrafficLog:
         )
 
 
-async def read_traffic(metastore: Metastore, span: Span) -> dict[int, Traffic]:
+async def read_traffic(metastore: Metastore, span: TrafficSpan) -> dict[int, Traffic]:
     """Read a span's stored traffic, by slot number. Raises MetastoreUnavailable."""
     prefix = keys.traffic_of(span.letter)
     found = await metastore.range(Range(prefix, prefix_end(prefix)))
-    return {int.from_bytes(kv.key[len(prefix) :], "big"): _traffic_in(kv) for kv in found.kvs}
+    return {int.from_bytes(kv.key[len(prefix) :], "big"): _decode_traffic(kv) for kv in found.kvs}
 
 
-def _traffic_in(kv: KeyValue | None) -> Traffic:
+def _decode_traffic(kv: KeyValue | None) -> Traffic:
     try:
         return Traffic() if kv is None else decode(Traffic, kv.value)
     except RecordError:  # written by a later release
         return Traffic()
 
 
-def _outdated(span: Span, number: int) -> tuple[DeleteRange, DeleteRange]:
+def _expired_slot_deletions(span: TrafficSpan, number: int) -> tuple[DeleteRange, DeleteRange]:
     """Return the deletions of expired slots, and of slots that a wrong clock put into the
     future.
     """

@@ -23,7 +23,7 @@ def ref_of(envelope: ShardEnvelope) -> BlobRef:
     )
 
 
-class Usage(Enum):
+class BlobUsage(Enum):
     """Whether a blob is used by a record, queued for garbage collection, or an orphan."""
 
     USED = "used"
@@ -37,14 +37,14 @@ async def usage_of(
     *,
     now_ms: int,
     table_names: uploads.PartTableCheck | None = None,
-) -> Usage:
+) -> BlobUsage:
     """Look up a blob's usage with linearizable reads. A blob whose record is damaged counts as
     used.
     """
     try:
         return await _usage_of(metastore, envelope, now_ms, table_names)
     except RecordError:
-        return Usage.USED
+        return BlobUsage.USED
 
 
 async def _usage_of(
@@ -52,16 +52,16 @@ async def _usage_of(
     envelope: ShardEnvelope,
     now_ms: int,
     table_names: uploads.PartTableCheck | None,
-) -> Usage:
+) -> BlobUsage:
     group, blob = keys.garbage(envelope.group), keys.garbage(envelope.blob)
     queued_group, queued_blob = await metastore.get_many([group, blob])
     if queued_blob is not None and blob != group:
-        return Usage.QUEUED
+        return BlobUsage.QUEUED
     if queued_group is not None:
         # The record that queued the group was deleted. If a copy still uses the group, the entry
         # will be dropped.
         claimable = await claim(metastore, envelope.group, envelope.owner_key, now_ms=now_ms)
-        return Usage.USED if claimable is None else Usage.QUEUED
+        return BlobUsage.USED if claimable is None else BlobUsage.QUEUED
     if envelope.owner_key.startswith(keys.SNAPSHOT_PARTS):
         return await _usage_of_part(metastore, envelope)
     if envelope.owner_key.startswith(keys.UPLOADS):
@@ -72,43 +72,43 @@ async def _usage_of(
             record=envelope.record,
             table_names=table_names,
         )
-        return Usage.USED if used else Usage.ORPHAN
+        return BlobUsage.USED if used else BlobUsage.ORPHAN
     claimable = await claim(metastore, envelope.group, envelope.owner_key, now_ms=now_ms)
-    return Usage.USED if claimable is None else Usage.ORPHAN
+    return BlobUsage.USED if claimable is None else BlobUsage.ORPHAN
 
 
-async def _usage_of_part(metastore: Metastore, envelope: ShardEnvelope) -> Usage:
-    claimable = await _unnamed_part(metastore, envelope)
-    return Usage.USED if claimable is None else Usage.ORPHAN
+async def _usage_of_part(metastore: Metastore, envelope: ShardEnvelope) -> BlobUsage:
+    claimable = await _part_claim_txn(metastore, envelope)
+    return BlobUsage.USED if claimable is None else BlobUsage.ORPHAN
 
 
-async def claim_part(metastore: Metastore, envelope: ShardEnvelope) -> bool:
+async def claim_snapshot_part(metastore: Metastore, envelope: ShardEnvelope) -> bool:
     """Claim an orphaned snapshot part, so that it can never be committed. Return False if it may be
     in use.
     """
-    claim = await _unnamed_part(metastore, envelope)
+    claim = await _part_claim_txn(metastore, envelope)
     return claim is not None and (await metastore.txn(claim)).succeeded
 
 
-async def _unnamed_part(metastore: Metastore, envelope: ShardEnvelope) -> Txn | None:
+async def _part_claim_txn(metastore: Metastore, envelope: ShardEnvelope) -> Txn | None:
     """Return a transaction that prevents this snapshot part from being committed, or None.
 
     The transaction touches the snapshot state, which a part's commit compares. None means that the
     part is committed, or is ahead of the snapshot state and may be needed to rebuild this metadata.
     """
-    named, standing = await metastore.get_many([envelope.owner_key, keys.SNAPSHOT])
-    if standing is None:
+    named, stored_state = await metastore.get_many([envelope.owner_key, keys.SNAPSHOT])
+    if stored_state is None:
         return None
     try:
         if named is not None and decode(SnapshotPart, named.value).data.blob == envelope.blob:
             return None
-        state = decode(SnapshotState, standing.value)
+        state = decode(SnapshotState, stored_state.value)
         if not has_passed(state, *parse_part_key(envelope.owner_key)):
             return None
     except (RecordError, ValueError):
         return None
     compares = (
         unchanged(envelope.owner_key, named.mod_revision if named is not None else 0),
-        unchanged(keys.SNAPSHOT, standing.mod_revision),
+        unchanged(keys.SNAPSHOT, stored_state.mod_revision),
     )
-    return Txn(compares, (Put(keys.SNAPSHOT, standing.value),))
+    return Txn(compares, (Put(keys.SNAPSHOT, stored_state.value),))

@@ -9,21 +9,22 @@ from ops.keeper.buckets.inventory_schedule import InventoryReports
 from ops.keeper.buckets.lifecycle import Lifecycle
 from ops.keeper.buckets.size_samples import SizeSamples
 from ops.keeper.gc.ended_uploads import EndedUploads
-from ops.keeper.gc.garbage import Garbage
+from ops.keeper.gc.garbage import GarbageCollector
 from ops.keeper.gc.sweep import POLL_SECONDS as SWEEP_POLL_SECONDS
 from ops.keeper.gc.sweep import Sweep
-from ops.keeper.metadata_snapshots import Snapshot
-from ops.keeper.notifications.delivery import Notifications
+from ops.keeper.metadata_snapshots import SnapshotWriter
+from ops.keeper.notifications.delivery import EventDelivery
 from ops.keeper.notifications.event_targets import EventTargets
 from ops.keeper.progress import ProgressEstimates, Work
 from ops.keeper.repair.drive_last_seen import EVERY_SECONDS as SIGHTING_SECONDS
-from ops.keeper.repair.drive_last_seen import DriveSightings
+from ops.keeper.repair.drive_last_seen import LastSeenRecorder
 from ops.keeper.repair.epoch_closing import EpochClosing, registered_conditions, reported_conditions
-from ops.keeper.repair.repair import Repair, View
+from ops.keeper.repair.placement_view import PlacementView
+from ops.keeper.repair.repair import Repair
 from ops.keeper.repair.scheme_change import SchemeChange
 from ops.keeper.repair.scrub import Scrub
 from ops.keeper.repair.width_restoration import WidthRestoration
-from ops.keeper.replication.replicator import Replications, dialler
+from ops.keeper.replication.replicator import Replicator, remote_client_factory
 from ops.keeper.runner import Duty, Keeper
 from ops.store.clients import Clients, build_context
 from ops.store.map_store import MapStore
@@ -57,7 +58,7 @@ class Duties:
         self._waits = waits
         nodes = clients.live_nodes
         self.guard = DeletionGuard(clients.metastore)
-        self.garbage = Garbage(clients.metastore, clients.objects, nodes, clients.clock)
+        self.garbage = GarbageCollector(clients.metastore, clients.objects, nodes, clients.clock)
         self.sweep = Sweep(clients.metastore, nodes, self.view, clients.clock, clients.objects)
         self.repair = Repair(
             clients.metastore,
@@ -84,7 +85,7 @@ class Duties:
             clients.randomness,
         )
         self.ended_uploads = EndedUploads(clients.metastore, clients.clock)
-        self.snapshot = Snapshot(
+        self.snapshot = SnapshotWriter(
             clients.metastore, clients.objects, clients.clock, clients.randomness, cpu_pressure
         )
         self.accounting = BucketAccounting(clients.metadata, clients.clock, clients.randomness)
@@ -93,18 +94,18 @@ class Duties:
             clients.objects,
             clients.clock,
             clients.randomness,
-            lambda: self.view().takers,
+            lambda: self.view().writable_count,
         )
         self.lifecycle = Lifecycle(clients.metadata, clients.clock, recoding)
         self._event_targets = EventTargets(clients.clock)
-        self.notifications = Notifications(
+        self.notifications = EventDelivery(
             clients.metadata, clients.clock, self._event_targets.send
         )
         context = build_context(clients, encryption)
         self.inventories = InventoryReports(context)
-        self.replications = Replications(context, dialler(clients.clock))
+        self.replications = Replicator(context, remote_client_factory(clients.clock))
         self.reencode = WidthRestoration(clients.metastore, recoding, clients.clock)
-        self.sightings = DriveSightings(
+        self.sightings = LastSeenRecorder(
             clients.metastore,
             nodes,
             clients.clock,
@@ -121,14 +122,14 @@ class Duties:
         )
         self._headways = ProgressEstimates(clients.clock)
 
-    def view(self) -> View:
+    def view(self) -> PlacementView:
         """The present map, and the drives that take writes. One whose index is being made anew is
         waited for: what it does not tell of yet would all be rebuilt."""
         topology = self._clients.topology
         live = frozenset(d.drive_id for d in topology.map.drives if d.slot in topology.writable)
         recovering = topology.recovering
         waits = self._waits() | recovering
-        return View(topology.placement, live - recovering, waits, topology.lost)
+        return PlacementView(topology.placement, live - recovering, waits, topology.lost)
 
     def readable(self) -> frozenset[DriveId]:
         """Drives of the map that can be read from: full and draining ones too."""
@@ -155,7 +156,7 @@ class Duties:
                 "moves": Work("bytes", repair.moved_bytes),
                 "garbage": Work("entries", self.garbage.deleted, self.garbage.pending),
                 "re-encoding": Work("objects", reencode.done, reencode.pending),
-                "sweep": Work("shards", sweep.looked_at, sweep.left),
+                "sweep": Work("shards", sweep.scanned, sweep.left),
                 "scrub": Work("bytes", scrub.bytes, eta_seconds=self.scrub.eta_seconds),
                 "snapshot": Work("parts", self.snapshot.parts_written),
                 "lifecycle": Work("records", self.lifecycle.progress.acted_on),
@@ -172,7 +173,7 @@ class Duties:
         told["garbage"]["read_bytes"] = self.garbage.read_bytes
         told["notifications"] |= self.notifications.told()
         told["replication"] |= self.replications.told()
-        told["repair"]["stored"] = self.repair.census.told(self.readable())
+        told["repair"]["stored"] = self.repair.redundancy.told(self.readable())
         told["repair"]["damaged_records"] = self.repair.damaged_records.told()
         told["repair"]["rebuilt_shards"] = repair.rebuilt
         told["sweep"] |= {
@@ -237,7 +238,7 @@ class Duties:
         """All duties with their pace."""
         return [
             Duty("repair", self._repair, every_seconds=0.5),
-            Duty("census", self.repair.census.work, every_seconds=5.0),
+            Duty("census", self.repair.redundancy.work, every_seconds=5.0),
             Duty("garbage", self._once_confirmed(self.garbage.work), every_seconds=3.0),
             Duty("re-encoding", self.reencode.work, every_seconds=1.0),
             Duty(

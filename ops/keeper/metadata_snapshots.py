@@ -83,8 +83,8 @@ GAP_SECONDS_MAX = 300.0
 The wait is proportional to the size of the last snapshot.
 """
 GAP_BYTES_PER_SECOND = 1 << 20
-NOTE_SECONDS = 30.0
-LOOK_SECONDS = 1.0
+CHECKPOINT_SECONDS = 30.0
+VERIFY_WAIT_SECONDS = 1.0
 """How long a step waits for the key verification before it continues to copy changes."""
 PAGE_KEYS = 256
 PRUNED_AT_ONCE = 50
@@ -96,18 +96,18 @@ log = logging.getLogger("ostraka.keeper.snapshot")
 def every_seconds() -> float:
     """Return the interval between snapshots: one day, unless the environment overrides it."""
     try:
-        said = float(os.environ.get(SNAPSHOT_SECONDS, EVERY_SECONDS))
+        seconds = float(os.environ.get(SNAPSHOT_SECONDS, EVERY_SECONDS))
     except ValueError:
         return EVERY_SECONDS
-    return said if 1.0 <= said <= 366 * EVERY_SECONDS else EVERY_SECONDS
+    return seconds if 1.0 <= seconds <= 366 * EVERY_SECONDS else EVERY_SECONDS
 
 
-class _Overtaken(Exception):
+class _SnapshotTakenOver(Exception):
     """Another keeper has taken over the snapshot."""
 
 
 @dataclass(slots=True)
-class _Pending:
+class _PendingChanges:
     """Changes after revision `first` and up to `last` that were read but not yet written.
 
     `since` is the earliest monotonic time at which one may have happened. With them, the copy is
@@ -122,7 +122,7 @@ class _Pending:
     size_bytes: int = 0
 
 
-class Snapshot:
+class SnapshotWriter:
     """The background job that copies the metadata to the drives."""
 
     def __init__(
@@ -133,7 +133,7 @@ class Snapshot:
         randomness: Randomness,
         cpu_pressure: CpuPressure = no_cpu_pressure,
     ) -> None:
-        self._yielding = BackgroundThrottle(clock, cpu_pressure)
+        self._throttle = BackgroundThrottle(clock, cpu_pressure)
         self._origin: ClusterRecord | None = None
         self._metastore = metastore
         self._objects = objects
@@ -145,14 +145,14 @@ class Snapshot:
         self._gap_seconds = min(GAP_SECONDS_MAX, self._every_seconds / 10)
         self.pause_seconds = self._poll_seconds
         self.first_after_seconds = min(FIRST_SECONDS_MAX, self._every_seconds / FIRST_SHARE)
-        self._pending: _Pending | None = None
-        self._polled_at = self._noted_at = -1e9
+        self._pending: _PendingChanges | None = None
+        self._polled_at = self._checkpoint_at = -1e9
         self._complete_ms = self._clock.now_ms()
         self._knows_completeness = False
         self._state: SnapshotState | None = None
         self.parts_written = 0
-        self._look: asyncio.Future[None] | None = None
-        self._looked_for = b""
+        self._verification: asyncio.Future[None] | None = None
+        self._verified_chain = b""
         """The chain id of the snapshot that the running key verification is for."""
 
     def told(self) -> dict[str, float]:
@@ -162,24 +162,24 @@ class Snapshot:
         process started if they never did.
         """
         state = self._state
-        told = {
+        status = {
             "age_seconds": round(max(self._clock.now_ms() - self._complete_ms, 0) / 1000, 1),
             "parts": float(self.parts_written),
         }
         if state is not None:
-            told |= {
+            status |= {
                 "number": float(state.number),
                 "bytes": float(state.size_bytes),
                 "keys": float(state.keys),
                 "running": 0.0 if state.whole else 1.0,
             }
-        return told
+        return status
 
     async def work(self) -> bool:
         """Write one part or delete a few old ones. Return True if more is due immediately."""
         try:
             return await self._step()
-        except (ObjectsError, _Overtaken, OutcomeUnknown) as error:
+        except (ObjectsError, _SnapshotTakenOver, OutcomeUnknown) as error:
             log.warning("the metadata snapshot is postponed: %s", error)
             return False
 
@@ -191,15 +191,15 @@ class Snapshot:
         """
         writing = asyncio.ensure_future(self._finish())
         await asyncio.wait({writing}, timeout=FINISH_SECONDS)
-        if self._look is not None:
-            self._look.cancel()
+        if self._verification is not None:
+            self._verification.cancel()
         if not writing.done():
             writing.cancel()
             log.warning("the last metadata changes could not be written to the drives in time")
             return
         try:
             writing.result()
-        except (ObjectsError, _Overtaken, PlacementError) as error:
+        except (ObjectsError, _SnapshotTakenOver, PlacementError) as error:
             log.warning("the last metadata changes were not written to the drives: %s", error)
 
     async def _finish(self) -> None:
@@ -239,15 +239,15 @@ class Snapshot:
         if not (has_all_keys or ends):
             return True
         if ends:
-            self._noted_at = -1e9
-            await self._note(state, revision, pending)
+            self._checkpoint_at = -1e9
+            await self._save_checkpoint(state, revision, pending)
             return False
         if is_due(state, self._clock.now_ms(), self._every_seconds):
             await self._begin(state, revision, gap=False)
             return True
         if await self._prune(state):
             return True
-        await self._note(state, revision, pending)
+        await self._save_checkpoint(state, revision, pending)
         return False
 
     # -- snapshot state -------------------------------------------------------------------------
@@ -265,10 +265,10 @@ class Snapshot:
         except RecordError as error:
             log.warning("the snapshot's state cannot be read, starting a new snapshot: %s", error)
             return None, found.mod_revision
-        self._show(state)
+        self._set_state(state)
         return state, found.mod_revision
 
-    def _show(self, state: SnapshotState) -> None:
+    def _set_state(self, state: SnapshotState) -> None:
         self._state = state
         if not self._knows_completeness:
             known_ms = state.logged_ms if state.is_restorable else state.complete_ms
@@ -315,8 +315,8 @@ class Snapshot:
             Txn((unchanged(keys.SNAPSHOT, revision),), (Put(keys.SNAPSHOT, encode(state)),))
         )
         if not done.succeeded:
-            raise _Overtaken("another keeper has taken over the snapshot")
-        self._show(state)
+            raise _SnapshotTakenOver("another keeper has taken over the snapshot")
+        self._set_state(state)
         return done.revision
 
     async def _last_number(self) -> int:
@@ -328,18 +328,20 @@ class Snapshot:
                 number, _ = parse_part_key(page.kvs[-1].key)
         return number
 
-    async def _note(self, state: SnapshotState, revision: int, pending: _Pending) -> None:
+    async def _save_checkpoint(
+        self, state: SnapshotState, revision: int, pending: _PendingChanges
+    ) -> None:
         """Save that there was nothing to copy up to the latest revision, so that its compaction
         causes no gap.
         """
         now = self._clock.monotonic()
-        if pending.changes or now < self._noted_at + NOTE_SECONDS:
+        if pending.changes or now < self._checkpoint_at + CHECKPOINT_SECONDS:
             return
         if pending.last == state.logged or pending.last == revision == state.logged + 1:
             return  # no new revision, other than that of the last checkpoint
-        self._noted_at = now
-        noted = msgspec.structs.replace(state, logged=pending.last, logged_ms=pending.as_of_ms)
-        await self._put_state(noted, revision)
+        self._checkpoint_at = now
+        checkpoint = msgspec.structs.replace(state, logged=pending.last, logged_ms=pending.as_of_ms)
+        await self._put_state(checkpoint, revision)
 
     # -- changes --------------------------------------------------------------------------------
 
@@ -350,14 +352,14 @@ class Snapshot:
         now = self._clock.monotonic()
         pending = self._pending
         if pending is None or pending.first != state.logged:
-            pending = _Pending(state.logged, state.logged, now, state.logged_ms, [])
+            pending = _PendingChanges(state.logged, state.logged, now, state.logged_ms, [])
             self._pending = pending
         ends = state.paged and not state.whole
         if pending.size_bytes >= PART_SIZE_BYTES or not (
             ends or now >= self._polled_at + self._poll_seconds
         ):
             return
-        asked_ms = self._clock.now_ms()
+        polled_ms = self._clock.now_ms()
         present = (await self._metastore.range(Range(keys.MAP_CURRENT))).revision
         if present < pending.last:
             raise Compacted(present)  # the metadata was restored from an earlier state
@@ -378,11 +380,11 @@ class Snapshot:
                     await self._read_changes(pending, present)
         if pending.last >= present:  # else the buffer is full, and the next step polls again
             self._polled_at = now
-            pending.as_of_ms = asked_ms
+            pending.as_of_ms = polled_ms
             if not pending.changes and state.is_restorable:
-                self._complete_ms, self._knows_completeness = asked_ms, True
+                self._complete_ms, self._knows_completeness = polled_ms, True
 
-    async def _read_changes(self, pending: _Pending, present: int) -> None:
+    async def _read_changes(self, pending: _PendingChanges, present: int) -> None:
         batches = self._metastore.watch(
             _FIRST_KEY, EVERYTHING_AFTER, start_revision=pending.last + 1
         )
@@ -403,29 +405,31 @@ class Snapshot:
         finally:
             await batches.aclose()  # type: ignore[attr-defined]
 
-    async def _has_all_keys(self, state: SnapshotState, pending: _Pending) -> bool:
+    async def _has_all_keys(self, state: SnapshotState, pending: _PendingChanges) -> bool:
         """Return whether the key verification has passed, which shows that the pages missed no key.
 
         Until then the snapshot must not replace older ones. Verification can take minutes, so it
         runs in the background while changes are copied.
         """
-        if self._look is None or self._looked_for != state.chain:
-            if self._look is not None:
-                self._look.cancel()
-            self._look = asyncio.ensure_future(self._metastore.verify(afresh=True))
-            self._looked_for = state.chain
+        if self._verification is None or self._verified_chain != state.chain:
+            if self._verification is not None:
+                self._verification.cancel()
+            self._verification = asyncio.ensure_future(self._metastore.verify(afresh=True))
+            self._verified_chain = state.chain
         is_full = pending.size_bytes >= PART_SIZE_BYTES
-        await asyncio.wait({self._look}, timeout=0 if is_full else LOOK_SECONDS)
-        if not self._look.done():
+        await asyncio.wait({self._verification}, timeout=0 if is_full else VERIFY_WAIT_SECONDS)
+        if not self._verification.done():
             return False
         try:
-            self._look.result()
+            self._verification.result()
         except BaseException:
-            self._look = None  # the next step verifies again
+            self._verification = None  # the next step verifies again
             raise
         return True
 
-    def _is_flush_due(self, state: SnapshotState, pending: _Pending, has_all_keys: bool) -> bool:
+    def _is_flush_due(
+        self, state: SnapshotState, pending: _PendingChanges, has_all_keys: bool
+    ) -> bool:
         if pending.size_bytes >= PART_SIZE_BYTES:
             return True
         if has_all_keys and not state.whole:
@@ -435,7 +439,7 @@ class Snapshot:
         return bool(pending.changes) and waited > self._log_seconds - self._poll_seconds
 
     async def _write_changes(
-        self, state: SnapshotState, revision: int, pending: _Pending, has_all_keys: bool
+        self, state: SnapshotState, revision: int, pending: _PendingChanges, has_all_keys: bool
     ) -> None:
         whole = has_all_keys and pending.last >= state.paged_revision
         kept = state.kept
@@ -477,7 +481,7 @@ class Snapshot:
             if page.kvs:
                 cursor = page.kvs[-1].key + b"\x00"
             if not ends:
-                await self._yielding.pause(began)
+                await self._throttle.pause(began)
         after = msgspec.structs.replace(
             state,
             cursor=cursor,
@@ -505,7 +509,7 @@ class Snapshot:
         data = encode_changes(changes)
         origin = self._origin
         if origin is None:
-            raise _Overtaken("the metadata has no cluster record")
+            raise _SnapshotTakenOver("the metadata has no cluster record")
         after = msgspec.structs.replace(
             after,
             parts=state.parts + 1,
@@ -535,19 +539,19 @@ class Snapshot:
         async def publish(made: SnapshotPart, value: bytes, stored: StoredBlob) -> SnapshotState:
             blob = made.data.blob
             changes_before = blob if kind == CHANGES else state.changes_before
-            standing = msgspec.structs.replace(after, before=blob, changes_before=changes_before)
+            new_state = msgspec.structs.replace(after, before=blob, changes_before=changes_before)
             compares = (unchanged(keys.SNAPSHOT, revision), *stored.compares)
-            writes = (Put(key, value), Put(keys.SNAPSHOT, encode(standing)), *stored.puts)
+            writes = (Put(key, value), Put(keys.SNAPSHOT, encode(new_state)), *stored.puts)
             if not (await self._metastore.txn(Txn(compares, writes))).succeeded:
-                await self._explain(compares)
-            return standing
+                await self._raise_commit_failure(compares)
+            return new_state
 
         key = keys.snapshot_part(state.number, state.parts)
         staged = await self._objects.stage_bytes(data, group=GroupId(state.chain))
-        self._show(await commit_blob(self._objects, staged, key, build, publish))
+        self._set_state(await commit_blob(self._objects, staged, key, build, publish))
         self.parts_written += 1
 
-    async def _explain(self, compares: Sequence[Compare]) -> None:
+    async def _raise_commit_failure(self, compares: Sequence[Compare]) -> None:
         """Raise the error that explains which compare of a part's commit failed."""
         found = await self._metastore.get_many([compare.key for compare in compares])
         for compare, kv in zip(compares, found, strict=True):
@@ -555,7 +559,7 @@ class Snapshot:
                 if compare.key == keys.SNAPSHOT:
                     break
                 raise CommitPreconditionFailed(compare.key)
-        raise _Overtaken("another keeper has taken over the snapshot")
+        raise _SnapshotTakenOver("another keeper has taken over the snapshot")
 
     async def _prune(self, state: SnapshotState) -> bool:
         """Queue a batch of parts of expired snapshots as garbage. Return whether there were any."""

@@ -21,7 +21,7 @@ class PartTables:
         self._objects = objects
         self._starts: dict[bytes, array[int] | None] = {}
 
-    async def names(self, table: BlobRef, blob: bytes) -> bool:
+    async def lists_blob(self, table: BlobRef, blob: bytes) -> bool:
         """Return whether the part table lists the blob. An unreadable table may list any blob."""
         if table.blob not in self._starts:
             self._starts[table.blob] = await self._read(table)

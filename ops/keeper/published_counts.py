@@ -19,19 +19,19 @@ class Publication(NamedTuple):
     counted: Count
 
 
-async def publish(metastore: Metastore, publications: Iterable[Publication]) -> bool:
+async def publish_counts(metastore: Metastore, publications: Iterable[Publication]) -> bool:
     """Publish all counts atomically. Return False if any key has changed. Raises
     MetastoreUnavailable.
     """
     compares, puts = [], []
     for key, found, counted in publications:
-        assert counted_to(type(counted), found) <= counted.revision
+        assert published_revision(type(counted), found) <= counted.revision
         compares.append(unchanged(key, 0 if found is None else found.mod_revision))
         puts.append(Put(key, encode(counted)))
     return (await metastore.txn(Txn(tuple(compares), tuple(puts)))).succeeded
 
 
-def counted_to(kind: type[Count], found: KeyValue | None) -> int:
+def published_revision(kind: type[Count], found: KeyValue | None) -> int:
     """Return the revision up to which a published count is current.
 
     Return 0 if the count is missing, damaged, or from before a rebuild or migration, which restart

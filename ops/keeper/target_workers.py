@@ -10,9 +10,9 @@ from placement.runtime.clock import Clock
 
 PAUSE_SECONDS: Final = (1.0, 60.0)
 """The initial and the maximum back-off after a failed round."""
-LOOK_SECONDS: Final = 1.0
+WAIT_SECONDS: Final = 1.0
 """How long `wait` blocks on running rounds before the job can start others."""
-ASIDE_MAX: Final = 64
+DETACHED_MAX: Final = 64
 """The most slow rounds that may continue alongside later rounds of their targets."""
 
 
@@ -31,7 +31,7 @@ class TargetWorkers:
         self._clock = clock
         self._pauses: dict[str, _Pause] = {}
         self._tasks: dict[str, asyncio.Task[bool]] = {}
-        self._aside: list[tuple[str, asyncio.Task[bool]]] = []
+        self._detached: list[tuple[str, asyncio.Task[bool]]] = []
 
     def may_begin(self, name: str) -> bool:
         """Return whether the target has no running round and is not backing off."""
@@ -43,14 +43,14 @@ class TargetWorkers:
         """Start a round for the target. `work` returns whether more is ready immediately."""
         self._tasks[name] = asyncio.create_task(work)
 
-    def step_aside(self, name: str) -> bool:
+    def detach(self, name: str) -> bool:
         """Let the target's slow round continue in the background, so that another round can start.
 
         Return False if it has no round, or too many rounds are already detached.
         """
-        if name not in self._tasks or len(self._aside) >= ASIDE_MAX:
+        if name not in self._tasks or len(self._detached) >= DETACHED_MAX:
             return False
-        self._aside.append((name, self._tasks.pop(name)))
+        self._detached.append((name, self._tasks.pop(name)))
         return True
 
     async def wait(self) -> bool:
@@ -62,24 +62,24 @@ class TargetWorkers:
             if self._tasks:
                 await asyncio.wait(
                     self._tasks.values(),
-                    timeout=LOOK_SECONDS,
+                    timeout=WAIT_SECONDS,
                     return_when=asyncio.FIRST_COMPLETED,
                 )
         except asyncio.CancelledError:
             await self.close()
             raise
-        return self._ended() or bool(self._tasks)
+        return self._reap() or bool(self._tasks)
 
     async def close(self) -> None:
         """Cancel all rounds and wait for them to end. The next leader repeats their work."""
-        tasks = (*self._tasks.values(), *(each for _, each in self._aside))
+        tasks = (*self._tasks.values(), *(each for _, each in self._detached))
         self._tasks.clear()
-        self._aside.clear()
+        self._detached.clear()
         for each in tasks:
             each.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
-    def went_well(self, name: str) -> None:
+    def reset_backoff(self, name: str) -> None:
         """Reset the target's back-off after a successful round."""
         self._pauses.pop(name, None)
 
@@ -94,12 +94,12 @@ class TargetWorkers:
         self._pauses[name] = _Pause(seconds, self._clock.monotonic() + seconds)
         return before is None
 
-    def _ended(self) -> bool:
+    def _reap(self) -> bool:
         ended = [(name, each) for name, each in self._tasks.items() if each.done()]
         for name, _ in ended:
             del self._tasks[name]
-        ended += [(name, each) for name, each in self._aside if each.done()]
-        self._aside = [(name, each) for name, each in self._aside if not each.done()]
+        ended += [(name, each) for name, each in self._detached if each.done()]
+        self._detached = [(name, each) for name, each in self._detached if not each.done()]
         failures: list[BaseException] = []
         for name, each in ended:
             failure = (

@@ -22,10 +22,10 @@ from ops.config.process_settings import (
     ProcessSettings,
     process_settings,
 )
-from ops.keeper.gc.history_compaction import History
+from ops.keeper.gc.history_compaction import HistoryCompaction
 from ops.keeper.jobs import Duties
 from ops.keeper.metadata_snapshots import FINISH_SECONDS
-from ops.keeper.repair.absent_drives import AbsentDrives
+from ops.keeper.repair.absent_drives import OfflineDrives
 from ops.keeper.repair.drive_last_seen import EVERY_SECONDS as SIGHTING_SECONDS
 from ops.keeper.runner import Duty, Keeper
 from ops.processes.admin_port import AdminApiPort
@@ -104,7 +104,7 @@ class LedDuties:
         self._terms: dict[str, int] = {}
         """For each job, the leadership term in which this keeper last started it."""
         maps = MapStore(clients.metastore)
-        self.departures = AbsentDrives(
+        self.departures = OfflineDrives(
             clients.metastore, maps, clients.member.view, clients.clock, grace_seconds
         )
         self.duties = Duties(
@@ -115,7 +115,7 @@ class LedDuties:
             encryption=encryption,
             cpu_pressure=cpu_pressure,
         )
-        self.history = History(clients.metastore, clients.clock)
+        self.history = HistoryCompaction(clients.metastore, clients.clock)
 
     def keeper(self) -> Keeper:
         """Return a runner for all the jobs."""
@@ -129,7 +129,7 @@ class LedDuties:
         publishing = Duty("progress", self._publish, every_seconds=PUBLISH_SECONDS)
         # Every keeper records when drives were last seen, in case the leader fails together with
         # them.
-        watching = Duty("drive watch", self.duties.sightings.look, every_seconds=SIGHTING_SECONDS)
+        watching = Duty("drive watch", self.duties.sightings.poll, every_seconds=SIGHTING_SECONDS)
         return Keeper([*led, history, departures, publishing, watching], self._clients.clock)
 
     def _led(self, duty: Duty) -> Duty:
@@ -158,7 +158,7 @@ class LedDuties:
         # Another job with the same leader may have started the term during the refresh.
         if self._terms.get(name) != term and term != NO_TERM:
             if name == REPAIR:
-                self.duties.repair.begin_anew()
+                self.duties.repair.restart()
             self._terms[name] = term
         return term != NO_TERM
 

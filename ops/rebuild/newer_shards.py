@@ -32,7 +32,7 @@ from gateway.metadata.snapshots import RebuiltRecord, digest_of
 from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.s3.message import Principal
 from ops.errors import OperationFailed
-from ops.keeper.blob_usage import Usage, usage_of
+from ops.keeper.blob_usage import BlobUsage, usage_of
 from ops.rebuild.drive_contents import scan_shards
 from ops.store.clients import Clients
 from placement.errors import PeerUnavailable
@@ -167,7 +167,7 @@ def _is_later(envelope: ShardEnvelope, since_ms: int) -> bool:
 async def _is_unused(clients: Clients, envelope: ShardEnvelope) -> bool:
     """Return whether no metadata record refers to the envelope's blob."""
     now_ms = clients.clock.now_ms()
-    return await usage_of(clients.metastore, envelope, now_ms=now_ms) is Usage.ORPHAN
+    return await usage_of(clients.metastore, envelope, now_ms=now_ms) is BlobUsage.ORPHAN
 
 
 async def _verify_blob(clients: Clients, blob: BlobId) -> tuple[ShardEnvelope | None, bool]:

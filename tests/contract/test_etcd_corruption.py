@@ -10,7 +10,7 @@ from gateway.metadata.records import ObjectRecord, RecordError, decode, encode
 from gateway.metadata.transactions.blob_groups import garbage_write
 from ops.admin.record_checksums import add_checksums
 from ops.config.process_settings import ClusterSettings
-from ops.keeper.gc.garbage import Garbage
+from ops.keeper.gc.garbage import GarbageCollector
 from ops.store.cluster_settings import open_cluster, open_cluster_store
 from placement.errors import MetastoreUnavailable
 from placement.ids import BucketId
@@ -127,7 +127,9 @@ def test_garbage_is_not_deleted_because_one_member_has_lost_a_reference(three_me
         )
         flip_bit(three_members, 0, keys.REFERENCES + record.group)
         async with client_of_first_member(three_members) as store:
-            garbage = Garbage(store, drives.repair._objects, {"n": drives.node}, SystemClock())
+            garbage = GarbageCollector(
+                store, drives.repair._objects, {"n": drives.node}, SystemClock()
+            )
             for _ in range(2):
                 with pytest.raises(MetastoreUnavailable, match="do not confirm"):
                     await garbage.work()

@@ -11,7 +11,7 @@ from typing import Any
 from gateway.metadata import keys
 from gateway.metadata.records import encode
 from ops.console.store import Place
-from ops.history.sizes import Sample, SizeHistory
+from ops.history.sizes import SizeHistory, SizeSample
 from ops.history.traffic import SPANS, Traffic
 from placement.metastore.interface import Put, Txn
 from tests.functional.chromium import Browser
@@ -67,7 +67,9 @@ async def write_history(store: StoreProcess) -> None:
         )
         puts.append(Put(keys.traffic(HOUR.letter, number), encode(slot)))
     samples = tuple(
-        Sample(at_seconds=now - day * 86_400, size_bytes=(64 - day) * 10**9, capacity_bytes=10**11)
+        SizeSample(
+            at_seconds=now - day * 86_400, size_bytes=(64 - day) * 10**9, capacity_bytes=10**11
+        )
         for day in range(30, -1, -1)
     )
     puts.append(Put(keys.SPACE, encode(SizeHistory(samples=samples))))

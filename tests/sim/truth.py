@@ -11,7 +11,7 @@ from gateway.metadata.records import BlobRef, ObjectRecord, UploadRecord
 from gateway.metadata.records import decode as decode_record
 from gateway.metadata.snapshots import is_included
 from ops.errors import OperationFailed
-from ops.keeper.repair.shard_scan import blobs
+from ops.keeper.repair.shard_scan import scan_blobs
 from ops.rebuild.restore import RebuildIdentity, restore
 from placement.cluster_map import DriveState
 from placement.hashing import Placement
@@ -41,7 +41,7 @@ Held = dict[bytes, dict[int, list[DriveId]]]
 async def used_blobs(world: "World") -> dict[bytes, BlobRef]:
     """Every blob that the metadata names; read beside the network."""
     found: dict[bytes, BlobRef] = {}
-    async for refs in blobs(world.etcd.store, world.observer.objects):
+    async for refs in scan_blobs(world.etcd.store, world.observer.objects):
         found.update({ref.blob: ref for ref in refs})
     return found
 

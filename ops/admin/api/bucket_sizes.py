@@ -18,7 +18,7 @@ from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import RecordError
 from gateway.metadata.store import Metadata
 from gateway.operations.buckets.policy import is_public_bucket
-from ops.history.sizes import DAY_SECONDS, MONTH_SECONDS, samples_in, size_at
+from ops.history.sizes import DAY_SECONDS, MONTH_SECONDS, decode_samples, size_at
 
 BUCKETS_MAX: Final = 100
 
@@ -77,7 +77,7 @@ async def bucket_sizes(
         amount = usage.amount
         entry = entries.get(usage.bucket)
         made = 0.0 if entry is None else entry.record.created_ms / 1000
-        samples = samples_in(history)
+        samples = decode_samples(history)
         before = [size_at(samples, made, now_seconds - age) for age in (DAY_SECONDS, MONTH_SECONDS)]
         sizes.append(
             BucketSize(

@@ -35,7 +35,7 @@ from ops.health.inputs import HealthInputs
 from ops.health.keeper_facts import keeper_facts_of
 from ops.health.readiness import why_clock_is_unready, why_drives_are_unready
 from ops.keeper.repair.drive_last_seen import KEY as SIGHTINGS
-from ops.keeper.repair.drive_last_seen import Sightings, read_sightings
+from ops.keeper.repair.drive_last_seen import LastSeenDrives, read_last_seen
 from ops.monitoring.drive_counts import CommitTotals, drive_counts
 from ops.monitoring.metrics import DriveCounts, StoreCounts
 from ops.runtime.process_metrics import ProcessWatch
@@ -104,12 +104,12 @@ class ClusterBackend(AdminBackend):
         )
         return inputs, duties, etcd_space(statuses)
 
-    async def _keeper_records(self) -> tuple[dict[str, dict[str, Any]], Sightings] | None:
+    async def _keeper_records(self) -> tuple[dict[str, dict[str, Any]], LastSeenDrives] | None:
         """Read what the keepers published. Return None if etcd does not answer."""
         try:
             # Reading the cluster's record also tells the client whether checksums were turned on.
             await self._clients.metastore.get_many([CLUSTER])
-            return await self.progress(), await read_sightings(self._clients.metastore)
+            return await self.progress(), await read_last_seen(self._clients.metastore)
         except MetastoreUnavailable:
             return None
 

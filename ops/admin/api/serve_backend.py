@@ -162,7 +162,7 @@ class AdminBackend:
         try:
             reports = await self._reports()
             space = (await self._storage_counts()).metadata
-            has_marks = await self._duties.repair.marks()
+            has_marks = await self._duties.repair.has_damage_marks()
             sightings = await self._duties.sightings.known()
             is_draining = any(
                 drive.state is DriveState.DRAINING for drive in self._clients.topology.map.drives

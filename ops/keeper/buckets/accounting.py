@@ -15,8 +15,8 @@ from gateway.metadata.limit_records import UsageRecord
 from gateway.metadata.records import BucketRecord, RecordError, decode
 from gateway.metadata.store import Metadata
 from gateway.metadata.watch import PrefixWatcher
-from ops.keeper.buckets.counts import BucketCount, NotCountable
-from ops.keeper.published_counts import Publication, counted_to, publish
+from ops.keeper.buckets.counts import BucketCount, RecountNeeded
+from ops.keeper.published_counts import Publication, publish_counts, published_revision
 from placement.errors import PlacementError
 from placement.metastore.interface import (
     DeleteRange,
@@ -32,15 +32,15 @@ from placement.runtime.supervised_tasks import cancel_and_wait
 PUBLISH_SECONDS = 0.5
 IDLE_SECONDS_MAX = 30.0
 """If the job has not run for this long, this keeper has lost leadership and stops watching."""
-_FOLLOWED = (keys.OBJECTS, prefix_end(keys.VERSIONS))
-_BUCKETS_A_TXN = 50
+_WATCHED_RANGE = (keys.OBJECTS, prefix_end(keys.VERSIONS))
+_BUCKETS_PER_TXN = 50
 _PAGE_RECORDS = 500
 
 log = logging.getLogger("ostraka.keeper.accounting")
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class BucketToCount:
     """The name and owner of a bucket that needs counting."""
 
     name: str
@@ -68,7 +68,7 @@ class BucketAccounting:
         self._counts: dict[bytes, BucketCount] = {}
         self._uploads: dict[bytes, BucketCount] = {}
         self._following: asyncio.Task[None] | None = None
-        self._stands = False
+        self._is_watch_live = False
         self._revision = 0
         self._published_at = float("-inf")
         self._worked_at = 0.0
@@ -103,13 +103,13 @@ class BucketAccounting:
         quotas = self._metadata.quotas
         if not quotas.mirror.is_loaded:
             return False
-        await self._choose()
+        await self._select_buckets()
         if not self._counts:
             await self._stop()
             return False
         if self._following is None or self._following.done():
-            await self._begin()
-        if not self._stands:
+            await self._restart_watch()
+        if not self._is_watch_live:
             return False
         more = await self._read_page()
         if self._clock.monotonic() - self._published_at >= PUBLISH_SECONDS:
@@ -119,7 +119,7 @@ class BucketAccounting:
 
     # Bucket selection
 
-    async def _choose(self) -> None:
+    async def _select_buckets(self) -> None:
         """Update the set of counted buckets.
 
         Buckets are read only if quotas, settings or buckets changed, or if usage is published for
@@ -136,7 +136,7 @@ class BucketAccounting:
             return
         self._buckets_changed = False
         try:
-            wanted = await self._wanted() if wants_any else {}
+            wanted = await self._buckets_to_count() if wants_any else {}
         except BaseException:
             self._buckets_changed = True
             raise
@@ -149,23 +149,23 @@ class BucketAccounting:
                     bucket_id, bucket.name, bucket.owner, self._uploads
                 )
         self.progress.buckets = len(self._counts)
-        gone = quotas.usage.keys() - wanted.keys()
-        await self._forget([keys.usage(each) for each in gone])
+        stale = quotas.usage.keys() - wanted.keys()
+        await self._delete_keys([keys.usage(each) for each in stale])
 
-    async def _wanted(self) -> dict[bytes, Wanted]:
+    async def _buckets_to_count(self) -> dict[bytes, BucketToCount]:
         quotas = self._metadata.quotas
-        wanted: dict[bytes, Wanted] = {}
+        wanted: dict[bytes, BucketToCount] = {}
         if not quotas.settings.bucket_metrics and not quotas.accounts:
             named = list(quotas.buckets.values())
-            for start in range(0, len(named), _BUCKETS_A_TXN):
-                step = [quota.name for quota in named[start : start + _BUCKETS_A_TXN]]
+            for start in range(0, len(named), _BUCKETS_PER_TXN):
+                step = [quota.name for quota in named[start : start + _BUCKETS_PER_TXN]]
                 found = await self._metastore.get_many([keys.bucket(name) for name in step])
                 for name, kv in zip(step, found, strict=True):
                     if kv is not None:
-                        self._want(wanted, name, kv.value)
+                        self._add_bucket(wanted, name, kv.value)
             return {each: wanted[each] for each in wanted if each in quotas.buckets}
         async for kv in all_under(self._metastore, keys.BUCKETS, page_keys=_PAGE_RECORDS):
-            self._want(wanted, kv.key[len(keys.BUCKETS) :].decode(), kv.value)
+            self._add_bucket(wanted, kv.key[len(keys.BUCKETS) :].decode(), kv.value)
         if quotas.settings.bucket_metrics:
             return wanted
         return {
@@ -174,22 +174,22 @@ class BucketAccounting:
             if bucket_id in quotas.buckets or bucket.owner in quotas.accounts
         }
 
-    def _want(self, wanted: dict[bytes, Wanted], name: str, value: bytes) -> None:
+    def _add_bucket(self, wanted: dict[bytes, BucketToCount], name: str, value: bytes) -> None:
         try:
             record = decode(BucketRecord, value)
         except RecordError as error:
             log.warning("bucket %s is not counted: %s", name, error)
             return
-        wanted[record.bucket_id] = Wanted(name, record.owner)
+        wanted[record.bucket_id] = BucketToCount(name, record.owner)
 
-    async def _forget(self, which: list[bytes]) -> None:
-        for start in range(0, len(which), _BUCKETS_A_TXN):
-            step = which[start : start + _BUCKETS_A_TXN]
+    async def _delete_keys(self, which: list[bytes]) -> None:
+        for start in range(0, len(which), _BUCKETS_PER_TXN):
+            step = which[start : start + _BUCKETS_PER_TXN]
             await self._metastore.txn(Txn((), tuple(DeleteRange(key) for key in step)))
 
     # Watching changes
 
-    async def _begin(self) -> None:
+    async def _restart_watch(self) -> None:
         """Restart the watch and recount every bucket, because changes may have been missed."""
         await self._stop()
         if self._revision:
@@ -205,37 +205,37 @@ class BucketAccounting:
         self._counts[bucket_id] = BucketCount(bucket_id, old.name, old.owner, self._uploads)
 
     async def _stop(self) -> None:
-        self._stands = False
+        self._is_watch_live = False
         if self._following is not None:
             await cancel_and_wait(self._following)
             self._following = None
 
     async def _follow(self) -> None:
-        start, end = _FOLLOWED
+        start, end = _WATCHED_RANGE
         try:
             async for batch in self._metastore.watch(start, end, previous=True):
-                self._take(batch)
+                self._apply_batch(batch)
                 if self._clock.monotonic() - self._worked_at > IDLE_SECONDS_MAX:
                     log.info("bucket accounting stops: another keeper is the leader")
                     break
         except PlacementError as error:
             log.info("the watch for bucket accounting ended: %s", error)
         finally:
-            self._stands = False
+            self._is_watch_live = False
 
-    def _take(self, batch: WatchBatch) -> None:
+    def _apply_batch(self, batch: WatchBatch) -> None:
         for event in batch.events:
             count = self._count_of(event)
             if count is None:
                 continue
             try:
                 count.take(event)
-            except NotCountable:
+            except RecountNeeded:
                 log.warning("recounting bucket %s", count.name)
                 self.progress.recounts += 1
                 self._recount(count.bucket_id)
         self._revision = max(self._revision, batch.revision)
-        self._stands = True
+        self._is_watch_live = True
         for count in self._counts.values():
             count.settle(batch.revision)
 
@@ -264,7 +264,7 @@ class BucketAccounting:
             raise
         try:
             count.read(page)
-        except NotCountable:
+        except RecountNeeded:
             log.warning("recounting bucket %s", count.name)
             if self._counts.get(count.bucket_id) is count:
                 self._recount(count.bucket_id)
@@ -272,25 +272,25 @@ class BucketAccounting:
 
     async def _publish(self) -> None:
         due = [count for count in self._counts.values() if count.is_changed and count.is_whole]
-        for start in range(0, len(due), _BUCKETS_A_TXN):
-            await self._publish_some(due[start : start + _BUCKETS_A_TXN])
+        for start in range(0, len(due), _BUCKETS_PER_TXN):
+            await self._publish_some(due[start : start + _BUCKETS_PER_TXN])
 
     async def _publish_some(self, due: Sequence[BucketCount]) -> None:
         now_ms = self._clock.now_ms()
         known = await self._metastore.get_many([keys.usage(count.bucket_id) for count in due])
-        told: list[BucketCount] = []
+        included: list[BucketCount] = []
         publications: list[Publication] = []
         for count, kv in zip(due, known, strict=True):
-            if counted_to(UsageRecord, kv) <= self._revision:
-                told.append(count)
+            if published_revision(UsageRecord, kv) <= self._revision:
+                included.append(count)
                 usage = count.usage(self._revision, now_ms)
                 publications.append(Publication(keys.usage(count.bucket_id), kv, usage))
-        if not told:
+        if not included:
             return
         succeeded = False
         try:
-            succeeded = await publish(self._metastore, publications)
+            succeeded = await publish_counts(self._metastore, publications)
         finally:
             if not succeeded:
-                for count in told:
+                for count in included:
                     count.is_changed = True

@@ -30,7 +30,7 @@ R = TypeVar("R", bound=Record)
 log = logging.getLogger("ostraka.keeper.accounting")
 
 
-class Coverage:
+class ScanCoverage:
     """Tracks which part of a key range has been scanned, and at which revisions."""
 
     def __init__(self, prefix: bytes, *, read_at: int = 0) -> None:
@@ -48,7 +48,7 @@ class Coverage:
         self._ends.append(self.start)
         self._revisions.append(page.revision)
 
-    def takes(self, key: bytes, revision: int) -> bool:
+    def must_count(self, key: bytes, revision: int) -> bool:
         """Return whether a change must be counted, because its key was scanned at an earlier
         revision.
         """
@@ -67,12 +67,12 @@ class Coverage:
 class _Upload:
     """The part count and size of an unfinished upload."""
 
-    coverage: Coverage
+    coverage: ScanCoverage
     parts: int = 0
     size_bytes: int = 0
 
 
-class NotCountable(Exception):
+class RecountNeeded(Exception):
     """A change arrived without the key's previous value, so the bucket must be recounted."""
 
 
@@ -95,13 +95,13 @@ class BucketCount:
     uploads: dict[bytes, _Upload] = field(default_factory=dict)
     is_changed: bool = True
     unreadable: int = 0
-    _families: dict[bytes, Coverage] = field(default_factory=dict)
-    _reading: Coverage | None = None
+    _families: dict[bytes, ScanCoverage] = field(default_factory=dict)
+    _reading: ScanCoverage | None = None
     _held: list[Event] = field(default_factory=list)
 
     def __post_init__(self) -> None:
         for family in (keys.OBJECTS, keys.VERSIONS, keys.UPLOADS):
-            self._families[family] = Coverage(family + self.bucket_id)
+            self._families[family] = ScanCoverage(family + self.bucket_id)
 
     # The initial scan
 
@@ -126,7 +126,7 @@ class BucketCount:
         for event in held:
             self.take(event)
 
-    def _coverages(self) -> Iterator[Coverage]:
+    def _coverages(self) -> Iterator[ScanCoverage]:
         yield from self._families.values()
         for upload in self.uploads.values():
             yield upload.coverage
@@ -142,7 +142,7 @@ class BucketCount:
             self._add_versions(values, 1)
         elif coverage is self._families[keys.UPLOADS]:
             for kv in page.kvs:
-                upload = self._readable(UploadRecord, kv.value)
+                upload = self._try_decode(UploadRecord, kv.value)
                 if upload is not None and upload.state != DONE:
                     self._add_upload(kv.key[-16:], read_at=0)
         else:
@@ -167,41 +167,41 @@ class BucketCount:
             return
         if key.startswith(keys.PARTS):
             upload = self.uploads.get(key[2:18])
-            if upload is not None and upload.coverage.takes(key, revision):
-                self._take_part(upload, event)
+            if upload is not None and upload.coverage.must_count(key, revision):
+                self._apply_part_change(upload, event)
             return
         family = key[:2]
-        if not self._families[family].takes(key, revision):
+        if not self._families[family].must_count(key, revision):
             return
         if family == keys.UPLOADS:
-            self._take_upload(event)
+            self._apply_upload_change(event)
             return
         add = self._add_objects if family == keys.OBJECTS else self._add_versions
-        for kv, sign in _steps(event):
+        for kv, sign in _signed_values(event):
             add((kv.value,), sign)
 
     def _add_objects(self, values: Sequence[bytes], sign: int) -> None:
-        heads = self._decoded(decode_listed, values)
+        heads = self._decode_all(decode_listed, values)
         self.objects += sign * len(heads)
         self.size_bytes += sign * sum(head.size_bytes for head in heads)
 
     def _add_versions(self, values: Sequence[bytes], sign: int) -> None:
-        versions = [v for v in self._decoded(decode_versions, values) if not v.delete_marker]
+        versions = [v for v in self._decode_all(decode_versions, values) if not v.delete_marker]
         self.noncurrent += sign * len(versions)
         self.noncurrent_bytes += sign * sum(version.size_bytes for version in versions)
 
     def _add_parts(self, upload: _Upload, values: Sequence[bytes], sign: int) -> None:
         for value in values:
-            part = self._readable(PartRecord, value)
+            part = self._try_decode(PartRecord, value)
             if part is not None:
                 upload.parts += sign
                 upload.size_bytes += sign * part.size_bytes
 
-    def _take_part(self, upload: _Upload, event: Event) -> None:
-        for kv, sign in _steps(event):
+    def _apply_part_change(self, upload: _Upload, event: Event) -> None:
+        for kv, sign in _signed_values(event):
             self._add_parts(upload, (kv.value,), sign)
 
-    def _decoded(
+    def _decode_all(
         self, decode_all: Callable[[Sequence[bytes]], list[R]], values: Sequence[bytes]
     ) -> list[R]:
         """Decode the values, skipping damaged records."""
@@ -213,23 +213,23 @@ class BucketCount:
                 try:
                     found += decode_all((value,))
                 except RecordError as error:
-                    self._pass_over(error)
+                    self._skip_damaged(error)
             return found
 
-    def _readable(self, kind: type[R], value: bytes) -> R | None:
+    def _try_decode(self, kind: type[R], value: bytes) -> R | None:
         try:
             return decode(kind, value)
         except RecordError as error:
-            self._pass_over(error)
+            self._skip_damaged(error)
             return None
 
-    def _pass_over(self, error: RecordError) -> None:
+    def _skip_damaged(self, error: RecordError) -> None:
         self.unreadable += 1
         log.warning("bucket %s: %s", self.name, error)
 
-    def _take_upload(self, event: Event) -> None:
+    def _apply_upload_change(self, event: Event) -> None:
         upload_id = event.kv.key[-16:]
-        record = None if event.deleted else self._readable(UploadRecord, event.kv.value)
+        record = None if event.deleted else self._try_decode(UploadRecord, event.kv.value)
         if record is None or record.state == DONE:
             self.uploads.pop(upload_id, None)
             self.index.pop(upload_id, None)
@@ -238,7 +238,7 @@ class BucketCount:
             self._add_upload(upload_id, read_at=event.kv.mod_revision)
 
     def _add_upload(self, upload_id: bytes, *, read_at: int) -> None:
-        self.uploads[upload_id] = _Upload(Coverage(keys.PARTS + upload_id, read_at=read_at))
+        self.uploads[upload_id] = _Upload(ScanCoverage(keys.PARTS + upload_id, read_at=read_at))
         self.index[upload_id] = self
 
     def forget(self) -> None:
@@ -270,11 +270,11 @@ class BucketCount:
         )
 
 
-def _steps(event: Event) -> Iterator[tuple[KeyValue, int]]:
+def _signed_values(event: Event) -> Iterator[tuple[KeyValue, int]]:
     """Yield a change's previous value with sign -1 and its new value with sign +1."""
     if event.previous is not None:
         yield event.previous, -1
     elif event.deleted or event.kv.version > 1:
-        raise NotCountable
+        raise RecountNeeded
     if not event.deleted:
         yield event.kv, 1

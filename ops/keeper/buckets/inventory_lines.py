@@ -33,7 +33,7 @@ reported.
 _ACL_VERSION: Final = "2022-11-10"
 
 
-class Listed(NamedTuple):
+class InventoryItem(NamedTuple):
     """An object version with the context needed for its line in an inventory report.
 
     `owner` is a canonical id. `canonical_ids` maps account ids to canonical ids.
@@ -47,20 +47,20 @@ class Listed(NamedTuple):
     canonical_ids: Mapping[str, str]
 
 
-def _encryption_status(listed: Listed) -> str:
-    envelope = decode_envelope(listed.record.encryption)
+def _encryption_status(item: InventoryItem) -> str:
+    envelope = decode_envelope(item.record.encryption)
     return "NOT-SSE" if envelope is None else _ENCRYPTION.get(envelope.kind, "NOT-SSE")
 
 
-def _bucket_key(listed: Listed) -> str:
-    envelope = decode_envelope(listed.record.encryption)
+def _bucket_key(item: InventoryItem) -> str:
+    envelope = decode_envelope(item.record.encryption)
     if envelope is None or envelope.kind != EncryptionKind.SSE_KMS.value:
         return ""
     return "ENABLED" if envelope.bucket_key else "DISABLED"
 
 
-def _access(listed: Listed) -> str:
-    ids = listed.canonical_ids
+def _encode_acl(item: InventoryItem) -> str:
+    ids = item.canonical_ids
     grants = [
         {"uri": GROUPS[grantee], "type": "Group", "permission": permission}
         if grantee in GROUPS
@@ -69,19 +69,19 @@ def _access(listed: Listed) -> str:
             "type": "CanonicalUser",
             "permission": permission,
         }
-        for grantee, permission in effective_grants(listed.record.acl, listed.record.owner)
+        for grantee, permission in effective_grants(item.record.acl, item.record.owner)
     ]
-    told = {"version": _ACL_VERSION, "status": "AVAILABLE", "grants": grants}
-    return b64encode(msgspec.json.encode(told)).decode()
+    acl = {"version": _ACL_VERSION, "status": "AVAILABLE", "grants": grants}
+    return b64encode(msgspec.json.encode(acl)).decode()
 
 
-def _expiration(listed: Listed) -> str:
-    if not listed.is_latest:
+def _expiration(item: InventoryItem) -> str:
+    if not item.is_latest:
         return ""
-    record = listed.record
+    record = item.record
     due = current_expiry(
-        listed.lifecycle,
-        listed.key,
+        item.lifecycle,
+        item.key,
         tags=record.tags,
         size_bytes=record.size_bytes,
         modified_ms=record.modified_ms,
@@ -93,38 +93,40 @@ def _boolean(value: object) -> str:
     return "true" if value else "false"
 
 
-_OF_ALL: Final[Mapping[str, Callable[[Listed], str]]] = {
-    "Key": lambda it: quote(it.key, safe=_KEY_SAFE),
-    "VersionId": lambda it: version_text(it.record.version_id),
-    "IsLatest": lambda it: _boolean(it.is_latest),
-    "IsDeleteMarker": lambda it: _boolean(it.record.delete_marker),
-    "LastModifiedDate": lambda it: format_modified(it.record.modified_ms),
-    "ObjectOwner": lambda it: it.owner,
+_COMMON_COLUMNS: Final[Mapping[str, Callable[[InventoryItem], str]]] = {
+    "Key": lambda item: quote(item.key, safe=_KEY_SAFE),
+    "VersionId": lambda item: version_text(item.record.version_id),
+    "IsLatest": lambda item: _boolean(item.is_latest),
+    "IsDeleteMarker": lambda item: _boolean(item.record.delete_marker),
+    "LastModifiedDate": lambda item: format_modified(item.record.modified_ms),
+    "ObjectOwner": lambda item: item.owner,
 }
-_OF_OBJECTS: Final[Mapping[str, Callable[[Listed], str]]] = {
-    "Size": lambda it: str(it.record.size_bytes),
-    "ETag": lambda it: etag_text(it.record),
-    "StorageClass": lambda it: it.record.storage_class or "STANDARD",
-    "IsMultipartUploaded": lambda it: _boolean(it.record.etag_parts),
-    "ReplicationStatus": lambda it: it.record.replication,
+_OBJECT_COLUMNS: Final[Mapping[str, Callable[[InventoryItem], str]]] = {
+    "Size": lambda item: str(item.record.size_bytes),
+    "ETag": lambda item: etag_text(item.record),
+    "StorageClass": lambda item: item.record.storage_class or "STANDARD",
+    "IsMultipartUploaded": lambda item: _boolean(item.record.etag_parts),
+    "ReplicationStatus": lambda item: item.record.replication,
     "EncryptionStatus": _encryption_status,
-    "ObjectLockRetainUntilDate": lambda it: (
-        format_iso8601(it.record.retention[1]) if it.record.retention else ""
+    "ObjectLockRetainUntilDate": lambda item: (
+        format_iso8601(item.record.retention[1]) if item.record.retention else ""
     ),
-    "ObjectLockMode": lambda it: it.record.retention[0] if it.record.retention else "",
-    "ObjectLockLegalHoldStatus": lambda it: "On" if it.record.legal_hold else "Off",
-    "IntelligentTieringAccessTier": lambda it: (
-        "FREQUENT" if it.record.storage_class == "INTELLIGENT_TIERING" else ""
+    "ObjectLockMode": lambda item: item.record.retention[0] if item.record.retention else "",
+    "ObjectLockLegalHoldStatus": lambda item: "On" if item.record.legal_hold else "Off",
+    "IntelligentTieringAccessTier": lambda item: (
+        "FREQUENT" if item.record.storage_class == "INTELLIGENT_TIERING" else ""
     ),
     "BucketKeyStatus": _bucket_key,
-    "ChecksumAlgorithm": lambda it: it.record.checksum.algorithm if it.record.checksum else "",
-    "ObjectAccessControlList": _access,
+    "ChecksumAlgorithm": lambda item: (
+        item.record.checksum.algorithm if item.record.checksum else ""
+    ),
+    "ObjectAccessControlList": _encode_acl,
     "LifecycleExpirationDate": _expiration,
 }
 """The columns that are empty for delete markers."""
 
 
-class Lines:
+class InventoryFormatter:
     """Formats the CSV lines of one S3 Inventory report."""
 
     def __init__(self, source: str, rule: InventoryRule, lifecycle: LifecycleRules) -> None:
@@ -132,11 +134,13 @@ class Lines:
         self._lifecycle = lifecycle
         self._columns = columns_of(rule)[1:]
 
-    def of(self, entries: Sequence[ObjectEntry], canonical_ids: Mapping[str, str]) -> bytes:
+    def format_lines(
+        self, entries: Sequence[ObjectEntry], canonical_ids: Mapping[str, str]
+    ) -> bytes:
         """Return the CSV lines for `entries`. `canonical_ids` maps account ids to canonical ids."""
         return "".join(
             self._line(
-                Listed(
+                InventoryItem(
                     entry.key,
                     entry.record,
                     not entry.record_key.startswith(keys.VERSIONS),
@@ -148,12 +152,12 @@ class Lines:
             for entry in entries
         ).encode()
 
-    def _line(self, listed: Listed) -> str:
-        return f'"{self._source}",{",".join(self._cells(listed))}\n'
+    def _line(self, item: InventoryItem) -> str:
+        return f'"{self._source}",{",".join(self._cells(item))}\n'
 
-    def _cells(self, listed: Listed) -> Iterable[str]:
+    def _cells(self, item: InventoryItem) -> Iterable[str]:
         for column in self._columns:
-            cell = _OF_ALL.get(column)
-            if cell is None and not listed.record.delete_marker:
-                cell = _OF_OBJECTS.get(column)
-            yield f'"{cell(listed)}"' if cell is not None else '""'
+            cell = _COMMON_COLUMNS.get(column)
+            if cell is None and not item.record.delete_marker:
+                cell = _OBJECT_COLUMNS.get(column)
+            yield f'"{cell(item)}"' if cell is not None else '""'

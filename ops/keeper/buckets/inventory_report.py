@@ -29,7 +29,7 @@ from gateway.metadata.buckets.inventories import ReportFile, ReportRecord
 from gateway.metadata.entries import BucketEntry, ObjectEntry, object_entry
 from gateway.metadata.records import RecordError, encode
 from gateway.operations.objects.service_objects import put_service_object
-from ops.keeper.buckets.inventory_lines import Lines
+from ops.keeper.buckets.inventory_lines import InventoryFormatter
 from placement.errors import Compacted
 from placement.metastore.interface import KeyValue, Put, Range, Txn, prefix_end, unchanged
 
@@ -37,17 +37,17 @@ FILE_SIZE_BYTES: Final = 8 << 20
 """The minimum compressed size of each report file except the last."""
 PAGE_RECORDS: Final = 500
 _GZIP: Final = 16 + zlib.MAX_WBITS
-_OF_ACCOUNTS: Final = frozenset({"ObjectOwner", "ObjectAccessControlList"})
+_ACCOUNT_COLUMNS: Final = frozenset({"ObjectOwner", "ObjectAccessControlList"})
 _FORMAT_VERSION: Final = "2016-11-30"
 
 log = logging.getLogger("ostraka.keeper.inventories")
 
 
-class Overtaken(Exception):
+class ReportTakenOver(Exception):
     """Another keeper has taken over the report."""
 
 
-class _File:
+class _GzipBuffer:
     """A gzip file that is being built in memory."""
 
     def __init__(self) -> None:
@@ -69,7 +69,7 @@ class _File:
         self.size_bytes += len(piece)
 
 
-class Report:
+class InventoryReportWriter:
     """Writes one S3 Inventory report. `record` is its progress, stored at `revision` (0 if
     unsaved).
     """
@@ -96,26 +96,26 @@ class Report:
 
         Raises Overtaken, and any error that a PUT can fail with.
         """
-        lines = Lines(self._source.name, self._rule, self._source.lifecycle)
-        file, last = _File(), b""
+        lines = InventoryFormatter(self._source.name, self._rule, self._source.lifecycle)
+        file, last = _GzipBuffer(), b""
         async for page in self._pages(self._record.after):
-            file.add(lines.of(page, await self._canonical_ids(page)))
+            file.add(lines.format_lines(page, await self._canonical_ids(page)))
             last = page[-1].record_key
             if file.size_bytes >= FILE_SIZE_BYTES:
                 await self._store(file, last)
-                file = _File()
+                file = _GzipBuffer()
             yield len(page)
         if not file.is_empty:
             await self._store(file, last)
         await self._publish()
-        await self._note(ReportRecord(started_ms=self._record.started_ms, is_done=True))
+        await self._save_progress(ReportRecord(started_ms=self._record.started_ms, is_done=True))
 
     async def _pages(self, after: bytes) -> AsyncIterator[list[ObjectEntry]]:
         """Yield pages of current objects and, if the rule asks for them, delete markers and old
         versions.
         """
-        told = keys.escape((self._rule.filter or "").encode())
-        objects = keys.objects_of(self._source.bucket_id) + told
+        key_prefix = keys.escape((self._rule.filter or "").encode())
+        objects = keys.objects_of(self._source.bucket_id) + key_prefix
         families = [objects]
         if self._rule.all_versions:
             families += [keys.marker(objects), keys.versions_of(objects)]
@@ -134,7 +134,7 @@ class Report:
                     revision = 0
                     continue
                 revision = revision or found.revision
-                if page := [each for kv in found.kvs if (each := _readable(kv)) is not None]:
+                if page := [each for kv in found.kvs if (each := _try_decode(kv)) is not None]:
                     yield page
                 if not found.more:
                     break
@@ -144,7 +144,7 @@ class Report:
         """Return the canonical ids of owners and grantees by account id, if the report needs
         them.
         """
-        if _OF_ACCOUNTS.isdisjoint(self._rule.fields):
+        if _ACCOUNT_COLUMNS.isdisjoint(self._rule.fields):
             return {}
         accounts = {entry.record.owner for entry in page}
         accounts |= {grantee for entry in page for grantee, _ in entry.record.acl or ()}
@@ -155,7 +155,7 @@ class Report:
                 found[account_id] = account.canonical_id
         return found
 
-    async def _store(self, file: _File, last: bytes) -> None:
+    async def _store(self, file: _GzipBuffer, last: bytes) -> None:
         """Store a finished report file and save the progress. `last` is the key of its last
         record.
         """
@@ -165,7 +165,7 @@ class Report:
         await self._put(key, data, "application/x-gzip")
         stored = ReportFile(key=key, size_bytes=len(data), md5=_md5(data).digest())
         files = (*self._record.files, stored)
-        await self._note(msgspec.structs.replace(self._record, files=files, after=last))
+        await self._save_progress(msgspec.structs.replace(self._record, files=files, after=last))
 
     async def _publish(self) -> None:
         """Write the manifest. It follows the files that it lists, and only its checksum comes
@@ -187,11 +187,11 @@ class Report:
         text = msgspec.json.format(msgspec.json.encode(manifest))
         links = "\n".join(f"s3://{rule.bucket}/{file.key}" for file in files)
         hive = f"{self._prefix}/hive/dt={format_hive_time(at_ms)}/symlink.txt"
-        folder = f"{self._prefix}/{format_manifest_time(at_ms)}"
+        directory = f"{self._prefix}/{format_manifest_time(at_ms)}"
         await self._put(hive, links.encode(), "text/plain")
-        await self._put(f"{folder}/manifest.json", text, "application/json")
+        await self._put(f"{directory}/manifest.json", text, "application/json")
         checksum = _md5(text).hexdigest().encode()
-        await self._put(f"{folder}/manifest.checksum", checksum, "text/plain")
+        await self._put(f"{directory}/manifest.checksum", checksum, "text/plain")
 
     async def _put(self, key: str, data: bytes, content_type: str) -> None:
         rule = self._rule
@@ -204,16 +204,16 @@ class Report:
             self._context, self._target, key, data, content_type=content_type, encryption=wanted
         )
 
-    async def _note(self, record: ReportRecord) -> None:
+    async def _save_progress(self, record: ReportRecord) -> None:
         key = keys.report(self._source.bucket_id, self._rule.id)
         txn = Txn((unchanged(key, self._revision),), (Put(key, encode(record)),))
-        noted = await self._context.metadata.metastore.txn(txn)
-        if not noted.succeeded:
-            raise Overtaken
-        self._record, self._revision = record, noted.revision
+        result = await self._context.metadata.metastore.txn(txn)
+        if not result.succeeded:
+            raise ReportTakenOver
+        self._record, self._revision = record, result.revision
 
 
-def _readable(kv: KeyValue) -> ObjectEntry | None:
+def _try_decode(kv: KeyValue) -> ObjectEntry | None:
     try:
         return object_entry(kv.key, kv)
     except RecordError as error:

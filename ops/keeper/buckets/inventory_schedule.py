@@ -15,7 +15,7 @@ from gateway.metadata.errors import MetadataError, NoSuchBucket
 from gateway.metadata.records import BucketRecord, RecordError, decode
 from gateway.objects.errors import ObjectsError
 from gateway.s3.errors import S3Error
-from ops.keeper.buckets.inventory_report import Overtaken, Report
+from ops.keeper.buckets.inventory_report import InventoryReportWriter, ReportTakenOver
 from ops.keeper.buckets.lifecycle import day_seconds
 from placement.errors import PlacementError
 from placement.metastore.interface import DeleteRange, KeyValue, Txn, unchanged
@@ -23,7 +23,7 @@ from placement.metastore.pages import all_under
 
 PAGE_BUCKETS: Final = 500
 _EVERY_SECONDS_MAX: Final = 600.0
-_REFUSALS: Final = (
+_REPORT_ERRORS: Final = (
     *(S3Error, MetadataError, PlacementError, ObjectsError),
     *(EncryptionError, KeyServiceError, RecordError),
 )
@@ -66,11 +66,11 @@ class InventoryReports:
                 try:
                     async for _ in self._report(entry, rule, last):
                         yield
-                except Overtaken:
+                except ReportTakenOver:
                     return
-                except _REFUSALS as error:
-                    words = "inventory report %s of bucket %s was not written: %s"
-                    log.warning(words, rule.id, entry.name, error)
+                except _REPORT_ERRORS as error:
+                    message = "inventory report %s of bucket %s was not written: %s"
+                    log.warning(message, rule.id, entry.name, error)
         for kv in known.values():  # progress records of deleted configurations and buckets
             compares = (unchanged(kv.key, kv.mod_revision),)
             await self._metastore.txn(Txn(compares, (DeleteRange(kv.key),)))
@@ -92,7 +92,7 @@ class InventoryReports:
         target.
         """
         now_ms = self._context.metadata.now_ms()
-        before = _noted(last)
+        before = _decode_progress(last)
         if before is not None and before.is_done:
             is_ahead = before.started_ms > now_ms + self._day_ms  # the clock was wrong
             if now_ms < due_ms(rule, before.started_ms, self._day_ms) and not is_ahead:
@@ -103,7 +103,7 @@ class InventoryReports:
         if before is not None and (before.rule, before.target) == (record.rule, record.target):
             record = before
         revision = 0 if last is None else last.mod_revision
-        report = Report(self._context, source, target, rule, record, revision)
+        report = InventoryReportWriter(self._context, source, target, rule, record, revision)
         async for listed in report.write():
             self.listed += listed
             yield
@@ -118,7 +118,7 @@ class InventoryReports:
         return target
 
 
-def _noted(last: KeyValue | None) -> ReportRecord | None:
+def _decode_progress(last: KeyValue | None) -> ReportRecord | None:
     """Decode a report's progress. Return None if it is missing or damaged, which starts a new
     report.
     """

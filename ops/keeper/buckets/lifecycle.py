@@ -67,7 +67,7 @@ PAGE_RECORDS = 200
 DAY_SECONDS = 24 * 60 * 60
 EXPIRATION = EventCause("LifecycleExpiration", SERVICE, SERVICE)
 TRANSITION = EventCause(event_queue.TRANSITION, SERVICE, SERVICE)
-NOTE_SECONDS = 10.0
+CHECKPOINT_SECONDS = 10.0
 """How often a pass saves its position, which bounds the work that is repeated after an outage."""
 _EVERY_SECONDS_MAX = 3600.0
 
@@ -79,10 +79,10 @@ def day_seconds() -> float:
     environment.
     """
     try:
-        said = float(os.environ.get(LIFECYCLE_DAY_SECONDS, DAY_SECONDS))
+        seconds = float(os.environ.get(LIFECYCLE_DAY_SECONDS, DAY_SECONDS))
     except ValueError:
         return DAY_SECONDS
-    return said if 0.1 <= said <= DAY_SECONDS else DAY_SECONDS
+    return seconds if 0.1 <= seconds <= DAY_SECONDS else DAY_SECONDS
 
 
 @dataclass(slots=True)
@@ -111,7 +111,7 @@ class LifecycleProgress:
         return ended + self.transitioned + self.transitioned_noncurrent
 
 
-class LifecyclePlace(Record, frozen=True, kw_only=True):
+class LifecyclePosition(Record, frozen=True, kw_only=True):
     """The saved position of a lifecycle pass: it resumes in `bucket` at the key `start`."""
 
     bucket: str
@@ -143,9 +143,9 @@ class Lifecycle:
         self._recoding = recoding
         self._day_ms = int(day_seconds() * 1000)
         self._steps: AsyncIterator[None] | None = None
-        self._begun_in = b""
+        self._resume_key = b""
         """The key at which an interrupted pass resumes. Cleared once the pass reaches it."""
-        self._is_noted, self._noted_at = False, 0.0
+        self._has_checkpoint, self._checkpoint_at = False, 0.0
         self.every_seconds = min(_EVERY_SECONDS_MAX, self._day_ms / 1000 / 5)
         self.progress = LifecycleProgress()
 
@@ -159,14 +159,14 @@ class Lifecycle:
         return False
 
     async def _pass(self) -> AsyncIterator[None]:
-        start, end = await self._go_on(), prefix_end(keys.BUCKETS)
+        start, end = await self._load_checkpoint(), prefix_end(keys.BUCKETS)
         while True:
             page = await self._metadata.metastore.range(Range(start, end, limit=PAGE_RECORDS))
             for kv in page.kvs:
                 try:
                     if not decode(BucketRecord, kv.value).lifecycle:
                         continue
-                    async for _ in self._bucket(kv.key[len(keys.BUCKETS) :].decode()):
+                    async for _ in self._process_bucket(kv.key[len(keys.BUCKETS) :].decode()):
                         yield
                 except (MetadataError, RecordError) as error:
                     log.warning("%s: %s", kv.key, error)
@@ -179,64 +179,64 @@ class Lifecycle:
                 break
             start = page.kvs[-1].key + b"\x00"
             yield
-        if self._is_noted:
+        if self._has_checkpoint:
             await self._metadata.metastore.txn(Txn((), (DeleteRange(keys.LIFECYCLE),)))
 
-    async def _go_on(self) -> bytes:
+    async def _load_checkpoint(self) -> bytes:
         """Load the saved position, and return the key of the bucket at which the pass starts."""
-        self._begun_in, self._noted_at = b"", self._clock.monotonic()
-        (noted,) = await self._metadata.metastore.get_many([keys.LIFECYCLE])
-        self._is_noted = noted is not None
-        if noted is None:
+        self._resume_key, self._checkpoint_at = b"", self._clock.monotonic()
+        (checkpoint,) = await self._metadata.metastore.get_many([keys.LIFECYCLE])
+        self._has_checkpoint = checkpoint is not None
+        if checkpoint is None:
             return keys.BUCKETS
         try:
-            place = decode(LifecyclePlace, noted.value)
+            position = decode(LifecyclePosition, checkpoint.value)
         except RecordError as error:
             log.warning(
                 "the lifecycle position cannot be read, starting at the first bucket: %s", error
             )
             return keys.BUCKETS
-        self._begun_in = place.start
-        return keys.bucket(place.bucket)
+        self._resume_key = position.start
+        return keys.bucket(position.bucket)
 
-    async def _note(self, bucket: str, start: bytes) -> None:
+    async def _save_checkpoint(self, bucket: str, start: bytes) -> None:
         now = self._clock.monotonic()
-        if now - self._noted_at < NOTE_SECONDS:
+        if now - self._checkpoint_at < CHECKPOINT_SECONDS:
             return
-        place = LifecyclePlace(bucket=bucket, start=start)
-        self._is_noted = True
-        await self._metadata.metastore.txn(Txn((), (Put(keys.LIFECYCLE, encode(place)),)))
-        self._noted_at = now
+        position = LifecyclePosition(bucket=bucket, start=start)
+        self._has_checkpoint = True
+        await self._metadata.metastore.txn(Txn((), (Put(keys.LIFECYCLE, encode(position)),)))
+        self._checkpoint_at = now
 
     def _start_of(self, family: bytes) -> bytes | None:
         """Return the first key to process under the prefix `family`, or None if the pass is already
         past it.
         """
-        begun = self._begun_in
+        begun = self._resume_key
         if begun[2:10] != family[2:10]:  # the saved position is in another bucket
             return family
         if not begun.startswith(family):
             return None
-        self._begun_in = b""
+        self._resume_key = b""
         return begun
 
-    async def _bucket(self, name: str) -> AsyncIterator[None]:
+    async def _process_bucket(self, name: str) -> AsyncIterator[None]:
         entry = await self._metadata.buckets.read_unchecked(name)
         objects = keys.objects_of(entry.bucket_id)
         async for page in self._pages(entry, objects):
-            staying = await self._end_current(page)
+            staying = await self._expire_current(page)
             yield
             if has_transitions(page.rules):
-                async for _ in self._move_current(page, staying):
+                async for _ in self._transition_current(page, staying):
                     yield
         if entry.record.versioning:
-            async for _ in self._versions(entry, keys.versions_of(objects)):
+            async for _ in self._process_versions(entry, keys.versions_of(objects)):
                 yield
             async for page in self._pages(entry, keys.marker(objects)):
-                await self._end_markers(page)
+                await self._expire_markers(page)
                 yield
         async for page in self._pages(entry, keys.uploads_of(entry.bucket_id)):
-            await self._end_uploads(page)
+            await self._abort_uploads(page)
             yield
 
     async def _pages(self, entry: BucketEntry, family: bytes) -> AsyncIterator[_Page]:
@@ -246,9 +246,9 @@ class Lifecycle:
         start, end = self._start_of(family), prefix_end(family)
         if start is None:
             return
-        place = start
+        position = start
         while True:
-            await self._note(entry.name, place)
+            await self._save_checkpoint(entry.name, position)
             bucket, found = await self._metadata.metastore.read(
                 (Range(entry.key), Range(start, end, limit=PAGE_RECORDS))
             )
@@ -261,24 +261,24 @@ class Lifecycle:
             if not found.more:
                 return
             last = found.kvs[-1].key
-            place = start = last + b"\x00"
+            position = start = last + b"\x00"
             # a version's expiry depends on the newer versions of its key
             if last.startswith(keys.VERSIONS):
-                place = keys.versions_of(keys.object_of(last))
+                position = keys.versions_of(keys.object_of(last))
 
     def _read(self, kv: KeyValue) -> ObjectEntry | None:
         """Decode an object record. If it is damaged, log and count that, and return None."""
         try:
             return object_entry(kv.key, kv)
         except RecordError as error:
-            self._unreadable(kv, error)
+            self._count_unreadable(kv, error)
             return None
 
-    def _unreadable(self, kv: KeyValue, error: RecordError) -> None:
+    def _count_unreadable(self, kv: KeyValue, error: RecordError) -> None:
         self.progress.unreadable += 1
         log.error("%r: %s", kv.key, error)
 
-    async def _end_current(self, page: _Page) -> list[ObjectEntry]:
+    async def _expire_current(self, page: _Page) -> list[ObjectEntry]:
         """Expire the current objects that are due, and return those that are not due."""
         staying: list[ObjectEntry] = []
         for kv in page.kvs:
@@ -300,17 +300,19 @@ class Lifecycle:
                 staying.append(found)
                 continue
             if page.entry.record.versioning:
-                self.progress.expired += await self._mark(page.entry, found)
+                self.progress.expired += await self._add_delete_marker(page.entry, found)
                 continue
             ending = blob_groups.ObjectToDelete(found.record_key, record, found.mod_revision)
-            told = self._announced(page.entry, EXPIRATION, found, DELETED)
+            events = self._event_writes(page.entry, EXPIRATION, found, DELETED)
             txn = blob_groups.delete_txn(
-                page.entry.unchanged, (ending,), self._clock.now_ms(), told
+                page.entry.unchanged, (ending,), self._clock.now_ms(), events
             )
             self.progress.expired += await self._run(txn)
         return staying
 
-    async def _move_current(self, page: _Page, staying: list[ObjectEntry]) -> AsyncIterator[None]:
+    async def _transition_current(
+        self, page: _Page, staying: list[ObjectEntry]
+    ) -> AsyncIterator[None]:
         for found in staying:
             record = found.record
             target = current_transition_target(
@@ -324,10 +326,10 @@ class Lifecycle:
                 day_ms=self._day_ms,
             )
             if target is not None:
-                self.progress.transitioned += await self._move(page.entry, found, target)
+                self.progress.transitioned += await self._transition(page.entry, found, target)
                 yield
 
-    async def _move_noncurrent(
+    async def _transition_noncurrent(
         self, page: _Page, staying: list[_NoncurrentVersion]
     ) -> AsyncIterator[None]:
         for found, succeeded_ms, newer in staying:
@@ -344,18 +346,18 @@ class Lifecycle:
                 day_ms=self._day_ms,
             )
             if target is not None:
-                moved = await self._move(page.entry, found, target)
+                moved = await self._transition(page.entry, found, target)
                 self.progress.transitioned_noncurrent += moved
                 yield
 
-    async def _move(self, entry: BucketEntry, found: ObjectEntry, target: str) -> bool:
+    async def _transition(self, entry: BucketEntry, found: ObjectEntry, target: str) -> bool:
         """Transition an object to the storage class `target`, and return whether that succeeded."""
         record = found.record
         try:
-            wanted = self._recoding.in_class(record, target, entry.record.scheme)
+            wanted = self._recoding.with_storage_class(record, target, entry.record.scheme)
             fits = self._recoding.fits(self._recoding.scheme_of(wanted))
-            told = queue_event(entry, TRANSITION, found.record_key, wanted, self._clock.now_ms())
-            moved = fits and await self._recoding.swap(found, wanted, (entry.unchanged,), told)
+            events = queue_event(entry, TRANSITION, found.record_key, wanted, self._clock.now_ms())
+            moved = fits and await self._recoding.swap(found, wanted, (entry.unchanged,), events)
         except ClassNotMapped:
             moved = False  # the class has lost its scheme since the rule was created
         except (ObjectsError, OutcomeUnknown) as error:
@@ -367,7 +369,7 @@ class Lifecycle:
             self.progress.skipped += 1
         return moved
 
-    async def _mark(self, entry: BucketEntry, found: ObjectEntry) -> bool:
+    async def _add_delete_marker(self, entry: BucketEntry, found: ObjectEntry) -> bool:
         """Put a delete marker on top of the object, unless it has changed. Return whether that
         succeeded.
         """
@@ -379,11 +381,13 @@ class Lifecycle:
         marker = commits.with_new_stamp(entry, commits.new_marker(entry), above=slot.order)
         marker, _ = queue_new_version(entry, found.record_key, marker, EXPIRATION)
         writes = versions.make_current(slot, marker, encode(marker), now_ms)
-        told = queue_event(entry, EXPIRATION, found.record_key, marker, now_ms, kind=MARKER_CREATED)
+        events = queue_event(
+            entry, EXPIRATION, found.record_key, marker, now_ms, kind=MARKER_CREATED
+        )
         compares = (entry.unchanged, *slot.compares, *null_unchanged(slot))
-        return await self._run(Txn(compares, writes.operations(told)))
+        return await self._run(Txn(compares, writes.operations(events)))
 
-    async def _versions(self, entry: BucketEntry, family: bytes) -> AsyncIterator[None]:
+    async def _process_versions(self, entry: BucketEntry, family: bytes) -> AsyncIterator[None]:
         """Expire and transition noncurrent versions. Those of a key are listed newest first."""
         key, succeeded_ms, newer = b"", 0, 0
         async for page in self._pages(entry, family):
@@ -398,21 +402,21 @@ class Lifecycle:
                     newer += 1  # keep `succeeded_ms`, which is an upper bound for the next version
                     continue
                 waits = is_unreplicated(page.entry, found.record)
-                if not waits and self._is_over(page.rules, found, succeeded_ms, newer):
+                if not waits and self._is_expired(page.rules, found, succeeded_ms, newer):
                     compares = (page.entry.unchanged, unchanged(kv.key, kv.mod_revision))
                     writes = versions.remove(found, self._clock.now_ms())
-                    told = self._announced(page.entry, EXPIRATION, found, DELETED)
-                    txn = Txn(compares, writes.operations(told))
+                    events = self._event_writes(page.entry, EXPIRATION, found, DELETED)
+                    txn = Txn(compares, writes.operations(events))
                     self.progress.noncurrent += await self._run(txn)
                 elif not waits and not found.record.delete_marker:
                     staying.append(_NoncurrentVersion(found, succeeded_ms, newer))
-                succeeded_ms, newer = _made_ms(found.record), newer + 1
+                succeeded_ms, newer = _became_current_ms(found.record), newer + 1
             yield
             if has_transitions(page.rules):
-                async for _ in self._move_noncurrent(page, staying):
+                async for _ in self._transition_noncurrent(page, staying):
                     yield
 
-    def _is_over(
+    def _is_expired(
         self, rules: LifecycleRules, found: ObjectEntry, succeeded_ms: int, newer: int
     ) -> bool:
         record, now_ms = found.record, self._clock.now_ms()
@@ -437,10 +441,10 @@ class Lifecycle:
         for kv in found:
             entry = None if kv is None else self._read(kv)
             if entry is not None:
-                return _made_ms(entry.record)
+                return _became_current_ms(entry.record)
         return self._clock.now_ms()
 
-    async def _end_markers(self, page: _Page) -> None:
+    async def _expire_markers(self, page: _Page) -> None:
         for kv in page.kvs:
             found = self._read(kv)
             if found is None or is_unreplicated(page.entry, found.record):
@@ -460,16 +464,16 @@ class Lifecycle:
             # would share.
             slot = versions.KeyState(keys.object_of(kv.key), 0, kv.mod_revision, found)
             writes = versions.promote(slot, None, reduced_width=False, now_ms=now_ms)
-            told = self._announced(page.entry, EXPIRATION, found, DELETED)
-            txn = Txn((page.entry.unchanged, *slot.compares), writes.operations(told))
+            events = self._event_writes(page.entry, EXPIRATION, found, DELETED)
+            txn = Txn((page.entry.unchanged, *slot.compares), writes.operations(events))
             self.progress.markers += await self._run(txn)
 
-    async def _end_uploads(self, page: _Page) -> None:
+    async def _abort_uploads(self, page: _Page) -> None:
         for kv in page.kvs:
             try:
                 upload = uploads.upload_entry(kv)
             except RecordError as error:
-                self._unreadable(kv, error)
+                self._count_unreadable(kv, error)
                 continue
             assert upload is not None
             record, now_ms = upload.record, self._clock.now_ms()
@@ -483,7 +487,7 @@ class Lifecycle:
                 except (MetadataError, OutcomeUnknown):
                     self.progress.skipped += 1
 
-    def _announced(
+    def _event_writes(
         self, entry: BucketEntry, cause: EventCause, found: ObjectEntry, kind: str
     ) -> tuple[Put, ...]:
         return queue_event(
@@ -499,7 +503,7 @@ class Lifecycle:
         return done
 
 
-def _made_ms(record: ObjectRecord) -> int:
+def _became_current_ms(record: ObjectRecord) -> int:
     """Return when a version became current. For uploads and renames, that is later than
     `modified_ms`.
     """

@@ -6,7 +6,7 @@ from typing import Final
 from gateway.metadata import keys
 from gateway.metadata.records import encode
 from gateway.metadata.store import Metadata
-from ops.history.sizes import Sample, SizeHistory, is_due, samples_in, thinned
+from ops.history.sizes import SizeHistory, SizeSample, decode_samples, is_due, thin_samples
 from ops.store.drive_reports import collect_drive_reports
 from placement.ids import DriveId
 from placement.metastore.interface import DeleteRange, Operation, Put, Txn
@@ -14,7 +14,7 @@ from placement.metastore.pages import all_under
 from placement.runtime.clock import Clock
 from storage_node.interface import LOST, NodeInterface
 
-BUCKETS_A_TXN: Final = 50
+BUCKETS_PER_TXN: Final = 50
 PAGE_KEYS: Final = 500
 
 
@@ -46,50 +46,50 @@ class SizeSamples:
         """
         now = int(self._clock.now_ns() / 1e9)
         if self._left:
-            some, self._left = self._left[:BUCKETS_A_TXN], self._left[BUCKETS_A_TXN:]
-            await self._note_buckets(some, now)
+            some, self._left = self._left[:BUCKETS_PER_TXN], self._left[BUCKETS_PER_TXN:]
+            await self._sample_buckets(some, now)
             if not self._left:
-                await self._note_drives(now)
+                await self._sample_drives(now)
             return bool(self._left)
         if not is_due(self._begun_at, now) or not self._metadata.quotas.mirror.is_loaded:
             return False
         (found,) = await self._metastore.get_many([keys.SPACE])
         self._begun_at = now
-        if (known := samples_in(found)) and not is_due(known[-1].at_seconds, now):
+        if (known := decode_samples(found)) and not is_due(known[-1].at_seconds, now):
             return False
         self._left = list(self._metadata.quotas.usage)
-        await self._forget(self._left)
+        await self._delete_other_histories(self._left)
         if not self._left:
-            await self._note_drives(now)
+            await self._sample_drives(now)
         return bool(self._left)
 
-    async def _note_buckets(self, buckets: Sequence[bytes], now: int) -> None:
+    async def _sample_buckets(self, buckets: Sequence[bytes], now: int) -> None:
         names = [keys.size_history(bucket) for bucket in buckets]
         changes: list[Operation] = []
         for bucket, name, found in zip(
             buckets, names, await self._metastore.get_many(names), strict=True
         ):
             usage = self._metadata.quotas.usage.get(bucket)
-            known = samples_in(found)
+            known = decode_samples(found)
             if usage is None or (known and known[-1].size_bytes == usage.amount.size_bytes):
                 continue
-            new = Sample(at_seconds=now, size_bytes=usage.amount.size_bytes)
-            changes.append(Put(name, encode(SizeHistory(samples=thinned((*known, new), now)))))
+            new = SizeSample(at_seconds=now, size_bytes=usage.amount.size_bytes)
+            changes.append(Put(name, encode(SizeHistory(samples=thin_samples((*known, new), now)))))
         if changes:
             await self._metastore.txn(Txn((), tuple(changes)))
 
-    async def _forget(self, buckets: Collection[bytes]) -> None:
+    async def _delete_other_histories(self, buckets: Collection[bytes]) -> None:
         """Delete the size history of all buckets except `buckets`."""
         counted = {keys.size_history(bucket) for bucket in buckets}
-        gone = [
+        deletions = [
             DeleteRange(kv.key)
             async for kv in all_under(self._metastore, keys.SIZES, page_keys=PAGE_KEYS)
             if kv.key not in counted
         ]
-        for start in range(0, len(gone), BUCKETS_A_TXN):
-            await self._metastore.txn(Txn((), tuple(gone[start : start + BUCKETS_A_TXN])))
+        for start in range(0, len(deletions), BUCKETS_PER_TXN):
+            await self._metastore.txn(Txn((), tuple(deletions[start : start + BUCKETS_PER_TXN])))
 
-    async def _note_drives(self, now: int) -> None:
+    async def _sample_drives(self, now: int) -> None:
         """Sample the drives' total usage, unless a drive is offline, which would distort the
         total.
         """
@@ -104,6 +104,6 @@ class SizeSamples:
         capacity = sum(report.capacity_bytes for report in reports)
         free = sum(report.free_bytes for report in reports)
         (found,) = await self._metastore.get_many([keys.SPACE])
-        new = Sample(at_seconds=now, size_bytes=capacity - free, capacity_bytes=capacity)
-        history = SizeHistory(samples=thinned((*samples_in(found), new), now))
+        new = SizeSample(at_seconds=now, size_bytes=capacity - free, capacity_bytes=capacity)
+        history = SizeHistory(samples=thin_samples((*decode_samples(found), new), now))
         await self._metastore.txn(Txn((), (Put(keys.SPACE, encode(history)),)))

@@ -24,8 +24,8 @@ class EndedUploads:
         seen: dict[tuple[bytes, int], float] = {}
 
         def age_ms(entry: UploadEntry) -> int:
-            as_it_is = (entry.key, entry.mod_revision)
-            since = seen[as_it_is] = self._seen.get(as_it_is, now)
+            revision_key = (entry.key, entry.mod_revision)
+            since = seen[revision_key] = self._seen.get(revision_key, now)
             return int((now - since) * 1000)
 
         await uploads.clean_up_stale(self._metastore, age_ms)

@@ -21,7 +21,7 @@ from gateway.objects.errors import ObjectsError
 from gateway.objects.interface import Objects
 from gateway.objects.manifest import decode_parts
 from ops.keeper.gc.garbage_counts import GarbageCounts
-from ops.keeper.gc.write_windows import Windows
+from ops.keeper.gc.write_windows import WriteWindowManager
 from placement.ids import BlobId
 from placement.metastore.interface import (
     DeleteRange,
@@ -53,7 +53,7 @@ log = logging.getLogger("ostraka.keeper.garbage")
 
 
 @dataclass(slots=True)
-class Entry:
+class GarbageEntryState:
     """This process's state for one revision of a garbage queue entry.
 
     `done` means that its shards are deleted, or that another record uses its group.
@@ -64,7 +64,7 @@ class Entry:
     done: bool = False
 
 
-class Garbage:
+class GarbageCollector:
     """The background job that deletes queued garbage. `pending` counts entries that may still have
     shards.
     """
@@ -80,8 +80,8 @@ class Garbage:
         self._objects = objects
         self._nodes = nodes
         self._clock = clock
-        self._windows = Windows(metastore, clock)
-        self._seen: dict[bytes, Entry] = {}
+        self._windows = WriteWindowManager(metastore, clock)
+        self._seen: dict[bytes, GarbageEntryState] = {}
         self._done = 0
         self.waiting = GarbageCounts(metastore, clock)
         self.pending = 0
@@ -93,7 +93,7 @@ class Garbage:
     async def work(self) -> bool:
         """Process the whole queue once, page by page. Return True if any shards were deleted."""
         start, end = keys.GARBAGE, prefix_end(keys.GARBAGE)
-        seen: dict[bytes, Entry] = {}
+        seen: dict[bytes, GarbageEntryState] = {}
         pending, busy, waiting = 0, False, False
         kept: dict[bytes, int] = {}
         await self._windows.read()
@@ -102,13 +102,13 @@ class Garbage:
             for kv in page.kvs:
                 entry = self._seen.get(kv.key)
                 if entry is None or entry.revision != kv.mod_revision:
-                    entry = Entry(self._clock.monotonic(), kv.mod_revision)
+                    entry = GarbageEntryState(self._clock.monotonic(), kv.mod_revision)
                 seen[kv.key] = entry
             entries = [(kv, seen[kv.key]) for kv in page.kvs]
             busy = await self._advance(entries, kept) or busy
             pending += sum(not entry.done for _, entry in entries)
             waiting = waiting or any(entry.done for _, entry in entries)
-            await self.waiting.tell(self._done)
+            await self.waiting.update(self._done)
             if not page.more:
                 break
             start = page.kvs[-1].key + b"\x00"
@@ -120,7 +120,7 @@ class Garbage:
         return busy
 
     async def _advance(
-        self, entries: Sequence[tuple[KeyValue, Entry]], kept: dict[bytes, int]
+        self, entries: Sequence[tuple[KeyValue, GarbageEntryState]], kept: dict[bytes, int]
     ) -> bool:
         """Collect the entries that are due, and drop expired ones. Return True if any shards were
         deleted.
@@ -128,7 +128,7 @@ class Garbage:
         Entries that must stay for readers are added to `kept` with their sizes.
         """
         now = self._clock.monotonic()
-        due: list[tuple[KeyValue, Entry]] = []
+        due: list[tuple[KeyValue, GarbageEntryState]] = []
         over: list[KeyValue] = []
         for kv, entry in entries:
             age = now - entry.first_seen
@@ -141,7 +141,7 @@ class Garbage:
             await asyncio.gather(*map(self._drop, over[start : start + ENTRIES_AT_ONCE]))
         if due:
             # Check after the grace period, by which time every long read has registered itself.
-            read = await self._being_read()
+            read = await self._groups_being_read()
             kept.update((kv.key, read[kv.key]) for kv, _ in due if kv.key in read)
             due = [(kv, entry) for kv, entry in due if kv.key not in read]
         deleted = False
@@ -149,7 +149,7 @@ class Garbage:
             deleted = await self._collect(due[start : start + ENTRIES_AT_ONCE]) or deleted
         return deleted
 
-    async def _being_read(self) -> dict[bytes, int]:
+    async def _groups_being_read(self) -> dict[bytes, int]:
         """Return the sizes of the groups that long reads are using, by garbage queue key."""
         sizes: dict[bytes, int] = {}
         async for page in pages_under(self._metastore, keys.LONG_READS, page_keys=PAGE_ENTRIES):
@@ -159,13 +159,13 @@ class Garbage:
                 )
         return sizes
 
-    async def _collect(self, due: Sequence[tuple[KeyValue, Entry]]) -> bool:
+    async def _collect(self, due: Sequence[tuple[KeyValue, GarbageEntryState]]) -> bool:
         """Claim the entries and delete their shards, batching the deletions of simple objects."""
         claims = await asyncio.gather(
-            *(self._claimed(kv, entry) for kv, entry in due), return_exceptions=True
+            *(self._claim(kv, entry) for kv, entry in due), return_exceptions=True
         )
         blobs: list[BlobRef] = []
-        claimed: list[Entry] = []
+        claimed: list[GarbageEntryState] = []
         failed: BaseException | None = None
         await confirm_claims(
             self._metastore,
@@ -195,7 +195,7 @@ class Garbage:
             raise failed
         return bool(claimed)
 
-    async def _claimed(self, kv: KeyValue, entry: Entry) -> GarbageRecord | None:
+    async def _claim(self, kv: KeyValue, entry: GarbageEntryState) -> GarbageRecord | None:
         """Claim an entry so that no record can use its group again, and return its record.
 
         Return None if the entry must not be collected, or not yet.
@@ -230,7 +230,7 @@ class Garbage:
         entry.revision = claimed.revision
         return record
 
-    def _finish(self, entry: Entry) -> None:
+    def _finish(self, entry: GarbageEntryState) -> None:
         entry.done = True
         self._done += 1
 
@@ -266,7 +266,7 @@ class Garbage:
         )
         if dropped.succeeded:
             self._done -= 1
-            self.waiting.dropped()
+            self.waiting.record_drop()
 
 
 async def delete_blobs(nodes: Mapping[str, NodeInterface], refs: list[BlobRef]) -> int:

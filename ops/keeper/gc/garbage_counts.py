@@ -11,13 +11,13 @@ from gateway.domain.storage import garbage_backlog
 from gateway.metadata import keys
 from gateway.metadata.limit_records import GarbageCountRecord
 from gateway.metadata.records import RecordError, decode
-from ops.keeper.published_counts import Publication, publish
+from ops.keeper.published_counts import Publication, publish_counts
 from placement.metastore.interface import KeyValue, Metastore, Range, prefix_end
 from placement.runtime.clock import Clock
 
 COUNT_SECONDS = 2.0
 """The minimum interval between counts of the garbage queue."""
-PART = 16
+PUBLISH_DIVISOR = 16
 """The count is published again after `ENTRIES_SLOWED / PART` entries were queued or collected."""
 
 
@@ -28,15 +28,15 @@ class GarbageCounts:
         self._metastore = metastore
         self._clock = clock
         self._counted_at = float("-inf")
-        self._told_revision = 0
+        self._published_revision = 0
         self._total_before = 0
         self._dropped = 0
 
-    def dropped(self) -> None:
+    def record_drop(self) -> None:
         """Record that an entry was removed from the queue."""
         self._dropped += 1
 
-    async def tell(self, collected: int) -> None:
+    async def update(self, collected: int) -> None:
         """Count the queue, and publish the backlog if it has changed enough.
 
         `collected` is the number of entries whose shards are already deleted.
@@ -46,25 +46,27 @@ class GarbageCounts:
             return
         self._counted_at = now
         queue = Range(keys.GARBAGE, prefix_end(keys.GARBAGE), count_only=True)
-        found, told = await self._metastore.read([queue, Range(keys.GARBAGE_WAITING)])
-        before = told.kvs[0] if told.kvs else None
-        published = _waiting(before)
-        if published.revision != self._told_revision:
+        found, stored = await self._metastore.read([queue, Range(keys.GARBAGE_WAITING)])
+        before = stored.kvs[0] if stored.kvs else None
+        published = _decode_backlog(before)
+        if published.revision != self._published_revision:
             # Another keeper has published since, so the local counters are out of date.
-            self._told_revision, self._total_before, self._dropped = published.revision, 0, 0
+            self._published_revision, self._total_before, self._dropped = published.revision, 0, 0
         waiting = GarbageCountRecord(
             entries=max(found.count - collected, 0), revision=found.revision
         )
-        part = max(garbage_backlog.ENTRIES_BEFORE_SLOWDOWN // PART, 1)
+        part = max(garbage_backlog.ENTRIES_BEFORE_SLOWDOWN // PUBLISH_DIVISOR, 1)
         queued = found.count + self._dropped - self._total_before
         if abs(waiting.entries - published.entries) < part and queued < part:
             return
-        if await publish(self._metastore, [Publication(keys.GARBAGE_WAITING, before, waiting)]):
-            self._told_revision = waiting.revision
+        if await publish_counts(
+            self._metastore, [Publication(keys.GARBAGE_WAITING, before, waiting)]
+        ):
+            self._published_revision = waiting.revision
             self._total_before, self._dropped = found.count, 0
 
 
-def _waiting(before: KeyValue | None) -> GarbageCountRecord:
+def _decode_backlog(before: KeyValue | None) -> GarbageCountRecord:
     if before is not None:
         with contextlib.suppress(RecordError):  # written by a later release
             return decode(GarbageCountRecord, before.value)

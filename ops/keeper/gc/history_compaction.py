@@ -15,7 +15,7 @@ from placement.runtime.clock import Clock
 KEPT_SECONDS = 300.0
 
 
-class History:
+class HistoryCompaction:
     """The background job that compacts old metadata revisions. It samples the revision over
     time.
     """

@@ -34,7 +34,7 @@ PAGE_ENTRIES = 1000
 log = logging.getLogger("ostraka.keeper.sweep")
 
 
-class SetAsideRecord(Record, frozen=True, kw_only=True):
+class QuarantineRecord(Record, frozen=True, kw_only=True):
     """The time at which an orphan was quarantined, on the ledger's clock."""
 
     at_seconds: float
@@ -56,15 +56,15 @@ class SweepState(Record, frozen=True, kw_only=True):
 
 
 @dataclass(slots=True)
-class Ledger:
-    """The orphan ledger as one sweep pass read it. `set_aside` maps blobs to their quarantine
+class OrphanLedger:
+    """The orphan ledger as one sweep pass read it. `quarantined` maps blobs to their quarantine
     time.
     """
 
     state: SweepState
     revision: int
     retention_seconds: float
-    set_aside: dict[BlobId, float]
+    quarantined: dict[BlobId, float]
 
 
 def retention_hours(settings: StoreSettings) -> float:
@@ -73,7 +73,7 @@ def retention_hours(settings: StoreSettings) -> float:
     return orphan_rules.RETENTION_HOURS if hours is None else hours
 
 
-async def read_state(metastore: Metastore) -> tuple[SweepState, int]:
+async def read_sweep_state(metastore: Metastore) -> tuple[SweepState, int]:
     """Return the sweep's state and its revision. A damaged state is replaced by the initial one."""
     (found,) = await metastore.get_many([keys.SWEEP])
     if found is None:
@@ -85,7 +85,7 @@ async def read_state(metastore: Metastore) -> tuple[SweepState, int]:
         return SweepState(), found.mod_revision
 
 
-async def write_state(metastore: Metastore, state: SweepState, revision: int) -> int | None:
+async def write_sweep_state(metastore: Metastore, state: SweepState, revision: int) -> int | None:
     """Replace the state read at `revision`. Return the new revision, or None if it has changed."""
     result = await metastore.txn(
         Txn((unchanged(keys.SWEEP, revision),), (Put(keys.SWEEP, encode(state)),))
@@ -93,28 +93,28 @@ async def write_state(metastore: Metastore, state: SweepState, revision: int) ->
     return result.revision if result.succeeded else None
 
 
-async def read_ledger(metastore: Metastore) -> Ledger:
+async def read_ledger(metastore: Metastore) -> OrphanLedger:
     """Read the sweep's state, the retention time and all ledger entries. Invalid entries are
     deleted.
     """
-    state, revision = await read_state(metastore)
+    state, revision = await read_sweep_state(metastore)
     (found,) = await metastore.get_many([keys.STORE_SETTINGS])
     settings = StoreSettings() if found is None else decode(StoreSettings, found.value)
-    set_aside: dict[BlobId, float] = {}
+    quarantined: dict[BlobId, float] = {}
     invalid: list[BlobId] = []
     async for kv in all_under(metastore, keys.QUARANTINE, page_keys=PAGE_ENTRIES):
-        blob, at_seconds = BlobId(kv.key.removeprefix(keys.QUARANTINE)), _set_aside_at(kv)
+        blob, at_seconds = BlobId(kv.key.removeprefix(keys.QUARANTINE)), _quarantined_at(kv)
         if at_seconds is None or at_seconds > state.clock_seconds:
             invalid.append(blob)
         else:
-            set_aside[blob] = at_seconds
+            quarantined[blob] = at_seconds
     await remove_entries(metastore, invalid)
-    return Ledger(state, revision, retention_hours(settings) * 3600, set_aside)
+    return OrphanLedger(state, revision, retention_hours(settings) * 3600, quarantined)
 
 
 async def add_entries(metastore: Metastore, blobs: Iterable[BlobId], at_seconds: float) -> None:
     """Record in the ledger that the blobs were quarantined at `at_seconds`."""
-    value = encode(SetAsideRecord(at_seconds=at_seconds))
+    value = encode(QuarantineRecord(at_seconds=at_seconds))
     await _apply(metastore, [Put(keys.QUARANTINE + blob, value) for blob in blobs])
 
 
@@ -128,10 +128,12 @@ async def resume_sweep(metastore: Metastore) -> None:
     halted.
     """
     while True:
-        state, revision = await read_state(metastore)
+        state, revision = await read_sweep_state(metastore)
         if not state.halted_orphans:
             raise OperationFailed("the sweep is not halted, so there is nothing to resume")
-        if await write_state(metastore, msgspec.structs.replace(state, resumed=True), revision):
+        if await write_sweep_state(
+            metastore, msgspec.structs.replace(state, resumed=True), revision
+        ):
             return
 
 
@@ -140,9 +142,9 @@ def accept_orphans() -> Put:
     return Put(keys.SWEEP, encode(SweepState(resumed=True)))
 
 
-def _set_aside_at(entry: KeyValue) -> float | None:
+def _quarantined_at(entry: KeyValue) -> float | None:
     try:
-        return decode(SetAsideRecord, entry.value).at_seconds
+        return decode(QuarantineRecord, entry.value).at_seconds
     except RecordError:
         return None
 

@@ -5,8 +5,13 @@ from collections.abc import Mapping
 
 from ops.keeper.blob_usage import ref_of
 from ops.keeper.repair.blob_envelopes import BlobEnvelopes
-from ops.keeper.repair.repair import View, destination_of
-from ops.keeper.repair.shard_rebuild import Destination, NotRebuilt, Source, rebuild_shard
+from ops.keeper.repair.placement_view import PlacementView, choose_destination
+from ops.keeper.repair.shard_rebuild import (
+    ShardDestination,
+    ShardRebuildError,
+    ShardSource,
+    rebuild_shard,
+)
 from placement.cluster_map import DriveState
 from placement.ids import DriveId
 from storage_node.formats.shard import encode_envelope
@@ -15,14 +20,14 @@ from storage_node.interface import NodeInterface
 log = logging.getLogger("ostraka.keeper.sweep")
 
 
-def leaving_drives(view: View) -> frozenset[DriveId]:
+def leaving_drives(view: PlacementView) -> frozenset[DriveId]:
     """Return the drives that are draining or out."""
     drives = view.placement.map.drives
     return frozenset(drive.drive_id for drive in drives if drive.state is not DriveState.UP)
 
 
 async def move_off_leaving_drives(
-    orphan: BlobEnvelopes, view: View, nodes: Mapping[str, NodeInterface]
+    orphan: BlobEnvelopes, view: PlacementView, nodes: Mapping[str, NodeInterface]
 ) -> None:
     """Copy an orphan's shards from leaving drives to other drives, then delete the originals.
 
@@ -31,20 +36,20 @@ async def move_off_leaving_drives(
     """
     leaving = leaving_drives(view)
     ref = ref_of(orphan.shards[0].envelope)
-    sources = {s.shard.index: Source(s.node, s.drive, s.shard.index) for s in orphan.shards}
+    sources = {s.shard.index: ShardSource(s.node, s.drive, s.shard.index) for s in orphan.shards}
     staying = {held.shard.index for held in orphan.shards if held.drive not in leaving}
     taken = {held.drive for held in orphan.shards}
     departing = [held for held in orphan.shards if held.drive in leaving]
     for held in departing:
         index = held.shard.index
-        drive = destination_of(view, ref, index, taken | leaving)
+        drive = choose_destination(view, ref, index, taken | leaving)
         node = None if drive is None else nodes.get(drive.node)
         if index in staying or drive is None or node is None:
             continue
-        destination = Destination(node, drive.drive_id, index, encode_envelope(held.envelope))
+        destination = ShardDestination(node, drive.drive_id, index, encode_envelope(held.envelope))
         try:
             await rebuild_shard(ref, sources, destination)
-        except NotRebuilt as error:
+        except ShardRebuildError as error:
             log.info("shard %d of orphan %s was not moved: %s", index, ref.blob.hex(), error)
             continue
         staying.add(index)

@@ -15,11 +15,11 @@ from gateway.metadata.records import ObjectRecord, RecordError, decode
 from gateway.metadata.snapshots import SnapshotPart
 from gateway.metadata.transactions.blob_groups import blobs_of, claim, confirm_claims
 from gateway.objects.interface import Objects
-from ops.keeper.blob_usage import Usage, claim_part, ref_of, usage_of
+from ops.keeper.blob_usage import BlobUsage, claim_snapshot_part, ref_of, usage_of
 from ops.keeper.gc.garbage import delete_blobs
 from ops.keeper.part_tables import PartTables
-from ops.keeper.repair.blob_envelopes import BlobEnvelopes, correct, envelopes_of
-from ops.keeper.repair.shard_rebuild import NotRebuilt
+from ops.keeper.repair.blob_envelopes import BlobEnvelopes, correct_envelopes, read_blob_envelopes
+from ops.keeper.repair.shard_rebuild import ShardRebuildError
 from placement.ids import BlobId
 from placement.metastore.interface import KeyValue, Metastore
 from placement.runtime.clock import Clock
@@ -43,7 +43,7 @@ class NoOrphan(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Suspect:
+class SuspectShard:
     """A shard whose blob may be an orphan. `envelope` is None if it describes another shard."""
 
     info: ShardInfo
@@ -72,11 +72,11 @@ class OrphanSearch:
         self.disputed: list[str] = []
         """Blobs whose shards name different owners, with no majority."""
 
-    async def suspects(self, node: NodeInterface, page: Iterable[ShardInfo]) -> list[Suspect]:
+    async def suspects(self, node: NodeInterface, page: Iterable[ShardInfo]) -> list[SuspectShard]:
         """Return the shards that their owner's record does not refer to, and report damaged
         shards.
         """
-        mislabeled: list[Suspect] = []
+        mislabeled: list[SuspectShard] = []
         candidates: dict[ShardEnvelope, ShardInfo] = {}
         for info in page:
             try:
@@ -88,32 +88,35 @@ class OrphanSearch:
             if (envelope.blob, envelope.index) == (info.shard.blob, info.shard.index):
                 candidates[envelope] = info
             else:
-                mislabeled.append(Suspect(info, None))
-        unclear = await self._unclear(list(candidates))
-        return [*mislabeled, *(Suspect(candidates[envelope], envelope) for envelope in unclear)]
+                mislabeled.append(SuspectShard(info, None))
+        unclear = await self._filter_candidates(list(candidates))
+        return [
+            *mislabeled,
+            *(SuspectShard(candidates[envelope], envelope) for envelope in unclear),
+        ]
 
     async def examine(self, blob: BlobId, min_age_seconds: float) -> BlobEnvelopes | NoOrphan:
         """Return the shards of a blob if all of them show that it is an orphan.
 
         Shards that name another owner than the rest are corrected.
         """
-        found = await envelopes_of(self._nodes, blob)
+        found = await read_blob_envelopes(self._nodes, blob)
         if not found.shards:
             return NoOrphan.UNDECIDED if found.unread else NoOrphan.SETTLED
         usages = [await self.usage(group[0].envelope) for group in found.by_owner]
-        if Usage.QUEUED in usages:
+        if BlobUsage.QUEUED in usages:
             return NoOrphan.SETTLED
         if len(usages) > 1:
             await self._correct(found, usages)
             return NoOrphan.UNDECIDED
-        if Usage.USED in usages:
+        if BlobUsage.USED in usages:
             return NoOrphan.SETTLED
         if found.unread or found.age_seconds < min_age_seconds:
             return NoOrphan.UNDECIDED
         # Envelopes may name different records of the same owner, of which one may be in use.
         each = {held.envelope.record: held.envelope for held in found.shards}
         for envelope in each.values():
-            if await self.usage(envelope) is not Usage.ORPHAN:
+            if await self.usage(envelope) is not BlobUsage.ORPHAN:
                 return NoOrphan.SETTLED
         return found
 
@@ -127,7 +130,7 @@ class OrphanSearch:
 
     async def _claim(self, envelope: ShardEnvelope) -> bool:
         if envelope.owner_key.startswith(keys.SNAPSHOT_PARTS):
-            return await claim_part(self._metastore, envelope)
+            return await claim_snapshot_part(self._metastore, envelope)
         if envelope.owner_key.startswith(keys.UPLOADS):
             claimed = await uploads.claim_blob(
                 self._metastore,
@@ -150,12 +153,14 @@ class OrphanSearch:
             self._claimed.add(envelope.group)
         return True
 
-    async def _correct(self, found: BlobEnvelopes, usages: Sequence[Usage]) -> None:
+    async def _correct(self, found: BlobEnvelopes, usages: Sequence[BlobUsage]) -> None:
         """Rewrite the shards that disagree with the majority, preferring owners that use the
         blob.
         """
         groups = found.by_owner
-        used = [group for group, usage in zip(groups, usages, strict=True) if usage is Usage.USED]
+        used = [
+            group for group, usage in zip(groups, usages, strict=True) if usage is BlobUsage.USED
+        ]
         first, *others = used or groups
         blob = first[0].shard.blob.hex()
         if len(first) <= sum(map(len, others)):
@@ -167,11 +172,11 @@ class OrphanSearch:
             self.disputed.append(blob)
             return
         try:
-            self.corrected += await correct(first[0].envelope, found.shards)
-        except NotRebuilt as error:
+            self.corrected += await correct_envelopes(first[0].envelope, found.shards)
+        except ShardRebuildError as error:
             log.info("shards of %s were not corrected: %s", blob, error)
 
-    async def _unclear(self, envelopes: list[ShardEnvelope]) -> list[ShardEnvelope]:
+    async def _filter_candidates(self, envelopes: list[ShardEnvelope]) -> list[ShardEnvelope]:
         """Return the envelopes that are neither clearly in use nor queued as garbage.
 
         Batched reads of the owner records rule out most envelopes.
@@ -179,13 +184,13 @@ class OrphanSearch:
         unclear: list[ShardEnvelope] = []
         for start in range(0, len(envelopes), KEYS_PER_READ):
             some = envelopes[start : start + KEYS_PER_READ]
-            found = await self._metastore.get_many([_place_of_owner(each) for each in some])
+            found = await self._metastore.get_many([_likely_owner_key(each) for each in some])
             for envelope, kv in zip(some, found, strict=True):
-                if kv is None or not await self._is_named(kv, envelope):
+                if kv is None or not await self._refers_to_blob(kv, envelope):
                     unclear.append(envelope)
-        return await self._unqueued(unclear)
+        return await self._filter_unqueued(unclear)
 
-    async def _is_named(self, owner: KeyValue, envelope: ShardEnvelope) -> bool:
+    async def _refers_to_blob(self, owner: KeyValue, envelope: ShardEnvelope) -> bool:
         """Return whether the owner's record directly refers to the envelope's blob and group."""
         blob = envelope.blob
         try:
@@ -202,10 +207,10 @@ class OrphanSearch:
         if table is None:
             return any(ref.blob == blob for ref in blobs_of(record))
         return table.blob == blob or (
-            self._tables is not None and await self._tables.names(table, blob)
+            self._tables is not None and await self._tables.lists_blob(table, blob)
         )
 
-    async def _unqueued(self, envelopes: list[ShardEnvelope]) -> list[ShardEnvelope]:
+    async def _filter_unqueued(self, envelopes: list[ShardEnvelope]) -> list[ShardEnvelope]:
         """Return the envelopes whose blob and group are not in the garbage queue.
 
         The garbage collector deletes queued blobs. Claims made by this pass do not count as queued.
@@ -214,28 +219,28 @@ class OrphanSearch:
             e: {keys.garbage(name) for name in (e.blob, e.group) if name not in self._claimed}
             for e in envelopes
         }
-        asked = sorted(set().union(*queues.values()))
+        queue_keys = sorted(set().union(*queues.values()))
         queued: set[bytes] = set()
-        for start in range(0, len(asked), KEYS_PER_READ):
-            some = asked[start : start + KEYS_PER_READ]
+        for start in range(0, len(queue_keys), KEYS_PER_READ):
+            some = queue_keys[start : start + KEYS_PER_READ]
             found = await self._metastore.get_many(some)
             queued.update(kv.key for kv in found if kv is not None)
         return [envelope for envelope in envelopes if queues[envelope].isdisjoint(queued)]
 
-    async def usage(self, envelope: ShardEnvelope) -> Usage:
+    async def usage(self, envelope: ShardEnvelope) -> BlobUsage:
         """Look up whether the owner named in the envelope uses the blob."""
         if envelope.group in self._claimed:
-            return Usage.ORPHAN
+            return BlobUsage.ORPHAN
         return await usage_of(
             self._metastore, envelope, now_ms=self._clock.now_ms(), table_names=self._table_names
         )
 
     @property
     def _table_names(self) -> uploads.PartTableCheck | None:
-        return None if self._tables is None else self._tables.names
+        return None if self._tables is None else self._tables.lists_blob
 
 
-def _place_of_owner(envelope: ShardEnvelope) -> bytes:
+def _likely_owner_key(envelope: ShardEnvelope) -> bytes:
     """Return the key of the record most likely to refer to the blob. For a part, that is the final
     object.
     """

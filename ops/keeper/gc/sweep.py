@@ -13,22 +13,22 @@ from dataclasses import dataclass, field
 import msgspec
 
 from gateway.objects.interface import Objects
-from ops.keeper.blob_usage import Usage, ref_of
+from ops.keeper.blob_usage import BlobUsage, ref_of
 from ops.keeper.gc import orphan_rules
 from ops.keeper.gc.orphan_ledger import (
-    Ledger,
+    OrphanLedger,
     SweepState,
     add_entries,
     read_ledger,
-    read_state,
+    read_sweep_state,
     remove_entries,
-    write_state,
+    write_sweep_state,
 )
 from ops.keeper.gc.orphan_moves import leaving_drives, move_off_leaving_drives
 from ops.keeper.gc.orphan_rules import OrphanCount, is_low_on_space, is_unreadable_remnant
-from ops.keeper.gc.orphan_search import NoOrphan, OrphanSearch, Suspect
+from ops.keeper.gc.orphan_search import NoOrphan, OrphanSearch, SuspectShard
 from ops.keeper.repair.blob_envelopes import BlobEnvelopes
-from ops.keeper.repair.repair import View
+from ops.keeper.repair.placement_view import PlacementView
 from placement.cluster_map import DriveState
 from placement.ids import BlobId, DriveId
 from placement.metastore.interface import Metastore
@@ -61,7 +61,7 @@ class SweepProgress:
     removed: int = 0
     """Shards deleted, in all passes."""
     passes: int = 0
-    looked_at: int = 0
+    scanned: int = 0
     """Shards scanned, in all passes."""
     corrected: int = 0
     """Shards that named another owner than the rest of their blob, and were rewritten."""
@@ -82,7 +82,7 @@ class SweepProgress:
 class _Scan:
     """The state of one sweep pass. Its size is bounded by the size of the ledger."""
 
-    ledger: Ledger
+    ledger: OrphanLedger
     search: OrphanSearch
     count: OrphanCount
     orphans: dict[BlobId, int] = field(default_factory=dict)
@@ -110,7 +110,7 @@ class Sweep:
         self,
         metastore: Metastore,
         nodes: Mapping[str, NodeInterface],
-        view: Callable[[], View],
+        view: Callable[[], PlacementView],
         clock: Clock,
         objects: Objects | None = None,
     ) -> None:
@@ -137,7 +137,7 @@ class Sweep:
         if waited >= self.every_seconds:
             return True
         if self.progress.halted_orphans:
-            state, _ = await read_state(self._metastore)
+            state, _ = await read_sweep_state(self._metastore)
             return state.resumed
         if not self._drives_with_orphans or waited < EARLY_PASS_GAP_SECONDS:
             return False
@@ -153,7 +153,7 @@ class Sweep:
             OrphanSearch(self._metastore, self._nodes, self._clock, self._objects),
             OrphanCount(len(self._view().placement.map.drives), ledger.state.previous_pass_ms),
         )
-        scanned_before = self.progress.looked_at
+        scanned_before = self.progress.scanned
         self.progress.left = self._shards_per_pass
         for node, report in await self._drives():
             await self._scan_drive(scan, node, report)
@@ -161,7 +161,7 @@ class Sweep:
             await self._halt(scan)
         else:
             await self._finish(scan, began, began_ms)
-            self._shards_per_pass = self.progress.looked_at - scanned_before
+            self._shards_per_pass = self.progress.scanned - scanned_before
         self.progress.corrected += scan.search.corrected
         self.progress.disputed = tuple(scan.search.disputed[:NAMED_MAX])
         self.progress.passes += 1
@@ -182,7 +182,7 @@ class Sweep:
         while not scan.must_halt and (page := await node.list(report.drive, after, PAGE_SHARDS)):
             for suspect in await scan.search.suspects(node, page):
                 blob = suspect.info.shard.blob
-                if not await self._note(scan, suspect):
+                if not await self._classify(scan, suspect):
                     continue
                 scan.orphans[blob] = scan.orphans.get(blob, 0) + suspect.info.length
                 scan.drives.add(report.drive)
@@ -190,18 +190,18 @@ class Sweep:
                     scan.on_low_drives.add(blob)
                 if is_leaving:
                     scan.on_leaving_drives.add(blob)
-            self.progress.looked_at += len(page)
+            self.progress.scanned += len(page)
             if self.progress.left is not None:
                 self.progress.left = max(self.progress.left - len(page), 0)
             after = page[-1].shard
 
-    async def _note(self, scan: _Scan, suspect: Suspect) -> bool:
+    async def _classify(self, scan: _Scan, suspect: SuspectShard) -> bool:
         """Classify a suspect shard. Return whether its blob belongs in the ledger."""
         blob, envelope = suspect.info.shard.blob, suspect.envelope
         if blob in scan.orphans or blob in scan.undecided:
             return blob in scan.orphans
-        if envelope is not None and blob in scan.ledger.set_aside:
-            return await scan.search.usage(envelope) is Usage.ORPHAN
+        if envelope is not None and blob in scan.ledger.quarantined:
+            return await scan.search.usage(envelope) is BlobUsage.ORPHAN
         unseen = self._unseen_drives()
         orphan = await self._examine(scan, blob)
         if orphan is None:
@@ -212,7 +212,7 @@ class Sweep:
             return False
         if not scan.ledger.state.resumed:
             scan.count.add(envelope, shards)
-        if len(scan.ledger.set_aside) + len(scan.new) >= orphan_rules.SET_ASIDE_MAX:
+        if len(scan.ledger.quarantined) + len(scan.new) >= orphan_rules.SET_ASIDE_MAX:
             scan.overflow += 1
             return False
         scan.new.add(blob)
@@ -246,7 +246,7 @@ class Sweep:
         self.progress.halted_orphans = self.progress.orphans = scan.count.total
         self._last_save = None
         if state != scan.ledger.state:
-            await write_state(self._metastore, state, scan.ledger.revision)
+            await write_sweep_state(self._metastore, state, scan.ledger.revision)
 
     async def _finish(self, scan: _Scan, began: float, began_ms: int) -> None:
         """Update the ledger, delete the orphans that are due, and move the rest off leaving
@@ -256,11 +256,13 @@ class Sweep:
         if not await self._advance_clock(scan, began, began_ms):
             return
         now = ledger.state.clock_seconds
-        await remove_entries(self._metastore, sorted(ledger.set_aside.keys() - scan.orphans.keys()))
+        await remove_entries(
+            self._metastore, sorted(ledger.quarantined.keys() - scan.orphans.keys())
+        )
         expired = {
             blob
             for blob in scan.orphans
-            if now - ledger.set_aside.get(blob, now) >= ledger.retention_seconds
+            if now - ledger.quarantined.get(blob, now) >= ledger.retention_seconds
         }
         deleted = await self._delete(scan, expired)
         early = await self._delete(scan, scan.on_low_drives - expired)
@@ -300,7 +302,7 @@ class Sweep:
         )
         return await self._save(ledger, state)
 
-    async def _record_early_deletions(self, ledger: Ledger, blobs: int) -> None:
+    async def _record_early_deletions(self, ledger: OrphanLedger, blobs: int) -> None:
         log.warning("%d orphans were deleted early because a drive is low on space", blobs)
         state = msgspec.structs.replace(
             ledger.state,
@@ -309,9 +311,9 @@ class Sweep:
         )
         await self._save(ledger, state)
 
-    async def _save(self, ledger: Ledger, state: SweepState) -> bool:
+    async def _save(self, ledger: OrphanLedger, state: SweepState) -> bool:
         saved_at = self._clock.monotonic()
-        revision = await write_state(self._metastore, state, ledger.revision)
+        revision = await write_sweep_state(self._metastore, state, ledger.revision)
         if revision is None:
             return False
         ledger.state, ledger.revision = state, revision

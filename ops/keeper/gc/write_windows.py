@@ -22,7 +22,7 @@ A commit whose window has closed is rejected, and its blob is stored again.
 """
 
 
-class Windows:
+class WriteWindowManager:
     """The open write windows, as last read. They advance only while garbage is waiting for that."""
 
     def __init__(self, metastore: Metastore, clock: Clock) -> None:
@@ -47,13 +47,15 @@ class Windows:
         if self._clock.monotonic() - self._seen_at < WINDOW_SECONDS:
             return
         number = 1
-        relied: tuple[Compare, ...] = (absent(keys.WINDOWED),)
+        preconditions: tuple[Compare, ...] = (absent(keys.WINDOWED),)
         if self._open:
             newest = self._open[-1]
             number = keys.window_number(newest.key) + 1
-            relied = (unchanged(newest.key, newest.mod_revision),)
+            preconditions = (unchanged(newest.key, newest.mod_revision),)
         closing = tuple(DeleteRange(kv.key) for kv in self._open[:-1])
         opening = [Put(keys.window(number), b"\x01")]
         if number == 1:
             opening.append(Put(keys.WINDOWED, b"\x01"))
-        await self._metastore.txn(Txn((*relied, absent(keys.window(number))), (*opening, *closing)))
+        await self._metastore.txn(
+            Txn((*preconditions, absent(keys.window(number))), (*opening, *closing))
+        )

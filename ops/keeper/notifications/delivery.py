@@ -25,8 +25,8 @@ from gateway.metadata.objects.event_queue import EventRecord
 from gateway.metadata.records import RecordError, decode
 from gateway.metadata.settings.destinations import DestinationRecord
 from gateway.metadata.store import Metadata
-from ops.keeper.notifications.brokers.interface import Target
-from ops.keeper.notifications.event_messages import message_of
+from ops.keeper.notifications.brokers.interface import EventTarget
+from ops.keeper.notifications.event_messages import encode_event_message
 from ops.keeper.target_workers import PAUSE_SECONDS, TargetWorkers
 from placement.membership.records import CLUSTER, ClusterRecord
 from placement.membership.records import decode as decode_membership
@@ -43,9 +43,9 @@ from placement.runtime.clock import Clock
 
 ROUND_EVENTS: Final = 100
 """The number of a destination's events that are read or deleted in one request."""
-UNDER_WAY: Final = 4
+WEBHOOK_CONCURRENCY: Final = 4
 """The number of concurrent messages to one webhook."""
-UNDER_WAY_TO_BROKER: Final = 32
+BROKER_CONCURRENCY: Final = 32
 """The number of concurrent messages to one broker. They share a connection."""
 AGE_SECONDS_MAX: Final = 24 * 3600
 WAITING_MAX: Final = 100_000
@@ -59,13 +59,13 @@ incarnation.
 
 log = logging.getLogger("ostraka.keeper.notifications")
 
-Send = Callable[[Target, str, bytes], Awaitable[None]]
+SendEvent = Callable[[EventTarget, str, bytes], Awaitable[None]]
 """Sends a message to a target, given the name of the object that it concerns. Raises
 DeliveryFailed.
 """
 
 
-class _Waiting(NamedTuple):
+class _QueuedEvent(NamedTuple):
     """A queued event with its metadata key and revision."""
 
     stored: KeyValue
@@ -77,7 +77,7 @@ class _Waiting(NamedTuple):
 
 
 @dataclass(slots=True)
-class Delivery:
+class DeliveryCounts:
     """Delivery counters for one destination since the process started. `dropped` events were
     discarded.
     """
@@ -88,20 +88,20 @@ class Delivery:
     dropped: int = 0
 
 
-class Notifications:
+class EventDelivery:
     """The background job that delivers queued events, in one round at a time per destination."""
 
-    def __init__(self, metadata: Metadata, clock: Clock, send: Send) -> None:
+    def __init__(self, metadata: Metadata, clock: Clock, send: SendEvent) -> None:
         self._metadata = metadata
         self._clock = clock
         self._send = send
         self._rounds = TargetWorkers(clock)
-        self._refused: dict[str, dict[str, float]] = {}
+        self._rejected: dict[str, dict[str, float]] = {}
         """For each destination, the objects with a rejected event and the time of the last
         attempt.
         """
-        self._life = 0
-        self.deliveries: dict[str, Delivery] = {}
+        self._incarnation = 0
+        self.deliveries: dict[str, DeliveryCounts] = {}
 
     @property
     def delivered(self) -> int:
@@ -121,7 +121,7 @@ class Notifications:
         """Start the rounds that are due. Return whether a round is running or more events are
         ready.
         """
-        waiting = await self._destinations_waited_for()
+        waiting = await self._destinations_with_events()
         for name in self.deliveries.keys() - waiting:
             self.deliveries[name].waiting = 0
         idle = [name for name in waiting if self._rounds.may_begin(name)]
@@ -130,7 +130,7 @@ class Notifications:
             if cluster is not None:
                 # Revisions restart when the metadata is migrated or rebuilt, so sequencers include
                 # the incarnation.
-                self._life = decode_membership(ClusterRecord, cluster.value).incarnation
+                self._incarnation = decode_membership(ClusterRecord, cluster.value).incarnation
             for name in idle:
                 self._rounds.begin(name, self._round(name))
         return await self._rounds.wait()
@@ -139,43 +139,45 @@ class Notifications:
         """Cancel the running rounds. The next leader sends their events again."""
         await self._rounds.close()
 
-    async def _destinations_waited_for(self) -> list[str]:
+    async def _destinations_with_events(self) -> list[str]:
         queues = await groups_under(
             self._metadata.metastore, keys.EVENTS, keys.queue_of_event, page_keys=_PAGE_KEYS
         )
         return [queue[len(keys.EVENTS) : -1].decode() for queue in queues]
 
     async def _round(self, name: str) -> bool:
-        delivery = self.deliveries.setdefault(name, Delivery())
+        delivery = self.deliveries.setdefault(name, DeliveryCounts())
         events = keys.events_of(name)
         try:
             destination = await self._metadata.destinations.read(name)
         # the events are delivered once an operator replaces the destination
         except RecordError as error:
             await self._drop_excess(name, delivery)
-            return self._failed(name, delivery, str(error), progressed=False)
+            return self._record_failure(name, delivery, str(error), progressed=False)
         if destination is None:  # deleted, although bucket rules may still name it
             delivery.dropped += await self._delete(events, prefix_end(events))
-            self._refused.pop(name, None)
+            self._rejected.pop(name, None)
             return False
         queued, done, is_more = await self._page(name)
-        taken, refused, failure = await self._deliver(destination, queued)
+        accepted, rejected, failure = await self._deliver(destination, queued)
         # Drop old events only after an attempt: with a clock that is ahead, every event looks too
         # old.
-        hopeless = [key for key in refused if key < self._oldest_kept(name)]
-        done += taken + hopeless
+        expired = [key for key in rejected if key < self._oldest_kept(name)]
+        done += accepted + expired
         for start in range(0, len(done), ROUND_EVENTS):
             ends = tuple(DeleteRange(key) for key in done[start : start + ROUND_EVENTS])
             await self._metadata.metastore.txn(Txn((), ends))
-        delivery.delivered += len(taken)
-        await self._drop_excess(name, delivery, len(hopeless))
+        delivery.delivered += len(accepted)
+        await self._drop_excess(name, delivery, len(expired))
         if failure is None:
-            if not self._refused[name]:
-                self._rounds.went_well(name)
+            if not self._rejected[name]:
+                self._rounds.reset_backoff(name)
             return is_more
-        return self._failed(name, delivery, failure, progressed=bool(taken))
+        return self._record_failure(name, delivery, failure, progressed=bool(accepted))
 
-    def _failed(self, name: str, delivery: Delivery, why: str, *, progressed: bool) -> bool:
+    def _record_failure(
+        self, name: str, delivery: DeliveryCounts, why: str, *, progressed: bool
+    ) -> bool:
         """Count a failed round, back off, and return False because nothing more is due
         immediately.
         """
@@ -186,44 +188,44 @@ class Notifications:
             )
         return False
 
-    async def _page(self, name: str) -> tuple[list[_Waiting], list[bytes], bool]:
+    async def _page(self, name: str) -> tuple[list[_QueuedEvent], list[bytes], bool]:
         """Return the next events to send, the keys of undecodable events, and whether more are
         queued.
 
         Reading continues past pages that hold only objects with rejected events. Those objects are
         sorted last.
         """
-        refused = self._refused.setdefault(name, {})
+        rejected = self._rejected.setdefault(name, {})
         start, end = keys.events_of(name), prefix_end(keys.events_of(name))
-        found: list[_Waiting] = []
+        found: list[_QueuedEvent] = []
         damaged: list[bytes] = []
         while True:
             page = await self._metadata.metastore.range(Range(start, end, limit=ROUND_EVENTS))
-            events, unreadable = _readable(page.kvs)
+            events, unreadable = _decode_events(page.kvs)
             found += events
             damaged += unreadable
-            if not page.more or any(each.object_name not in refused for each in events):
+            if not page.more or any(each.object_name not in rejected for each in events):
                 break
             start = page.kvs[-1].key + b"\x00"
         if not page.more:  # the whole queue was read, so other objects have no events left
-            for gone in refused.keys() - {each.object_name for each in found}:
-                del refused[gone]
+            for removed in rejected.keys() - {each.object_name for each in found}:
+                del rejected[removed]
         # Order an object's events by revision, because the gateways' clocks may differ.
         found.sort(
             key=lambda each: (
-                refused.get(each.object_name, -math.inf),
+                rejected.get(each.object_name, -math.inf),
                 each.stored.create_revision,
             )
         )
-        if found and found[0].object_name not in refused:
+        if found and found[0].object_name not in rejected:
             # While other events wait, retry rejected ones rarely: their timeouts would take most of
             # the time.
             due = self._clock.monotonic() - PAUSE_SECONDS[1]
-            found = [each for each in found if refused.get(each.object_name, -math.inf) <= due]
+            found = [each for each in found if rejected.get(each.object_name, -math.inf) <= due]
         return found, damaged, page.more
 
     async def _deliver(
-        self, destination: DestinationRecord, events: list[_Waiting]
+        self, destination: DestinationRecord, events: list[_QueuedEvent]
     ) -> tuple[list[bytes], list[bytes], str | None]:
         """Send events. Return the keys of the accepted and the rejected events, and the last
         error.
@@ -232,12 +234,12 @@ class Notifications:
             authorization = self._metadata.destinations.authorization_of(destination)
         except UnsealFailed as error:
             return [], [], str(error)
-        target = Target(destination.url, authorization)
+        target = EventTarget(destination.url, authorization)
         to_broker = bool(system_of(destination.url))
-        size = UNDER_WAY_TO_BROKER if to_broker else UNDER_WAY
-        refused = self._refused[destination.name]
-        taken: list[bytes] = []
-        not_taken: list[bytes] = []
+        size = BROKER_CONCURRENCY if to_broker else WEBHOOK_CONCURRENCY
+        rejected = self._rejected[destination.name]
+        accepted: list[bytes] = []
+        not_accepted: list[bytes] = []
         failure: str | None = None
         held: set[str] = set()
         for start in range(0, len(events), size):
@@ -246,51 +248,51 @@ class Notifications:
             outcomes = await asyncio.gather(
                 *(self._send_in_order(target, each, stops=to_broker) for each in by_object.values())
             )
-            for name, (sent, unsent, refusal) in zip(by_object, outcomes, strict=True):
-                taken += [each.stored.key for each in sent]
-                not_taken += [each.stored.key for each in unsent]
-                if refusal is None:
-                    refused.pop(name, None)
+            for name, (sent, unsent, error_message) in zip(by_object, outcomes, strict=True):
+                accepted += [each.stored.key for each in sent]
+                not_accepted += [each.stored.key for each in unsent]
+                if error_message is None:
+                    rejected.pop(name, None)
                 else:
-                    failure, refused[name] = refusal, self._clock.monotonic()
+                    failure, rejected[name] = error_message, self._clock.monotonic()
             if group and not any(sent for sent, _, _ in outcomes):
                 break
             if to_broker:
-                reached = set(taken)
+                reached = set(accepted)
                 held |= {each.object_name for each in group if each.stored.key not in reached}
-        return taken, not_taken, failure
+        return accepted, not_accepted, failure
 
     async def _send_in_order(
-        self, target: Target, events: list[_Waiting], *, stops: bool
-    ) -> tuple[list[_Waiting], list[_Waiting], str | None]:
+        self, target: EventTarget, events: list[_QueuedEvent], *, stops: bool
+    ) -> tuple[list[_QueuedEvent], list[_QueuedEvent], str | None]:
         """Send one object's events in order. Return the accepted and the rejected events, and the
         last error.
 
         With `stops`, stop at the first failure.
         """
-        taken: list[_Waiting] = []
-        refused: list[_Waiting] = []
+        accepted: list[_QueuedEvent] = []
+        rejected: list[_QueuedEvent] = []
         failure: str | None = None
         for each in events:
-            order = (self._life << _REVISION_BITS) + each.stored.create_revision
-            message = message_of(each.event, order)
+            order = (self._incarnation << _REVISION_BITS) + each.stored.create_revision
+            message = encode_event_message(each.event, order)
             try:
                 await self._send(target, each.object_name, message)
             except DeliveryFailed as error:
                 failure = str(error)
-                refused.append(each)
+                rejected.append(each)
                 if stops:
                     break
             else:
-                taken.append(each)
-        return taken, refused, failure
+                accepted.append(each)
+        return accepted, rejected, failure
 
     def _oldest_kept(self, name: str) -> bytes:
         """Return the queue key before which events are older than `AGE_SECONDS_MAX`."""
         oldest_ms = self._clock.now_ms() - AGE_SECONDS_MAX * 1000
         return keys.events_of(name) + max(oldest_ms, 0).to_bytes(8, "big")
 
-    async def _drop_excess(self, name: str, delivery: Delivery, dropped: int = 0) -> None:
+    async def _drop_excess(self, name: str, delivery: DeliveryCounts, dropped: int = 0) -> None:
         """Drop the oldest events of a full queue. `dropped` is the number already dropped for their
         age.
         """
@@ -308,9 +310,9 @@ class Notifications:
             if not first.kvs:  # the destination and its queue were deleted concurrently
                 delivery.waiting = 0
                 break
-            gone = await self._delete(events, first.kvs[-1].key + b"\x00")
-            delivery.waiting -= gone
-            dropped += gone
+            removed = await self._delete(events, first.kvs[-1].key + b"\x00")
+            delivery.waiting -= removed
+            dropped += removed
         if dropped:
             log.error("%d undelivered events for destination %s were dropped", dropped, name)
         delivery.dropped += dropped
@@ -323,21 +325,21 @@ class Notifications:
         return result.deleted
 
 
-def _readable(queued: Iterable[KeyValue]) -> tuple[list[_Waiting], list[bytes]]:
+def _decode_events(queued: Iterable[KeyValue]) -> tuple[list[_QueuedEvent], list[bytes]]:
     """Decode queued events. Return them, and the keys of those that cannot be decoded."""
-    found: list[_Waiting] = []
+    found: list[_QueuedEvent] = []
     damaged: list[bytes] = []
     for kv in queued:
         try:
-            found.append(_Waiting(kv, decode(EventRecord, kv.value)))
+            found.append(_QueuedEvent(kv, decode(EventRecord, kv.value)))
         except RecordError as error:
             log.warning("an event is damaged and will not be delivered: %r: %s", kv.key, error)
             damaged.append(kv.key)
     return found, damaged
 
 
-def _by_object(events: list[_Waiting]) -> dict[str, list[_Waiting]]:
-    found: dict[str, list[_Waiting]] = {}
+def _by_object(events: list[_QueuedEvent]) -> dict[str, list[_QueuedEvent]]:
+    found: dict[str, list[_QueuedEvent]] = {}
     for each in events:
         found.setdefault(each.object_name, []).append(each)
     return found

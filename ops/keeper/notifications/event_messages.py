@@ -19,22 +19,22 @@ from gateway.metadata.objects.event_queue import (
 )
 from gateway.s3.headers import format_iso8601
 
-_OF_SETTINGS = ("ObjectTagging", "ObjectAcl")
+_ATTRIBUTE_FAMILIES = ("ObjectTagging", "ObjectAcl")
 """Event families that do not change an object's data."""
 _VERSIONS = {
     "Replication": "2.2",
-    **dict.fromkeys(("LifecycleExpiration", TRANSITION, *_OF_SETTINGS), "2.3"),
+    **dict.fromkeys(("LifecycleExpiration", TRANSITION, *_ATTRIBUTE_FAMILIES), "2.3"),
 }
 """The `eventVersion` of each event family that does not use 2.1."""
-_ETAG_OF_NOTHING = hashlib.md5(usedforsecurity=False).hexdigest()
+_EMPTY_ETAG = hashlib.md5(usedforsecurity=False).hexdigest()
 
 
-def message_of(event: EventRecord, order: int) -> bytes:
+def encode_event_message(event: EventRecord, order: int) -> bytes:
     """Return the JSON message for an event. `order` is its sequencer, which grows with each change
     of a key.
     """
     if event.event == TEST_EVENT:
-        told: dict[str, Any] = {
+        fields: dict[str, Any] = {
             "Service": "Amazon S3",
             "Event": f"s3:{TEST_EVENT}",
             "Time": format_iso8601(event.at_ms),
@@ -43,12 +43,12 @@ def message_of(event: EventRecord, order: int) -> bytes:
             "HostId": event.host_id,
         }
     else:
-        told = {
+        fields = {
             "EventName": f"s3:{event.event}",
             "Key": f"{event.bucket}/{event.key}",
             "Records": [_record(event, order)],
         }
-    return json.dumps(told, ensure_ascii=False, separators=(",", ":")).encode()
+    return json.dumps(fields, ensure_ascii=False, separators=(",", ":")).encode()
 
 
 def _record(event: EventRecord, order: int) -> dict[str, Any]:
@@ -71,11 +71,11 @@ def _record(event: EventRecord, order: int) -> dict[str, Any]:
             },
             "object": _object(event, order),
         },
-        **_data(event),
+        **_family_fields(event),
     }
 
 
-def _data(event: EventRecord) -> dict[str, Any]:
+def _family_fields(event: EventRecord) -> dict[str, Any]:
     """Return the extra fields of lifecycle transition and replication events."""
     if event.event == TRANSITION:
         moved = {"destinationStorageClass": event.storage_class or "STANDARD"}
@@ -83,28 +83,28 @@ def _data(event: EventRecord) -> dict[str, Any]:
     failed = event.replication
     if failed is None:
         return {}
-    told = {
+    fields = {
         "replicationRuleId": failed.rule_id,
         "destinationBucket": failed.destination,
         "s3Operation": "OBJECT_PUT",
         "requestTime": format_iso8601(failed.made_ms),
         "failureReason": failed.reason,
     }
-    return {"replicationEventData": told}
+    return {"replicationEventData": fields}
 
 
 def _object(event: EventRecord, order: int) -> dict[str, Any]:
     """Return the `object` field. The key is form-encoded, and as in S3 only writes report a
     size.
     """
-    told: dict[str, Any] = {"key": quote_plus(event.key, safe="/*")}
+    fields: dict[str, Any] = {"key": quote_plus(event.key, safe="/*")}
     family, _, kind = event.event.partition(":")
-    if family in _OF_SETTINGS:
-        told["eTag"] = event.etag
+    if family in _ATTRIBUTE_FAMILIES:
+        fields["eTag"] = event.etag
     elif kind == MARKER_CREATED:
-        told["eTag"] = _ETAG_OF_NOTHING
+        fields["eTag"] = _EMPTY_ETAG
     elif kind != DELETED:
-        told |= {"size": event.size_bytes, "eTag": event.etag}
+        fields |= {"size": event.size_bytes, "eTag": event.etag}
     if event.version:
-        told["versionId"] = event.version
-    return {**told, "sequencer": f"{order:016X}"}
+        fields["versionId"] = event.version
+    return {**fields, "sequencer": f"{order:016X}"}

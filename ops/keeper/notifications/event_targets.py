@@ -3,7 +3,7 @@
 from gateway.domain.broker_addresses import system_of
 from gateway.http_client.webhook import Webhook, WebhookClient
 from ops.keeper.notifications.brokers.connections import BrokerConnections
-from ops.keeper.notifications.brokers.interface import Target
+from ops.keeper.notifications.brokers.interface import EventTarget
 from placement.runtime.clock import Clock
 
 
@@ -14,7 +14,7 @@ class EventTargets:
         self._webhooks = WebhookClient()
         self._brokers = BrokerConnections(clock)
 
-    async def send(self, target: Target, key: str, message: bytes) -> None:
+    async def send(self, target: EventTarget, key: str, message: bytes) -> None:
         """Send a message and wait until it is accepted. Raises DeliveryFailed.
 
         `key` is the object's name, by which some brokers order messages.

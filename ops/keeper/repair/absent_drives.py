@@ -22,7 +22,7 @@ from placement.runtime.clock import Clock
 from storage_node.interface import LOST
 
 GRACE_SECONDS = 600.0
-SETTLED_SHARE = 0.1
+SETTLING_FRACTION = 0.1
 """The settling time, as a fraction of the grace period.
 
 A drive that was marked out must be online this long before it is used again. After a larger outage,
@@ -30,31 +30,31 @@ the last drives also get this long to return, because machines do not all start 
 """
 STEP_SECONDS_MAX = 5.0
 """The most that one observation adds to an absence, because a stalled process observed nothing."""
-_GONE = frozenset(condition.value for condition in LOST)
+_LOST_CONDITIONS = frozenset(condition.value for condition in LOST)
 
 log = logging.getLogger("ostraka.keeper.departures")
 
 
-class Absences:
+class DriveStateTimer:
     """Tracks for how long each drive has been continuously observed in a state, such as offline."""
 
     def __init__(self) -> None:
         self._seconds: dict[DriveId, float] = {}
         self._seen_at: float | None = None
 
-    def blind(self) -> None:
+    def record_gap(self) -> None:
         """Record a gap in the observations. The time until the next observation is not counted."""
         self._seen_at = None
 
-    def see(self, now: float, away: Iterable[DriveId]) -> None:
+    def observe(self, now: float, drives: Iterable[DriveId]) -> None:
         """Record that exactly these drives are in the tracked state at the monotonic time `now`."""
         step = 0.0 if self._seen_at is None else min(now - self._seen_at, STEP_SECONDS_MAX)
         self._seen_at = now
-        self._seconds = {drive: self._seconds.get(drive, -step) + step for drive in away}
+        self._seconds = {drive: self._seconds.get(drive, -step) + step for drive in drives}
 
     def longer_than(self, seconds: float) -> frozenset[DriveId]:
         """Return the drives that have been in the tracked state for at least `seconds`."""
-        return frozenset(drive for drive, away in self._seconds.items() if away >= seconds)
+        return frozenset(drive for drive, elapsed in self._seconds.items() if elapsed >= seconds)
 
     @property
     def seconds(self) -> dict[DriveId, float]:
@@ -62,7 +62,7 @@ class Absences:
         return dict(self._seconds)
 
 
-class AbsentDrives:
+class OfflineDrives:
     """The background job that marks long-offline drives out, and marks returned drives back in."""
 
     def __init__(
@@ -78,12 +78,12 @@ class AbsentDrives:
         self._view = view
         self._clock = clock
         self._grace_seconds = grace_seconds
-        self._settled_seconds = grace_seconds * SETTLED_SHARE
+        self._settled_seconds = grace_seconds * SETTLING_FRACTION
         self._held_back_at = float("-inf")
-        self._absences = Absences()
-        self._returns = Absences()
+        self._absences = DriveStateTimer()
+        self._returns = DriveStateTimer()
         self._failed: frozenset[DriveId] = frozenset()
-        self._said = ""
+        self._blocker = ""
         self.put_out = 0
         self.taken_back = 0
 
@@ -101,80 +101,84 @@ class AbsentDrives:
             "away": {d.hex(): round(s, 1) for d, s in self._absences.seconds.items()},
             "put_out": self.put_out,
             "taken_back": self.taken_back,
-            "held_back": self._said,
+            "held_back": self._blocker,
         }
 
     async def work(self, *, decides: bool) -> None:
         """Observe the drives once and, if `decides` is set, update the cluster map."""
         try:
-            now, _ = await self._maps.current()
+            cluster_map, _ = await self._maps.current()
             found = await self._metastore.range(Range(DRIVES, prefix_end(DRIVES)))
         except MetastoreUnavailable:
-            self._absences.blind()
-            self._returns.blind()
+            self._absences.record_gap()
+            self._returns.record_gap()
             raise
-        if now is None:
+        if cluster_map is None:
             return
-        there: set[DriveId] = set()
+        online: set[DriveId] = set()
         failed: set[DriveId] = set()
         for kv in found.kvs:
             record = decode(DriveRecord, kv.value)
-            (failed if record.condition in _GONE else there).add(DriveId(record.drive))
+            (failed if record.condition in _LOST_CONDITIONS else online).add(DriveId(record.drive))
         self._failed = frozenset(failed)
         seen_at = self._clock.monotonic()
-        self._absences.see(seen_at, _away(now, there))
-        self._returns.see(seen_at, _back(now, there))
+        self._absences.observe(seen_at, _offline_drives(cluster_map, online))
+        self._returns.observe(seen_at, _returned_drives(cluster_map, online))
         if not decides:
             return
         if back := self._returns.longer_than(self._settled_seconds):
-            await self._take_back(now, back)
+            await self._mark_in(cluster_map, back)
         if lost := self._absences.longer_than(self._grace_seconds):
-            await self._put_out(now, lost)
+            await self._mark_out(cluster_map, lost)
 
-    async def _take_back(self, now: ClusterMap, back: frozenset[DriveId]) -> None:
-        new = await self._change(now, lambda: return_to_service(now, back))
+    async def _mark_in(self, cluster_map: ClusterMap, back: frozenset[DriveId]) -> None:
+        new = await self._change(cluster_map, lambda: return_to_service(cluster_map, back))
         if new is not None:
             self.taken_back += len(back)
             log.warning(
                 "epoch %d: these drives have returned and are in use again: %s",
                 new.epoch,
-                _names(back),
+                _format_ids(back),
             )
 
-    async def _put_out(self, now: ClusterMap, lost: frozenset[DriveId]) -> None:
+    async def _mark_out(self, cluster_map: ClusterMap, lost: frozenset[DriveId]) -> None:
         # Count drives that are still in their grace period too: a second domain may be failing.
-        reason = auto_out_blocker(now, self._absences.seconds.keys())
+        reason = auto_out_blocker(cluster_map, self._absences.seconds.keys())
         if reason is not None:
-            if reason != self._said:
+            if reason != self._blocker:
                 log.warning(
                     "%d drives have been offline for a long time, but %s", len(lost), reason
                 )
-            self._said = reason
+            self._blocker = reason
             self._held_back_at = self._clock.monotonic()
             return
-        self._said = ""
+        self._blocker = ""
         if self._clock.monotonic() - self._held_back_at < self._settled_seconds:
             return
-        used = {drive.drive_id for drive in now.drives if drive.state is DriveState.UP}
-        new = await self._change(now, lambda: mark_out(now, lost, auto_out=lost & used))
+        used = {drive.drive_id for drive in cluster_map.drives if drive.state is DriveState.UP}
+        new = await self._change(
+            cluster_map, lambda: mark_out(cluster_map, lost, auto_out=lost & used)
+        )
         if new is not None:
             self.put_out += len(lost)
             log.warning(
                 "epoch %d: these drives were marked out after %.0f s offline: %s",
                 new.epoch,
                 self._grace_seconds,
-                _names(lost),
+                _format_ids(lost),
             )
 
-    async def _change(self, now: ClusterMap, made: Callable[[], ClusterMap]) -> ClusterMap | None:
-        """Publish the map that `made` returns, or return None if the map has changed since
-        `now`.
+    async def _change(
+        self, cluster_map: ClusterMap, build: Callable[[], ClusterMap]
+    ) -> ClusterMap | None:
+        """Publish the map that `build` returns, or return None if the map has changed since
+        `cluster_map`.
         """
 
         def edit(current: ClusterMap) -> ClusterMap:
-            if current != now:
+            if current != cluster_map:
                 raise MapChangeError("the cluster map changed concurrently")
-            return made()
+            return build()
 
         try:
             return await self._maps.change(edit)
@@ -182,17 +186,21 @@ class AbsentDrives:
             return None
 
 
-def _away(now: ClusterMap, there: Collection[DriveId]) -> list[DriveId]:
+def _offline_drives(cluster_map: ClusterMap, online: Collection[DriveId]) -> list[DriveId]:
     return [
         drive.drive_id
-        for drive in now.drives
-        if drive.state is not DriveState.OUT and drive.drive_id not in there
+        for drive in cluster_map.drives
+        if drive.state is not DriveState.OUT and drive.drive_id not in online
     ]
 
 
-def _back(now: ClusterMap, there: Collection[DriveId]) -> list[DriveId]:
-    return [drive.drive_id for drive in now.drives if drive.is_auto_out and drive.drive_id in there]
+def _returned_drives(cluster_map: ClusterMap, online: Collection[DriveId]) -> list[DriveId]:
+    return [
+        drive.drive_id
+        for drive in cluster_map.drives
+        if drive.is_auto_out and drive.drive_id in online
+    ]
 
 
-def _names(drives: Iterable[DriveId]) -> str:
+def _format_ids(drives: Iterable[DriveId]) -> str:
     return ", ".join(sorted(drive.hex() for drive in drives))

@@ -12,7 +12,7 @@ import msgspec
 
 from gateway.metadata.records import BlobRef
 from ops.keeper.blob_usage import ref_of
-from ops.keeper.repair.shard_rebuild import Destination, Source, rebuild_shard
+from ops.keeper.repair.shard_rebuild import ShardDestination, ShardSource, rebuild_shard
 from placement.ids import BlobId, DriveId
 from storage_node.formats.shard import ShardEnvelope, decode_envelope, encode_envelope
 from storage_node.interface import NodeInterface, Outcome, ShardId, ShardInfo
@@ -21,7 +21,7 @@ log = logging.getLogger("ostraka.keeper.envelopes")
 
 
 @dataclass(frozen=True, slots=True)
-class HeldShard:
+class StoredShard:
     """A shard on a drive, with its decoded envelope."""
 
     node: NodeInterface
@@ -42,7 +42,7 @@ class HeldShard:
             return named
         return msgspec.structs.replace(named, index=-1, record=b"", created_ms=0)
 
-    def is_of(self, ref: BlobRef) -> bool:
+    def belongs_to(self, ref: BlobRef) -> bool:
         """Return whether the envelope describes this shard of the blob `ref`."""
         return self.envelope.index == self.shard.index and ref_of(self.envelope) == ref
 
@@ -51,13 +51,13 @@ class HeldShard:
 class BlobEnvelopes:
     """The reachable shards of a blob. `unread` counts those that are unreadable or damaged."""
 
-    shards: tuple[HeldShard, ...]
+    shards: tuple[StoredShard, ...]
     unread: int
 
     @property
-    def by_owner(self) -> list[list[HeldShard]]:
+    def by_owner(self) -> list[list[StoredShard]]:
         """The shards grouped by the owner that they name, largest group first."""
-        groups: dict[ShardEnvelope, list[HeldShard]] = {}
+        groups: dict[ShardEnvelope, list[StoredShard]] = {}
         for held in self.shards:
             groups.setdefault(held.owner, []).append(held)
         return sorted(groups.values(), key=len, reverse=True)
@@ -68,20 +68,20 @@ class BlobEnvelopes:
         return min((held.age_seconds for held in self.shards), default=0.0)
 
 
-async def envelopes_of(nodes: Mapping[str, NodeInterface], blob: BlobId) -> BlobEnvelopes:
+async def read_blob_envelopes(nodes: Mapping[str, NodeInterface], blob: BlobId) -> BlobEnvelopes:
     """Read the envelopes of a blob's shards from all nodes. Raises PeerUnavailable.
 
     A shard with an undecodable envelope is reported to its node as damaged.
     """
-    found: list[HeldShard] = []
+    found: list[StoredShard] = []
     unread = 0
     for node in nodes.values():
         (infos,) = await node.locate([blob])
         if not infos:
             continue
-        answers = await node.stat([(info.drive, info.shard) for info in infos])
-        for info, answer in zip(infos, answers, strict=True):
-            held = await _heard(node, info.drive, info.shard, answer)
+        results = await node.stat([(info.drive, info.shard) for info in infos])
+        for info, result in zip(infos, results, strict=True):
+            held = await _decode_stat(node, info.drive, info.shard, result)
             if held is None:
                 unread += 1
             else:
@@ -89,44 +89,49 @@ async def envelopes_of(nodes: Mapping[str, NodeInterface], blob: BlobId) -> Blob
     return BlobEnvelopes(tuple(found), unread)
 
 
-async def held_shard(node: NodeInterface, drive: DriveId, shard: ShardId) -> HeldShard | None:
+async def read_stored_shard(
+    node: NodeInterface, drive: DriveId, shard: ShardId
+) -> StoredShard | None:
     """Read one shard's envelope, or return None if it is unreadable. Raises PeerUnavailable."""
-    (answer,) = await node.stat([(drive, shard)])
-    return await _heard(node, drive, shard, answer)
+    (result,) = await node.stat([(drive, shard)])
+    return await _decode_stat(node, drive, shard, result)
 
 
-async def _heard(
-    node: NodeInterface, drive: DriveId, shard: ShardId, answer: ShardInfo | Outcome
-) -> HeldShard | None:
-    if answer is Outcome.MISSING or answer is Outcome.DRIVE_FAILED:
+async def _decode_stat(
+    node: NodeInterface, drive: DriveId, shard: ShardId, result: ShardInfo | Outcome
+) -> StoredShard | None:
+    if result is Outcome.MISSING or result is Outcome.DRIVE_FAILED:
         return None
     try:
-        envelope = decode_envelope(b"" if isinstance(answer, Outcome) else answer.envelope)
+        envelope = decode_envelope(b"" if isinstance(result, Outcome) else result.envelope)
     except ValueError:
         await node.report_damage(drive, shard)
         return None
-    age_seconds = 0.0 if isinstance(answer, Outcome) else answer.age_seconds
-    return HeldShard(node, drive, shard, envelope, age_seconds)
+    age_seconds = 0.0 if isinstance(result, Outcome) else result.age_seconds
+    return StoredShard(node, drive, shard, envelope, age_seconds)
 
 
-async def correct(right: ShardEnvelope, all_shards: Sequence[HeldShard]) -> int:
+async def correct_envelopes(right: ShardEnvelope, all_shards: Sequence[StoredShard]) -> int:
     """Rewrite in place the shards whose envelope disagrees with `right`, and return their number.
 
     Raises NotRebuilt and PeerUnavailable.
     """
     sources = {
-        held.shard.index: Source(held.node, held.drive, held.shard.index) for held in all_shards
+        held.shard.index: ShardSource(held.node, held.drive, held.shard.index)
+        for held in all_shards
     }
     corrected = 0
     for held in all_shards:
         wanted = msgspec.structs.replace(right, index=held.shard.index)
-        if held.owner == HeldShard(held.node, held.drive, held.shard, wanted, 0.0).owner:
+        if held.owner == StoredShard(held.node, held.drive, held.shard, wanted, 0.0).owner:
             continue
         log.warning(
             "shard %d of %s names the owner %r, but other shards name %r: rewriting it",
             held.shard.index, held.shard.blob.hex(), held.envelope.owner_key, right.owner_key,
         )  # fmt: skip
-        destination = Destination(held.node, held.drive, held.shard.index, encode_envelope(wanted))
+        destination = ShardDestination(
+            held.node, held.drive, held.shard.index, encode_envelope(wanted)
+        )
         await rebuild_shard(ref_of(right), sources, destination)
         corrected += 1
     return corrected

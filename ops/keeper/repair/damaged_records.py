@@ -36,7 +36,7 @@ from placement.metastore.pages import pages_under
 from storage_node.formats.shard import ShardEnvelope, decode_envelope
 from storage_node.interface import NodeInterface, ShardInfo
 
-MENDED_AT_ONCE = 100
+REPAIRED_AT_ONCE = 100
 """The most records repaired after one shard scan. The rest wait for the next scan."""
 NAMED_MAX = 10
 PAGE_RECORDS = 500
@@ -56,7 +56,13 @@ _KINDS: Mapping[bytes, type[Record]] = {
     keys.ACCESS_KEYS: AccessKeyRecord,
     keys.KMS_KEYS: KmsKeyRecord,
 }
-_OTHERS = (keys.BUCKETS, keys.OWNED_BUCKETS, keys.ACCOUNTS, keys.ACCESS_KEYS, keys.KMS_KEYS)
+_UNSCANNED_FAMILIES = (
+    keys.BUCKETS,
+    keys.OWNED_BUCKETS,
+    keys.ACCOUNTS,
+    keys.ACCESS_KEYS,
+    keys.KMS_KEYS,
+)
 """Key families that the shard scan does not read, because they refer to no blobs."""
 
 log = logging.getLogger("ostraka.keeper.records")
@@ -87,18 +93,18 @@ class DamagedRecords:
         if any(kv.key == known.key for known in self._found):
             return  # found twice: by its key and through its reference
         self._found_count += 1
-        if len(self._found) < MENDED_AT_ONCE:
+        if len(self._found) < REPAIRED_AT_ONCE:
             self._found.append(kv)
 
-    async def mend(self) -> bool:
+    async def repair(self) -> bool:
         """Repair the collected records at the end of a shard scan.
 
         Return True if any record was repaired, in which case its blobs have yet to be scanned.
         """
-        for family in _OTHERS:
+        for family in _UNSCANNED_FAMILIES:
             async for page in pages_under(self.metastore, family, page_keys=PAGE_RECORDS):
                 for kv in page.kvs:
-                    if _decoded(kv.key, kv.value) is None:
+                    if _try_decode(kv.key, kv.value) is None:
                         self.note(kv)
         found, left = self._found, []
         # Repair the records of snapshot parts first, because the other records are read from those
@@ -107,34 +113,35 @@ class DamagedRecords:
         snapshots: dict[bytes, Record] | None = None
         for kv in found:
             if snapshots is None and not kv.key.startswith(keys.SNAPSHOT_PARTS):
-                snapshots = await self._from_snapshots(found)
-            if await self._mend(kv, (snapshots or {}).get(kv.key)):
+                snapshots = await self._read_from_snapshots(found)
+            if await self._repair_record(kv, (snapshots or {}).get(kv.key)):
                 log.warning(
-                    "the metadata record of %s was damaged and has been repaired", named(kv.key)
+                    "the metadata record of %s was damaged and has been repaired",
+                    format_record_key(kv.key),
                 )
             else:
                 log.error(
                     "the metadata record of %s is damaged, and the drives hold no copy of it",
-                    named(kv.key),
+                    format_record_key(kv.key),
                 )
-                left.append(named(kv.key))
-        mended = len(found) - len(left)
-        self.mended += mended
-        self.count = self._found_count - mended
+                left.append(format_record_key(kv.key))
+        repaired = len(found) - len(left)
+        self.mended += repaired
+        self.count = self._found_count - repaired
         self.left = tuple(left[:NAMED_MAX])
-        return mended > 0
+        return repaired > 0
 
     def told(self) -> dict[str, int | list[str]]:
         """Return the counts and some damaged keys for the admin API."""
         return {"count": self.count, "mended": self.mended, "keys": list(self.left)}
 
-    async def _mend(self, kv: KeyValue, from_snapshot: Record | None) -> bool:
+    async def _repair_record(self, kv: KeyValue, from_snapshot: Record | None) -> bool:
         record: Record | None = from_snapshot
         owner_key = b""
         if record is None or kv.version == 1:
-            told = await self._from_shards(kv)
-            if told is not None:
-                owner_key, record = told
+            recovered = await self._read_from_shards(kv)
+            if recovered is not None:
+                owner_key, record = recovered
         if record is None:
             return False
         writes: list[Operation] = []
@@ -146,7 +153,7 @@ class DamagedRecords:
         done = await self.metastore.txn(Txn((unchanged(kv.key, kv.mod_revision),), tuple(writes)))
         return done.succeeded
 
-    async def _from_snapshots(self, found: Sequence[KeyValue]) -> dict[bytes, Record]:
+    async def _read_from_snapshots(self, found: Sequence[KeyValue]) -> dict[bytes, Record]:
         """Return the newest matching record in the metadata snapshots for each damaged key."""
         wanted = {kv.key: kv for kv in found}
         parts: list[SnapshotPart] = []
@@ -156,9 +163,9 @@ class DamagedRecords:
                     parts.append(decode(SnapshotPart, kv.value))
                 except RecordError:
                     self.note(kv)
-        told: dict[bytes, Record] = {}
+        recovered: dict[bytes, Record] = {}
         for part in reversed(parts):
-            if len(told) == len(wanted):
+            if len(recovered) == len(wanted):
                 break
             try:
                 changes = decode_changes(await self.objects.read_bytes(part.data))
@@ -166,13 +173,13 @@ class DamagedRecords:
                 log.warning("part %d of snapshot %d: %s", part.part, part.number, error)
                 continue
             for key, value in reversed(changes):
-                if value is not None and key in wanted and key not in told:
-                    record = _decoded(key, value)
-                    if record is not None and _is_of(record, wanted[key].value):
-                        told[key] = record
-        return told
+                if value is not None and key in wanted and key not in recovered:
+                    record = _try_decode(key, value)
+                    if record is not None and _may_be_original(record, wanted[key].value):
+                        recovered[key] = record
+        return recovered
 
-    async def _from_shards(self, kv: KeyValue) -> tuple[bytes, Record] | None:
+    async def _read_from_shards(self, kv: KeyValue) -> tuple[bytes, Record] | None:
         """Recover a record from the shards of its blob. Return its original key and the record.
 
         Any 16 bytes of the damaged value may be the blob id, so all of them are looked up on the
@@ -186,17 +193,17 @@ class DamagedRecords:
             try:
                 for infos in await node.locate(windows):
                     for info in infos:
-                        envelope = await _envelope(node, info)
+                        envelope = await _read_verified_envelope(node, info)
                         if envelope is not None and _is_owner(envelope.owner_key, kv.key):
-                            record = _decoded(kv.key, envelope.record)
-                            if record is not None and _is_of(record, kv.value):
+                            record = _try_decode(kv.key, envelope.record)
+                            if record is not None and _may_be_original(record, kv.value):
                                 return envelope.owner_key, record
             except PeerUnavailable as error:
                 log.info("skipping a node in the search for a damaged record: %s", error)
         return None
 
 
-async def _envelope(node: NodeInterface, info: ShardInfo) -> ShardEnvelope | None:
+async def _read_verified_envelope(node: NodeInterface, info: ShardInfo) -> ShardEnvelope | None:
     """Have the node verify a shard, and return its envelope, or None if the shard is damaged."""
     (found,) = await node.stat([(info.drive, info.shard)], verify=True)
     if not isinstance(found, ShardInfo):
@@ -216,7 +223,7 @@ def _is_owner(owner_key: bytes, key: bytes) -> bool:
     return owner_key.startswith((keys.OBJECTS, keys.VERSIONS))
 
 
-def _decoded(key: bytes, value: bytes) -> Record | None:
+def _try_decode(key: bytes, value: bytes) -> Record | None:
     kind = _KINDS.get(key[:2])
     try:
         return None if kind is None else decode(kind, value)
@@ -224,7 +231,7 @@ def _decoded(key: bytes, value: bytes) -> Record | None:
         return None
 
 
-def _is_of(record: Record, damaged: bytes) -> bool:
+def _may_be_original(record: Record, damaged: bytes) -> bool:
     """Return whether `record` can be the original of `damaged`, which must contain all but one of
     its ids.
     """
@@ -251,9 +258,9 @@ def _is_of(record: Record, damaged: bytes) -> bool:
     return sum(each not in damaged for each in ids) <= 1
 
 
-def named(key: bytes) -> str:
+def format_record_key(key: bytes) -> str:
     """Format a metadata key for a log or status message."""
     if key.startswith((keys.OBJECTS, keys.MARKERS, keys.VERSIONS)):
         plain = keys.key_of_object(keys.object_of(key)).decode(errors="replace")
         return f"{plain} in bucket {key[2:10].hex()}"
-    return key.decode(errors="replace") if key.startswith(_OTHERS) else repr(key)
+    return key.decode(errors="replace") if key.startswith(_UNSCANNED_FAMILIES) else repr(key)

@@ -6,7 +6,7 @@ from enum import Enum
 
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, ObjectRecord, PartRecord, RecordError, decode
-from ops.keeper.repair.shard_rebuild import Source, geometry_of, verified_fragments
+from ops.keeper.repair.shard_rebuild import ShardSource, geometry_of, verified_fragments
 from placement.buffer import Buffer
 from placement.codec import codec_for
 from placement.ids import BlobId
@@ -17,7 +17,7 @@ from storage_node.interface import GetShard, Outcome, ShardId
 STRIPES_PER_STEP = 4
 
 
-class Verdict(Enum):
+class DecodeResult(Enum):
     """The result of decoding a blob and comparing its content.
 
     UNDECIDED means that shards were missing, damaged or deleted, or that there was nothing to
@@ -29,7 +29,7 @@ class Verdict(Enum):
     UNDECIDED = "undecided"
 
 
-class _Unread(Exception):
+class _ShardUnreadable(Exception):
     """A shard was unreadable or failed its checksums. The damage is reported separately."""
 
 
@@ -60,10 +60,10 @@ def expected_md5(envelope: ShardEnvelope) -> bytes | None:
 
 async def decode_and_compare(
     ref: BlobRef,
-    sources: Mapping[int, Source],
+    sources: Mapping[int, ShardSource],
     md5: bytes | None,
     randomness: Randomness,
-) -> AsyncIterator[tuple[int, Verdict]]:
+) -> AsyncIterator[tuple[int, DecodeResult]]:
     """Decode a blob in steps, yielding the bytes read and a result. Only the last result counts.
 
     With `md5`, one random set of k shards is decoded and compared with it. Otherwise two sets that
@@ -74,7 +74,7 @@ async def decode_and_compare(
     if md5 is None:
         chosen.append(order[-ref.k :])
     if len(order) < ref.k or (set(chosen[0]) == set(chosen[-1]) and md5 is None):
-        yield 0, Verdict.UNDECIDED
+        yield 0, DecodeResult.UNDECIDED
         return
     geometry = geometry_of(ref)
     digest = hashlib.md5(usedforsecurity=False)
@@ -82,20 +82,20 @@ async def decode_and_compare(
         last = min(first + STRIPES_PER_STEP, geometry.stripes)
         try:
             decoded, size_bytes = await _decode(ref, sources, chosen, first, last)
-        except _Unread:
-            yield 0, Verdict.UNDECIDED
+        except _ShardUnreadable:
+            yield 0, DecodeResult.UNDECIDED
             return
         if any(other != decoded[0] for other in decoded[1:]):
-            yield size_bytes, Verdict.DIFFERENT
+            yield size_bytes, DecodeResult.DIFFERENT
             return
         digest.update(decoded[0])
-        yield size_bytes, Verdict.UNDECIDED
-    yield 0, Verdict.SAME if md5 in (None, digest.digest()) else Verdict.DIFFERENT
+        yield size_bytes, DecodeResult.UNDECIDED
+    yield 0, DecodeResult.SAME if md5 in (None, digest.digest()) else DecodeResult.DIFFERENT
 
 
 async def _decode(
     ref: BlobRef,
-    sources: Mapping[int, Source],
+    sources: Mapping[int, ShardSource],
     chosen: Sequence[Sequence[int]],
     first: int,
     last: int,
@@ -113,11 +113,11 @@ async def _decode(
         shard = ShardId(BlobId(ref.blob), index)
         (body,) = await source.node.get([GetShard(source.drive, shard, start, length)])
         if isinstance(body, Outcome):
-            raise _Unread
+            raise _ShardUnreadable
         fragments = verified_fragments(geometry, body, first, last, shard)
         if fragments is None:
             await source.node.report_damage(source.drive, shard)
-            raise _Unread
+            raise _ShardUnreadable
         have[index] = fragments
     codec = codec_for(ref.k, ref.m)
     plain: list[bytes] = []

@@ -20,7 +20,7 @@ WRITE_SECONDS = 600.0
 """How often the record is written while the set of online drives does not change."""
 
 
-class Sighting(msgspec.Struct, frozen=True):
+class LastSeenDrive(msgspec.Struct, frozen=True):
     """The state of a drive when it was last seen online."""
 
     path: str
@@ -31,20 +31,20 @@ class Sighting(msgspec.Struct, frozen=True):
     """With `device`, this identifies the filesystem that the drive was on."""
 
 
-Sightings = dict[str, Sighting]
+LastSeenDrives = dict[str, LastSeenDrive]
 """Last-seen states by drive id in hexadecimal."""
 
 
-async def read_sightings(metastore: Metastore) -> Sightings:
+async def read_last_seen(metastore: Metastore) -> LastSeenDrives:
     """Read the stored last-seen state of all drives. Raises MetastoreUnavailable."""
     (found,) = await metastore.get_many([KEY])
     try:
-        return {} if found is None else msgspec.json.decode(found.value, type=Sightings)
+        return {} if found is None else msgspec.json.decode(found.value, type=LastSeenDrives)
     except msgspec.DecodeError:
         return {}
 
 
-class DriveSightings:
+class LastSeenRecorder:
     """The background job that records when each drive was last seen online.
 
     `placed` returns the ids of the drives in the cluster map. `named` returns the display name for
@@ -63,19 +63,19 @@ class DriveSightings:
         self._metastore = metastore
         self._nodes = nodes
         self._clock = clock
-        self._placed = placed
-        self._named = named
-        self._last: Sightings | None = None
-        self._there: frozenset[str] = frozenset()
+        self._mapped_drives = placed
+        self._display_name = named
+        self._last: LastSeenDrives | None = None
+        self._online: frozenset[str] = frozenset()
         self._written_at = -WRITE_SECONDS
 
-    async def known(self) -> Sightings:
+    async def known(self) -> LastSeenDrives:
         """Return the latest last-seen states, including unsaved ones. Raises
         MetastoreUnavailable.
         """
-        return await read_sightings(self._metastore) if self._last is None else self._last
+        return await read_last_seen(self._metastore) if self._last is None else self._last
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         """Update the last-seen states in memory without saving. Raises MetastoreUnavailable."""
         await self._poll_drives()
 
@@ -84,8 +84,8 @@ class DriveSightings:
         known = await self.known()
         now_ms = self._clock.now_ms()
         seen = {
-            report.drive.hex(): Sighting(
-                self._named(name, report.path),
+            report.drive.hex(): LastSeenDrive(
+                self._display_name(name, report.path),
                 report.shards,
                 now_ms,
                 report.device,
@@ -94,7 +94,7 @@ class DriveSightings:
             for name, report in await collect_drive_reports(self._nodes)
             if report.condition not in LOST and any(report.drive)
         }
-        placed = self._placed()
+        placed = self._mapped_drives()
         merged = (self._last or known) | seen
         self._last = {drive: one for drive, one in merged.items() if drive in placed}
         return frozenset(seen)
@@ -103,16 +103,16 @@ class DriveSightings:
         """Poll the drives. Save the result periodically, and whenever the set of online drives
         changes.
         """
-        there = await self._poll_drives()
+        online = await self._poll_drives()
         now = self._clock.monotonic()
-        if there == self._there and now - self._written_at < WRITE_SECONDS:
+        if online == self._online and now - self._written_at < WRITE_SECONDS:
             return
         await self._metastore.txn(Txn((), (Put(KEY, msgspec.json.encode(self._last)),)))
-        self._there, self._written_at = there, now
+        self._online, self._written_at = online, now
 
     async def finish(self) -> None:
         """Poll and save once more at shutdown, because a drive may be missing at the next start."""
-        self._there = frozenset()
+        self._online = frozenset()
         with contextlib.suppress(MetastoreUnavailable, TimeoutError):
             async with asyncio.timeout(REPORT_TIMEOUT_SECONDS):
                 await self.work()

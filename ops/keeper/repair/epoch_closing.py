@@ -31,20 +31,20 @@ from placement.metastore.interface import Compare, Metastore, Range, prefix_end
 from storage_node.interface import LOST, DriveCondition, NodeInterface
 
 log = logging.getLogger("ostraka.keeper.moves")
-_TAKES_NOTHING = frozenset(
+_UNWRITABLE_CONDITIONS = frozenset(
     (DriveCondition.FULL.value, DriveCondition.FAILED.value, DriveCondition.MISSING.value)
 )
 """Drive conditions that do not keep an epoch open. Shards stay elsewhere until the drive
 recovers.
 """
-_KNOWS_A_PART = DriveCondition.RECOVERING.value
-_AWAY = "away"
+_PARTLY_INDEXED = DriveCondition.RECOVERING.value
+_OFFLINE = "away"
 
-Conditions = Callable[[], Awaitable[Mapping[DriveId, str]]]
+ReadDriveConditions = Callable[[], Awaitable[Mapping[DriveId, str]]]
 """Returns the current condition of each drive that reports one."""
 
 
-def registered_conditions(metastore: Metastore) -> Conditions:
+def registered_conditions(metastore: Metastore) -> ReadDriveConditions:
     """Return a function that reads the drive conditions that a cluster's nodes have registered."""
 
     async def read() -> dict[DriveId, str]:
@@ -55,7 +55,7 @@ def registered_conditions(metastore: Metastore) -> Conditions:
     return read
 
 
-def reported_conditions(node: NodeInterface) -> Conditions:
+def reported_conditions(node: NodeInterface) -> ReadDriveConditions:
     """Return a function that reads the drive conditions from the single node of `serve`.
 
     `serve` never marks a drive out automatically, so a lost drive counts as offline until it
@@ -64,15 +64,15 @@ def reported_conditions(node: NodeInterface) -> Conditions:
 
     async def read() -> dict[DriveId, str]:
         return {
-            report.drive: _AWAY if report.condition in LOST else report.condition.value
+            report.drive: _OFFLINE if report.condition in LOST else report.condition.value
             for report in await node.reports()
         }
 
     return read
 
 
-def uncounted(
-    cluster: ClusterMap, said: Mapping[DriveId, str], covered: Collection[DriveId]
+def uncovered_drives(
+    cluster: ClusterMap, conditions: Mapping[DriveId, str], covered: Collection[DriveId]
 ) -> frozenset[DriveId]:
     """Return the drives that are not out and that a shard scan missed or saw only in part.
 
@@ -83,8 +83,8 @@ def uncounted(
         drive.drive_id
         for drive in cluster.drives
         if drive.state is not DriveState.OUT
-        and said.get(drive.drive_id) not in _TAKES_NOTHING
-        and (drive.drive_id not in covered or said.get(drive.drive_id) == _KNOWS_A_PART)
+        and conditions.get(drive.drive_id) not in _UNWRITABLE_CONDITIONS
+        and (drive.drive_id not in covered or conditions.get(drive.drive_id) == _PARTLY_INDEXED)
     )
 
 
@@ -93,18 +93,18 @@ class EpochClosing:
 
     def __init__(
         self,
-        conditions: Conditions,
+        conditions: ReadDriveConditions,
         maps: MapStore,
         progress: Callable[[], RepairProgress],
-        led: Callable[[], Sequence[Compare]],
+        leadership_compares: Callable[[], Sequence[Compare]],
     ) -> None:
-        """`led` returns compares that hold while no other keeper has led repair since `progress`
+        """`leadership_compares` returns compares that hold while no other keeper has led repair since `progress`
         began.
         """
         self._conditions = conditions
         self._maps = maps
         self._progress = progress
-        self._led = led
+        self._leadership_compares = leadership_compares
         self._waits_for: list[str] = []
         self.closed = 0
 
@@ -120,22 +120,24 @@ class EpochClosing:
         self._waits_for = []
         if progress.due or progress.misplaced or progress.unlisted or not progress.epoch:
             return
-        now, _ = await self._maps.current()
-        if now is None or not now.open_epochs:
+        cluster_map, _ = await self._maps.current()
+        if cluster_map is None or not cluster_map.open_epochs:
             return
-        unseen = progress.unseen | uncounted(now, await self._conditions(), progress.covered)
+        unseen = progress.unseen | uncovered_drives(
+            cluster_map, await self._conditions(), progress.covered
+        )
         if unseen:
             self._waits_for = sorted(drive.hex() for drive in unseen)
             return
         verified = progress.epoch
 
-        def edit(now: ClusterMap) -> ClusterMap:
-            if now.epoch != verified or not now.open_epochs:
+        def edit(cluster_map: ClusterMap) -> ClusterMap:
+            if cluster_map.epoch != verified or not cluster_map.open_epochs:
                 raise MapChangeError("no epoch is open, or the cluster map changed")
-            return close_epochs(now)
+            return close_epochs(cluster_map)
 
         try:
-            new = await self._maps.change(edit, self._led())
+            new = await self._maps.change(edit, self._leadership_compares())
         except (MapChangeError, OperationFailed):
             return
         self.closed += 1

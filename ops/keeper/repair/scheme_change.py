@@ -56,7 +56,7 @@ MARKS_COMPARED_MAX = 64
 
 
 @dataclass(slots=True)
-class _Copy:
+class _GroupCopy:
     """The new blob group of an object that is being re-encoded, as written so far."""
 
     group: GroupId
@@ -92,7 +92,7 @@ class SchemeChange:
         """Return whether enough drives accept writes for `scheme`."""
         return self.live_drives() >= scheme.width
 
-    def in_class(
+    def with_storage_class(
         self, record: ObjectRecord, storage_class: str, bucket_scheme: RecordedScheme | None
     ) -> ObjectRecord:
         """Return the record with another storage class and the same blobs. Raises
@@ -117,12 +117,12 @@ class SchemeChange:
         MetastoreUnavailable.
         """
         if await self._stays_put(found.record, wanted):
-            relied = (*compares, unchanged(found.record_key, found.mod_revision))
+            preconditions = (*compares, unchanged(found.record_key, found.mod_revision))
             change = Put(found.record_key, encode(wanted))
-            return await self._run(Txn(relied, (change, *others)), wanted)
-        return await self.store_again(found, wanted, compares, others)
+            return await self._run(Txn(preconditions, (change, *others)), wanted)
+        return await self.reencode_and_swap(found, wanted, compares, others)
 
-    async def store_again(
+    async def reencode_and_swap(
         self,
         found: ObjectEntry,
         wanted: ObjectRecord,
@@ -130,14 +130,14 @@ class SchemeChange:
         others: Sequence[Operation] = (),
     ) -> bool:
         """Replace an object's record like `swap`, but always re-encode its data."""
-        copy = _Copy(GroupId(self._randomness.token(16)), self.scheme_of(wanted))
+        copy = _GroupCopy(GroupId(self._randomness.token(16)), self.scheme_of(wanted))
         try:
-            renewed = await self._copied(copy, found, wanted)
+            renewed = await self._copy_blobs(copy, found, wanted)
         except BaseException:
-            await self._give_up(copy)
+            await self._discard(copy)
             raise
         if any(one.reduced_width for one in copy.stored):
-            await self._give_up(copy)
+            await self._discard(copy)
             return False  # drives went offline during the copy
         now_ms = self._clock.now_ms()
         reference = keys.reference(copy.group, found.record_key)
@@ -146,7 +146,7 @@ class SchemeChange:
                 *compares,
                 unchanged(found.record_key, found.mod_revision),
                 first_commit_compare(copy.group),
-                *self._relied(copy, found),
+                *self._preconditions(copy, found),
             ),
             success=(
                 Put(found.record_key, encode(renewed)),
@@ -163,22 +163,22 @@ class SchemeChange:
             await self._release(copy)
             raise  # the swap may still be applied, so leave the copy to the sweep
         if not done:
-            await self._give_up(copy)
+            await self._discard(copy)
         else:
             await self._release(copy)
         return done
 
-    def _relied(self, copy: _Copy, found: ObjectEntry) -> Sequence[Compare]:
+    def _preconditions(self, copy: _GroupCopy, found: ObjectEntry) -> Sequence[Compare]:
         """Return the preconditions for committing the copy.
 
         A copy of many blobs outlasts the write windows, so it requires its leased reference
         instead.
         """
-        relied = _with_room(compare for one in copy.stored for compare in one.compares)
+        preconditions = _limit_compares(compare for one in copy.stored for compare in one.compares)
         if not copy.lease:
-            return tuple(relied)
+            return tuple(preconditions)
         reference = exists(keys.reference(copy.group, found.record_key))
-        return (reference, *(c for c in relied if not is_window(c)))
+        return (reference, *(c for c in preconditions if not is_window(c)))
 
     async def _run(self, txn: Txn, wanted: ObjectRecord) -> bool:
         """Run the transaction and return whether it was applied, reading the record if the response
@@ -202,7 +202,9 @@ class SchemeChange:
         blobs = await blob_layouts(record, self._objects)
         return already_has_scheme(kept, record.scheme, blobs, self._objects.schemes)
 
-    async def _copied(self, copy: _Copy, found: ObjectEntry, wanted: ObjectRecord) -> ObjectRecord:
+    async def _copy_blobs(
+        self, copy: _GroupCopy, found: ObjectEntry, wanted: ObjectRecord
+    ) -> ObjectRecord:
         """Copy the object's blobs into the new group, and return the new record.
 
         Each shard's envelope gets a record that names its blob, so that the drives still identify
@@ -212,7 +214,7 @@ class SchemeChange:
         renewed = msgspec.structs.replace(wanted, group=copy.group, group_owner=b"")
         replace = msgspec.structs.replace
         if record.data is not None:
-            staged = await self._again(copy, record.data)
+            staged = await self._stage_copy(copy, record.data)
             return await self._commit(
                 copy, staged, record_key, lambda ref: replace(renewed, data=ref)
             )
@@ -220,7 +222,7 @@ class SchemeChange:
         renewed = replace(renewed, parts=(), manifest=None)
         parts: list[PartRef] = []
         for part in await parts_of(record, self._objects):
-            staged = await self._again(copy, part.data)
+            staged = await self._stage_copy(copy, part.data)
             alone = await self._commit(copy, staged, record_key, partial(_with_part, renewed, part))
             parts += alone.parts
             await self._keep_alive(copy)
@@ -233,7 +235,7 @@ class SchemeChange:
             copy, staged, record_key, lambda ref: replace(renewed, manifest=ref)
         )
 
-    async def _again(self, copy: _Copy, ref: BlobRef) -> StagedWrite:
+    async def _stage_copy(self, copy: _GroupCopy, ref: BlobRef) -> StagedWrite:
         """Read a blob and stage its bytes in the new group."""
         group, scheme = copy.group, copy.scheme
         if not ref.size_bytes:
@@ -245,7 +247,7 @@ class SchemeChange:
 
     async def _commit(
         self,
-        copy: _Copy,
+        copy: _GroupCopy,
         staged: StagedWrite,
         record_key: bytes,
         build: Callable[[BlobRef], ObjectRecord],
@@ -255,13 +257,13 @@ class SchemeChange:
         copy.stored.append(await self._objects.commit(staged, record_key, encode(record)))
         return record
 
-    async def _claim(self, copy: _Copy, record_key: bytes) -> None:
+    async def _claim(self, copy: _GroupCopy, record_key: bytes) -> None:
         copy.lease = await self._metastore.lease_grant(LEASE_SECONDS)
         copy.renewed_at = self._clock.monotonic()
         reference = keys.reference(copy.group, record_key)
         await self._metastore.txn(Txn((), (Put(reference, b"", copy.lease),)))
 
-    async def _keep_alive(self, copy: _Copy) -> None:
+    async def _keep_alive(self, copy: _GroupCopy) -> None:
         """Renew the lease if that is due. If it has expired, the swap fails later."""
         now = self._clock.monotonic()
         if copy.lease and now - copy.renewed_at >= RENEW_SECONDS:
@@ -269,13 +271,13 @@ class SchemeChange:
                 await self._metastore.lease_keep_alive(copy.lease)
             copy.renewed_at = now
 
-    async def _release(self, copy: _Copy) -> None:
+    async def _release(self, copy: _GroupCopy) -> None:
         """Revoke the lease, which deletes the reference. If that fails, the lease expires."""
         if copy.lease:
             with contextlib.suppress(LeaseNotFound, MetastoreUnavailable):
                 await self._metastore.lease_revoke(copy.lease)
 
-    async def _give_up(self, copy: _Copy) -> None:
+    async def _discard(self, copy: _GroupCopy) -> None:
         for one in copy.staged:
             await self._objects.discard(one)
         await self._release(copy)
@@ -285,7 +287,7 @@ def _with_part(record: ObjectRecord, part: PartRef, ref: BlobRef) -> ObjectRecor
     return msgspec.structs.replace(record, parts=(msgspec.structs.replace(part, data=ref),))
 
 
-def _with_room(compares: Iterable[Compare]) -> list[Compare]:
+def _limit_compares(compares: Iterable[Compare]) -> list[Compare]:
     """Deduplicate compares, and keep only one damage mark per drive if there are too many for a
     transaction.
 

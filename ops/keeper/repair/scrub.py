@@ -16,15 +16,15 @@ from gateway.metadata.records import RecordError, decode, encode
 from ops.config.environment import SCRUB_PASS_SECONDS
 from ops.keeper.blob_usage import ref_of
 from ops.keeper.repair import scrub_plan
-from ops.keeper.repair.decode_check import Verdict, decode_and_compare, expected_md5
-from ops.keeper.repair.scrub_plan import PASS_SECONDS, Pace, ScrubRecord
+from ops.keeper.repair.decode_check import DecodeResult, decode_and_compare, expected_md5
+from ops.keeper.repair.scrub_plan import PASS_SECONDS, ScrubRecord, ScrubThrottle
 from ops.keeper.repair.shard_rebuild import (
     STRIPES_PER_STEP,
-    Source,
+    ShardSource,
     geometry_of,
     verified_fragments,
 )
-from ops.keeper.repair.shard_scan import find
+from ops.keeper.repair.shard_scan import locate_blobs
 from placement.errors import PeerUnavailable
 from placement.ids import DriveId
 from placement.metastore.interface import Metastore, Put, Range, Txn, unchanged
@@ -56,10 +56,10 @@ log = logging.getLogger("ostraka.keeper.scrub")
 def pass_seconds() -> float:
     """Return the duration of a scrub pass: 14 days, unless the environment overrides it."""
     try:
-        said = float(os.environ.get(SCRUB_PASS_SECONDS, PASS_SECONDS))
+        seconds = float(os.environ.get(SCRUB_PASS_SECONDS, PASS_SECONDS))
     except ValueError:
         return PASS_SECONDS
-    return said if 1.0 <= said <= 366 * 24 * 60 * 60 else PASS_SECONDS
+    return seconds if 1.0 <= seconds <= 366 * 24 * 60 * 60 else PASS_SECONDS
 
 
 @dataclass(slots=True)
@@ -104,7 +104,7 @@ class Scrub:
         self._randomness = randomness
         self._decode_every = decode_every
         self._pass_seconds = pass_seconds()
-        self._pace = Pace()
+        self._pace = ScrubThrottle()
         self._rate_bytes = float(scrub_plan.RATE_MIN_BYTES)
         self._state: ScrubRecord | None = None
         self.every_seconds = min(self._pass_seconds / 50, _EVERY_SECONDS_MAX)
@@ -132,16 +132,16 @@ class Scrub:
 
     async def work(self) -> bool:
         """Do one unit of work. Return True if more is due immediately."""
-        state, revision, is_kept = await self._load()
+        state, revision, is_stored = await self._load()
         planned = scrub_plan.next_batch(state, self._clock.now_ms(), self._pass_seconds)
         if planned.until > planned.partition:
-            planned = await self._unit(planned)
-        if planned == state and is_kept:
+            planned = await self._scrub_unit(planned)
+        if planned == state and is_stored:
             return False
         if not await self._save(planned, revision):
             log.info("another keeper is also scrubbing: using its progress")
             return False
-        self._show(planned)
+        self._publish_progress(planned)
         return True
 
     async def _load(self) -> tuple[ScrubRecord, int, bool]:
@@ -158,11 +158,11 @@ class Scrub:
                 state = decode(ScrubRecord, found.kvs[0].value)
             except RecordError as error:
                 log.warning("the scrub's progress cannot be read, starting a new pass: %s", error)
-        is_kept = state is not None and state.partitions == count
-        if state is None or not is_kept:
-            state = scrub_plan.begin(self._clock.now_ms(), count)
-        self._show(state)
-        return state, revision, is_kept
+        is_stored = state is not None and state.partitions == count
+        if state is None or not is_stored:
+            state = scrub_plan.first_pass(self._clock.now_ms(), count)
+        self._publish_progress(state)
+        return state, revision, is_stored
 
     async def _save(self, state: ScrubRecord, revision: int) -> bool:
         done = await self._metastore.txn(
@@ -170,7 +170,7 @@ class Scrub:
         )
         return done.succeeded
 
-    def _show(self, state: ScrubRecord) -> None:
+    def _publish_progress(self, state: ScrubRecord) -> None:
         self._state = state
         self.progress.number = state.number
         self.progress.partition = state.partition
@@ -178,29 +178,29 @@ class Scrub:
 
     # -- one unit -------------------------------------------------------------------------------
 
-    async def _unit(self, state: ScrubRecord) -> ScrubRecord:
+    async def _scrub_unit(self, state: ScrubRecord) -> ScrubRecord:
         """Verify up to one unit of the current batch, and return the new state."""
         drives = await self._drives()
         if not drives:
             return state
         size_bytes = shards = 0
         while size_bytes < UNIT_SIZE_BYTES and shards < UNIT_SHARDS:
-            position = scrub_plan.position(state, list(drives))
+            position = scrub_plan.next_position(state, list(drives))
             if position is None:
-                return scrub_plan.batch_done(state, self._clock.now_ms())
+                return scrub_plan.finish_batch(state, self._clock.now_ms())
             node = drives[position.drive]
             page = await node.list(position.drive, position.after, PAGE_SHARDS)
             within = [info for info in page if scrub_plan.in_batch(state, info.shard.blob)]
-            for call in _calls(within):
+            for call in _verification_batches(within):
                 await self._verify(node, call)
-                await self._decode_some(call, state.number)
-                state = scrub_plan.verified(state, position.drive, call[-1].shard)
+                await self._decode_sample(call, state.number)
+                state = scrub_plan.mark_verified(state, position.drive, call[-1].shard)
                 size_bytes += sum(info.length for info in call)
                 shards += len(call)
                 if size_bytes >= UNIT_SIZE_BYTES:
                     return state
             if len(within) < len(page) or len(page) < PAGE_SHARDS:
-                state = scrub_plan.drive_done(state, position.drive)
+                state = scrub_plan.finish_drive(state, position.drive)
         return state
 
     async def _drives(self) -> dict[DriveId, NodeInterface]:
@@ -221,14 +221,14 @@ class Scrub:
         self._rate_bytes = scrub_plan.rate_bytes(used_bytes, self._pass_seconds)
         return drives
 
-    async def _rest(self, size_bytes: int, began: float) -> None:
+    async def _throttle(self, size_bytes: int, began: float) -> None:
         took = self._clock.monotonic() - began
-        await self._clock.sleep(self._pace.rest_seconds(size_bytes, took, self._rate_bytes))
+        await self._clock.sleep(self._pace.pause_seconds(size_bytes, took, self._rate_bytes))
 
     async def _verify(self, node: NodeInterface, call: Sequence[ShardInfo]) -> None:
         try:
             if call[0].length > IN_PLACE_SIZE_BYTES_MAX:
-                await self._verify_long(node, call[0])
+                await self._verify_in_steps(node, call[0])
             else:
                 await self._verify_in_place(node, call)
         except PeerUnavailable:
@@ -237,39 +237,39 @@ class Scrub:
                     await self._verify(node, [info])
                 return
             await node.reports()  # raises if the node is offline, so that the unit is retried
-            log.warning("shard %s cannot be verified and is skipped", _name(call[0].shard))
+            log.warning("shard %s cannot be verified and is skipped", _format_shard(call[0].shard))
             self.progress.skipped += 1
 
     async def _verify_in_place(self, node: NodeInterface, call: Sequence[ShardInfo]) -> None:
         began = self._clock.monotonic()
-        answers = await node.stat([(info.drive, info.shard) for info in call], verify=True)
-        for info, answer in zip(call, answers, strict=True):
-            await self._judge(node, info, answer)
-        await self._rest(sum(info.length for info in call), began)
+        results = await node.stat([(info.drive, info.shard) for info in call], verify=True)
+        for info, result in zip(call, results, strict=True):
+            await self._record_result(node, info, result)
+        await self._throttle(sum(info.length for info in call), began)
 
-    async def _judge(
-        self, node: NodeInterface, info: ShardInfo, answer: ShardInfo | Outcome
+    async def _record_result(
+        self, node: NodeInterface, info: ShardInfo, result: ShardInfo | Outcome
     ) -> None:
-        if answer is Outcome.DRIVE_FAILED:
+        if result is Outcome.DRIVE_FAILED:
             self.progress.skipped += 1  # repair handles failed drives
             return
         self.progress.shards += 1
         self.progress.bytes += info.length
-        if not isinstance(answer, Outcome):
+        if not isinstance(result, Outcome):
             return
         (held,) = await node.locate([info.shard.blob])
         if any(one.drive == info.drive and one.shard == info.shard for one in held):
             # The drive still lists the shard, so it was not deleted concurrently.
             self.progress.damaged += 1
-            log.warning("the scrub found shard %s damaged", _name(info.shard))
+            log.warning("the scrub found shard %s damaged", _format_shard(info.shard))
             await node.report_damage(info.drive, info.shard)
 
-    async def _verify_long(self, node: NodeInterface, info: ShardInfo) -> None:
+    async def _verify_in_steps(self, node: NodeInterface, info: ShardInfo) -> None:
         """Verify a large shard a few stripes at a time, throttling between the steps."""
         try:
             geometry = geometry_of(ref_of(decode_envelope(info.envelope)))
         except ValueError:
-            await self._judge(node, info, Outcome.DAMAGED)
+            await self._record_result(node, info, Outcome.DAMAGED)
             return
         for first in range(0, geometry.stripes, STRIPES_PER_STEP):
             last = min(first + STRIPES_PER_STEP, geometry.stripes)
@@ -278,24 +278,24 @@ class Scrub:
             length = geometry.shard_offset(last) - start
             (body,) = await node.get([GetShard(info.drive, info.shard, start, length)])
             if isinstance(body, Outcome):
-                await self._judge(node, info, body)
+                await self._record_result(node, info, body)
                 return
             if verified_fragments(geometry, body, first, last, info.shard) is None:
-                await self._judge(node, info, Outcome.DAMAGED)
+                await self._record_result(node, info, Outcome.DAMAGED)
                 return
-            await self._rest(length, began)
+            await self._throttle(length, began)
         # This verifies the envelope and the footer.
-        (answer,) = await node.stat([(info.drive, info.shard)])
-        await self._judge(node, info, answer)
+        (result,) = await node.stat([(info.drive, info.shard)])
+        await self._record_result(node, info, result)
 
     # -- decoding -------------------------------------------------------------------------------
 
-    async def _decode_some(self, call: Sequence[ShardInfo], number: int) -> None:
+    async def _decode_sample(self, call: Sequence[ShardInfo], number: int) -> None:
         """Decode the blobs in this pass's sample. Only shard 0 triggers this, so it happens once
         per pass.
         """
         for info in call:
-            drawn = scrub_plan.is_drawn(info.shard.blob, number, self._decode_every)
+            drawn = scrub_plan.is_sampled(info.shard.blob, number, self._decode_every)
             if info.shard.index == 0 and drawn:
                 try:
                     envelope = decode_envelope(info.envelope)
@@ -311,23 +311,25 @@ class Scrub:
 
     async def _decode(self, envelope: ShardEnvelope) -> None:
         ref = ref_of(envelope)
-        (blob,) = await find([ref], self._nodes)
+        (blob,) = await locate_blobs([ref], self._nodes)
         sources = {
-            index: Source(self._nodes[held[0].node], held[0].drive, index)
+            index: ShardSource(self._nodes[held[0].node], held[0].drive, index)
             for index, held in blob.shards.items()
             if held
         }
-        verdict = Verdict.UNDECIDED
+        outcome = DecodeResult.UNDECIDED
         began = self._clock.monotonic()
         md5 = expected_md5(envelope)
-        async for size_bytes, said in decode_and_compare(ref, sources, md5, self._randomness):
-            verdict = said
-            await self._rest(size_bytes, began)
+        async for size_bytes, step_result in decode_and_compare(
+            ref, sources, md5, self._randomness
+        ):
+            outcome = step_result
+            await self._throttle(size_bytes, began)
             began = self._clock.monotonic()
-        if verdict is Verdict.UNDECIDED:
+        if outcome is DecodeResult.UNDECIDED:
             return
         self.progress.decoded += 1
-        if verdict is Verdict.DIFFERENT:
+        if outcome is DecodeResult.DIFFERENT:
             self.progress.different += 1
             log.error(
                 "blob %s (record %r) decodes to different bytes than were stored, although its "
@@ -337,7 +339,7 @@ class Scrub:
             )
 
 
-def _calls(infos: Sequence[ShardInfo]) -> list[list[ShardInfo]]:
+def _verification_batches(infos: Sequence[ShardInfo]) -> list[list[ShardInfo]]:
     """Split shards into batches for one verification call each. A large shard is a batch of its
     own.
     """
@@ -352,5 +354,5 @@ def _calls(infos: Sequence[ShardInfo]) -> list[list[ShardInfo]]:
     return calls
 
 
-def _name(shard: ShardId) -> str:
+def _format_shard(shard: ShardId) -> str:
     return f"{shard.blob.hex()}.{shard.index}"

@@ -52,14 +52,14 @@ class ScrubRecord(Record, frozen=True, kw_only=True):
     verified_ms: tuple[int, ...] = ()
 
 
-class Position(NamedTuple):
+class ScrubPosition(NamedTuple):
     """The drive on which the scrub continues, and the shard after which it continues."""
 
     drive: DriveId
     after: ShardId | None
 
 
-def begin(now_ms: int, partitions: int) -> ScrubRecord:
+def first_pass(now_ms: int, partitions: int) -> ScrubRecord:
     """Return the state of a first pass, for a new store or a changed partition count."""
     sectors = (0,) * min(SECTORS, partitions)
     return ScrubRecord(
@@ -82,18 +82,18 @@ def next_batch(state: ScrubRecord, now_ms: int, pass_seconds: float) -> ScrubRec
     return msgspec.structs.replace(state, began_ms=began_ms, until=until, drive=b"", after=b"")
 
 
-def position(state: ScrubRecord, drives: Sequence[DriveId]) -> Position | None:
+def next_position(state: ScrubRecord, drives: Sequence[DriveId]) -> ScrubPosition | None:
     """Return where the batch continues, or None if all of `drives` are done."""
     left = sorted(drive for drive in drives if drive > state.drive)
     if not left:
         return None
     drive = left[0]
     if state.after.startswith(drive):
-        return Position(drive, ShardId(BlobId(state.after[16:32]), state.after[32]))
-    return Position(drive, _before(state.partition, state.partitions))
+        return ScrubPosition(drive, ShardId(BlobId(state.after[16:32]), state.after[32]))
+    return ScrubPosition(drive, _shard_before(state.partition, state.partitions))
 
 
-def _before(partition: int, partitions: int) -> ShardId | None:
+def _shard_before(partition: int, partitions: int) -> ShardId | None:
     """Return the highest possible shard id before the partition, or None for the first
     partition.
     """
@@ -106,17 +106,17 @@ def in_batch(state: ScrubRecord, blob: BlobId) -> bool:
     return partition_of(blob, state.partitions) < state.until
 
 
-def verified(state: ScrubRecord, drive: DriveId, shard: ShardId) -> ScrubRecord:
+def mark_verified(state: ScrubRecord, drive: DriveId, shard: ShardId) -> ScrubRecord:
     """Return the state with everything up to `shard` on `drive` marked as verified."""
     return msgspec.structs.replace(state, after=drive + shard.blob + bytes((shard.index,)))
 
 
-def drive_done(state: ScrubRecord, drive: DriveId) -> ScrubRecord:
+def finish_drive(state: ScrubRecord, drive: DriveId) -> ScrubRecord:
     """Return the state with `drive` marked as done for the current batch."""
     return msgspec.structs.replace(state, drive=drive, after=b"")
 
 
-def batch_done(state: ScrubRecord, now_ms: int) -> ScrubRecord:
+def finish_batch(state: ScrubRecord, now_ms: int) -> ScrubRecord:
     """Return the state after the current batch. After the last batch, the next pass begins."""
     sectors = len(state.verified_ms)
     first = state.partition * sectors // state.partitions
@@ -148,13 +148,13 @@ def oldest_age_seconds(state: ScrubRecord, now_ms: int) -> float:
     return max(now_ms - oldest, 0) / 1000
 
 
-def is_drawn(blob: bytes, number: int, every: int) -> bool:
+def is_sampled(blob: bytes, number: int, every: int) -> bool:
     """Return whether the blob is in the 1-in-`every` sample that pass `number` decodes."""
     return xxhash.xxh3_64_intdigest(blob, seed=number) % every == 0
 
 
 @dataclass(slots=True)
-class Pace:
+class ScrubThrottle:
     """Computes how long the scrub pauses after each call.
 
     The longer of two pauses applies: one spreads the pass over its duration, and the other yields
@@ -164,7 +164,7 @@ class Pace:
 
     usual: float = 0.0
 
-    def rest_seconds(self, size_bytes: int, took_seconds: float, rate_bytes: float) -> float:
+    def pause_seconds(self, size_bytes: int, took_seconds: float, rate_bytes: float) -> float:
         """Return the pause after a call, in seconds. `rate_bytes` is the limit in bytes per
         second.
         """

@@ -24,14 +24,14 @@ STRIPES_PER_STEP = 8
 """The number of stripes rebuilt per step, which takes 8 MiB of memory with 1 MiB stripes."""
 
 
-class NotRebuilt(Exception):
+class ShardRebuildError(Exception):
     """A shard cannot be rebuilt at present, for the reason in the message. A later attempt may
     succeed.
     """
 
 
 @dataclass(frozen=True, slots=True)
-class Source:
+class ShardSource:
     """The location of an intact shard to read from during a rebuild."""
 
     node: NodeInterface
@@ -40,7 +40,7 @@ class Source:
 
 
 @dataclass(frozen=True, slots=True)
-class Destination:
+class ShardDestination:
     """The location and envelope of the shard to rebuild."""
 
     node: NodeInterface
@@ -55,7 +55,7 @@ def geometry_of(ref: BlobRef) -> StripeGeometry:
 
 
 async def rebuild_shard(
-    ref: BlobRef, sources: Mapping[int, Source], destination: Destination
+    ref: BlobRef, sources: Mapping[int, ShardSource], destination: ShardDestination
 ) -> int:
     """Rebuild a shard at `destination`, and return the bytes written. Raises NotRebuilt.
 
@@ -65,37 +65,40 @@ async def rebuild_shard(
     geometry = geometry_of(ref)
     usable = dict(sources)
     if len(usable) < ref.k:
-        raise NotRebuilt(f"only {len(usable)} of the {ref.k} required shards are left")
+        raise ShardRebuildError(f"only {len(usable)} of the {ref.k} required shards are left")
     if geometry.shard_size_bytes <= SEGMENT_SHARD_SIZE_BYTES_MAX:
-        body = await _stripes(ref, geometry, usable, destination.index, 0, geometry.stripes)
+        body = await _rebuild_stripes(ref, geometry, usable, destination.index, 0, geometry.stripes)
         return await _put(ref, destination, body)
     return await _write_file(ref, geometry, usable, destination)
 
 
-async def _put(ref: BlobRef, destination: Destination, body: bytes) -> int:
+async def _put(ref: BlobRef, destination: ShardDestination, body: bytes) -> int:
     blob, index = BlobId(ref.blob), destination.index
     put = PutShard(destination.drive, blob, index, destination.envelope, 0, len(body))
     (outcome,) = await destination.node.put([put], [body], background=True)
     if outcome is not Outcome.STORED:
-        raise NotRebuilt(f"the drive returned {outcome.name}")
+        raise ShardRebuildError(f"the drive returned {outcome.name}")
     return len(body)
 
 
 async def _write_file(
-    ref: BlobRef, geometry: StripeGeometry, sources: dict[int, Source], destination: Destination
+    ref: BlobRef,
+    geometry: StripeGeometry,
+    sources: dict[int, ShardSource],
+    destination: ShardDestination,
 ) -> int:
     node, shard = destination.node, ShardId(BlobId(ref.blob), destination.index)
     (staged,) = await node.open([(destination.drive, shard)], background=True)
     if not isinstance(staged, StagedShard):
-        raise NotRebuilt(f"the drive returned {staged.name}")
+        raise ShardRebuildError(f"the drive returned {staged.name}")
     length = 0
     try:
         for first in range(0, geometry.stripes, STRIPES_PER_STEP):
             last = min(first + STRIPES_PER_STEP, geometry.stripes)
-            body = await _stripes(ref, geometry, sources, destination.index, first, last)
+            body = await _rebuild_stripes(ref, geometry, sources, destination.index, first, last)
             outcome = await node.append(destination.drive, staged.token, [body])
             if outcome is not Outcome.DONE and outcome is not Outcome.STORED:
-                raise NotRebuilt(f"the drive returned {outcome.name}")
+                raise ShardRebuildError(f"the drive returned {outcome.name}")
             length += len(body)
         commit = CommitShard(destination.drive, staged.token, destination.envelope, length)
         (outcome,) = await node.commit([commit])
@@ -103,14 +106,14 @@ async def _write_file(
         await node.abort([(destination.drive, staged.token)])
         raise
     if outcome is not Outcome.STORED:
-        raise NotRebuilt(f"the drive returned {outcome.name}")
+        raise ShardRebuildError(f"the drive returned {outcome.name}")
     return length
 
 
-async def _stripes(
+async def _rebuild_stripes(
     ref: BlobRef,
     geometry: StripeGeometry,
-    sources: dict[int, Source],
+    sources: dict[int, ShardSource],
     wanted: int,
     first: int,
     last: int,
@@ -135,7 +138,7 @@ async def _stripes(
         if fragments is None:
             del sources[index]  # do not use it for later stripes
             await source.node.report_damage(source.drive, shard)
-            return await _stripes(ref, geometry, sources, wanted, first, last)
+            return await _rebuild_stripes(ref, geometry, sources, wanted, first, last)
         assert not isinstance(body, Outcome)
         if index == wanted:
             return bytes(body)
@@ -146,7 +149,7 @@ async def _stripes(
         if len(good) == ref.k:
             break
     if len(good) < ref.k:
-        raise NotRebuilt(f"only {len(good)} of the {ref.k} required shards are left")
+        raise ShardRebuildError(f"only {len(good)} of the {ref.k} required shards are left")
     codec = codec_for(ref.k, ref.m)
     pieces: list[Buffer] = []
     for number, stripe in enumerate(range(first, last)):

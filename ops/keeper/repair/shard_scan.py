@@ -35,12 +35,12 @@ _PART_SIZE_BYTES = 32
 BLOBS_PER_CALL = 128
 """Kept small because a node builds one response at a time, which delays client requests."""
 
-Damaged = Callable[[KeyValue], None] | None
+OnDamagedRecord = Callable[[KeyValue], None] | None
 """A callback for a record that cannot be decoded. With None, such a record aborts the scan."""
 
 
 @dataclass(frozen=True, slots=True)
-class Holding:
+class ShardLocation:
     """The node and drive that hold a shard."""
 
     node: str
@@ -48,11 +48,11 @@ class Holding:
 
 
 @dataclass(slots=True)
-class Found:
+class LocatedBlob:
     """A blob and the locations of its shards by index. Repair updates it as it moves shards."""
 
     ref: BlobRef
-    shards: dict[int, list[Holding]]
+    shards: dict[int, list[ShardLocation]]
 
     @property
     def missing(self) -> tuple[int, ...]:
@@ -60,7 +60,7 @@ class Found:
         return tuple(i for i in range(self.ref.k + self.ref.m) if not self.shards.get(i))
 
     @property
-    def places(self) -> dict[int, list[DriveId]]:
+    def drives_by_index(self) -> dict[int, list[DriveId]]:
         """The drives that hold each shard, by index."""
         return {i: [holding.drive for holding in held] for i, held in self.shards.items()}
 
@@ -89,7 +89,7 @@ class Found:
                 return False
         return True
 
-    def alone(self, index: int) -> bool:
+    def has_exclusive_drive(self, index: int) -> bool:
         """Return whether a copy of shard `index` is on a drive that holds no other shard of the
         blob.
         """
@@ -97,11 +97,11 @@ class Found:
         return any(holding.drive not in others for holding in self.shards.get(index, ()))
 
 
-async def blobs(
+async def scan_blobs(
     metastore: Metastore,
     objects: Objects,
     unlisted: Callable[[BlobRef, Exception], None] | None = None,
-    damaged: Damaged = None,
+    damaged: OnDamagedRecord = None,
 ) -> AsyncIterator[list[BlobRef]]:
     """Yield pages of the blobs of all parts, uploads, objects, versions and metadata snapshots.
 
@@ -114,8 +114,8 @@ async def blobs(
     families = (
         _records(metastore, keys.PARTS, PartRecord, damaged),
         _records(metastore, keys.UPLOADS, UploadRecord, damaged),
-        _decoded(_all_versions(metastore), damaged),
-        _decoded(_referring(metastore), damaged),
+        _decode_pages(_all_versions(metastore), damaged),
+        _decode_pages(_referencing_objects(metastore), damaged),
         _records(metastore, keys.SNAPSHOT_PARTS, SnapshotPart, damaged),
     )
     for family in families:
@@ -135,22 +135,22 @@ async def blobs(
 
 
 async def _records(
-    metastore: Metastore, prefix: bytes, kind: type[Record], damaged: Damaged
+    metastore: Metastore, prefix: bytes, kind: type[Record], damaged: OnDamagedRecord
 ) -> AsyncIterator[list[Record]]:
     """Yield pages of the decoded records under `prefix`."""
     async for page in pages_under(metastore, prefix, page_keys=PAGE_RECORDS):
-        yield list(_decoded_ones(kind, page.kvs, damaged))
+        yield list(_decode_records(kind, page.kvs, damaged))
 
 
-async def _decoded(
-    pages: AsyncIterator[list[KeyValue]], damaged: Damaged
+async def _decode_pages(
+    pages: AsyncIterator[list[KeyValue]], damaged: OnDamagedRecord
 ) -> AsyncIterator[list[Record]]:
     async for kvs in pages:
-        yield list(_decoded_ones(ObjectRecord, kvs, damaged))
+        yield list(_decode_records(ObjectRecord, kvs, damaged))
 
 
-def _decoded_ones(
-    kind: type[Record], kvs: Iterable[KeyValue], damaged: Damaged
+def _decode_records(
+    kind: type[Record], kvs: Iterable[KeyValue], damaged: OnDamagedRecord
 ) -> Iterator[Record]:
     for kv in kvs:
         try:
@@ -161,7 +161,7 @@ def _decoded_ones(
             damaged(kv)
 
 
-async def versions(
+async def scan_versions(
     metastore: Metastore, within: bytes = b"", start: bytes = b""
 ) -> AsyncIterator[list[KeyValue]]:
     """Yield pages of objects and their versions.
@@ -205,23 +205,23 @@ async def _all_versions(metastore: Metastore) -> AsyncIterator[list[KeyValue]]:
     """
     start: bytes | None = b""
     while start is not None:
-        pages, start = versions(metastore, start=start), None
+        pages, start = scan_versions(metastore, start=start), None
         async for kvs in pages:
-            some = _few(kvs)
+            some = _bounded_prefix(kvs)
             yield some
             if len(some) < len(kvs):
                 start = kvs[len(some)].key[2:]
                 break
 
 
-def _few(kvs: list[KeyValue]) -> list[KeyValue]:
+def _bounded_prefix(kvs: list[KeyValue]) -> list[KeyValue]:
     """Return the leading objects that have at most `PAGE_BLOBS` parts in total, but at least one.
 
     The versions of a key stay together, unless they alone exceed the limit.
     """
     count = 0
     for number, kv in enumerate(kvs):
-        count += _parts_named(kv)
+        count += _part_count(kv)
         if number and count > PAGE_BLOBS:
             whole = keys.object_of(kv.key)
             same = sum(keys.object_of(other.key) == whole for other in kvs[:number])
@@ -229,7 +229,7 @@ def _few(kvs: list[KeyValue]) -> list[KeyValue]:
     return kvs
 
 
-def _parts_named(kv: KeyValue) -> int:
+def _part_count(kv: KeyValue) -> int:
     try:
         record = decode(ObjectRecord, kv.value)
     except RecordError:
@@ -239,7 +239,7 @@ def _parts_named(kv: KeyValue) -> int:
     return record.manifest.size_bytes // _PART_SIZE_BYTES
 
 
-async def _referring(metastore: Metastore) -> AsyncIterator[list[KeyValue]]:
+async def _referencing_objects(metastore: Metastore) -> AsyncIterator[list[KeyValue]]:
     """Yield pages of the current objects that share another object's blobs.
 
     This finds an object that was copied or renamed to a key that the scan had already passed, and
@@ -251,7 +251,7 @@ async def _referring(metastore: Metastore) -> AsyncIterator[list[KeyValue]]:
         current = [key for key in named if key.startswith(keys.OBJECTS)]
         while current:
             found = [kv for kv in await metastore.get_many(current) if kv is not None]
-            some = _few(found)
+            some = _bounded_prefix(found)
             yield some
             current = [kv.key for kv in found[len(some) :]]
 
@@ -271,33 +271,35 @@ async def blobs_of(record: Record, objects: Objects) -> list[BlobRef]:
             return []
 
 
-async def find(refs: Sequence[BlobRef], nodes: Mapping[str, NodeInterface]) -> list[Found]:
+async def locate_blobs(
+    refs: Sequence[BlobRef], nodes: Mapping[str, NodeInterface]
+) -> list[LocatedBlob]:
     """Locate the shards of the blobs on all drives of all nodes. Raises PeerUnavailable."""
     # Sort the blobs, because neighboring ids are adjacent in the drives' indexes.
     unique = dict(sorted({ref.blob: ref for ref in refs}.items()))
     wanted = [BlobId(blob) for blob in unique]
     names = sorted(nodes)
-    answers = await gather_all([_holders(nodes[name], wanted) for name in names])
-    return placed(tuple(unique.values()), dict(zip(names, answers, strict=True)))
+    responses = await gather_all([_holders(nodes[name], wanted) for name in names])
+    return merge_locations(tuple(unique.values()), dict(zip(names, responses, strict=True)))
 
 
 async def _holders(node: NodeInterface, wanted: Sequence[BlobId]) -> list[Sequence[ShardHolder]]:
-    answer: list[Sequence[ShardHolder]] = []
+    response: list[Sequence[ShardHolder]] = []
     for start in range(0, len(wanted), BLOBS_PER_CALL):
-        answer += await node.holders(wanted[start : start + BLOBS_PER_CALL])
-    return answer
+        response += await node.holders(wanted[start : start + BLOBS_PER_CALL])
+    return response
 
 
-def placed(
-    refs: Sequence[BlobRef], answers: Mapping[str, Sequence[Sequence[ShardHolder]]]
-) -> list[Found]:
+def merge_locations(
+    refs: Sequence[BlobRef], responses: Mapping[str, Sequence[Sequence[ShardHolder]]]
+) -> list[LocatedBlob]:
     """Combine the nodes' responses into the shard locations of each blob. `refs` has no
     duplicates.
     """
-    places: list[dict[int, list[Holding]]] = [{} for _ in refs]
-    for name, answer in answers.items():
-        for ref, held, holders in zip(refs, places, answer, strict=True):
+    places: list[dict[int, list[ShardLocation]]] = [{} for _ in refs]
+    for name, response in responses.items():
+        for ref, held, holders in zip(refs, places, response, strict=True):
             for drive, index in holders:
                 if index < ref.k + ref.m:  # a larger index comes from a damaged drive index
-                    held.setdefault(index, []).append(Holding(name, drive))
-    return [Found(ref, held) for ref, held in zip(refs, places, strict=True)]
+                    held.setdefault(index, []).append(ShardLocation(name, drive))
+    return [LocatedBlob(ref, held) for ref, held in zip(refs, places, strict=True)]

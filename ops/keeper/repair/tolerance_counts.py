@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from gateway.objects.interface import Objects
-from ops.keeper.repair.shard_scan import Found, blobs, find
+from ops.keeper.repair.shard_scan import LocatedBlob, locate_blobs, scan_blobs
 from placement.ids import DriveId
 from placement.metastore.interface import Metastore
 from placement.runtime.clock import Clock
@@ -23,10 +23,10 @@ A store has about one set per partition and scheme in use.
 """
 LOST = -1
 """The tolerance of an unreadable blob, however many shards it lacks."""
-WALK_REST_FACTOR = 9.0
+PAUSE_FACTOR = 9.0
 """The pause after each page, as a multiple of the time that the page took."""
-AGAIN_SECONDS = 60.0
-AGAIN_FACTOR = 10.0
+RECOUNT_SECONDS = 60.0
+RECOUNT_FACTOR = 10.0
 """The minimum delay before the next count, as a multiple of the last count's duration.
 
 Together with the pauses, this limits counting to about 1% of a keeper's time.
@@ -34,20 +34,20 @@ Together with the pauses, this limits counting to about 1% of a keeper's time.
 
 
 @dataclass(frozen=True, slots=True)
-class Amount:
+class BlobTotal:
     """A number of blobs and their total size before erasure coding."""
 
     blobs: int = 0
     size_bytes: int = 0
 
-    def plus(self, other: "Amount") -> "Amount":
-        return Amount(self.blobs + other.blobs, self.size_bytes + other.size_bytes)
+    def plus(self, other: "BlobTotal") -> "BlobTotal":
+        return BlobTotal(self.blobs + other.blobs, self.size_bytes + other.size_bytes)
 
 
-NOTHING = Amount()
+NOTHING = BlobTotal()
 
 
-class Places(NamedTuple):
+class DriveMasks(NamedTuple):
     """The drives that hold a blob's shards, as bit masks. Reading takes `k` shards on different
     drives.
 
@@ -71,7 +71,7 @@ class Places(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Counted:
+class BlobsByDrives:
     """A complete count of blobs by the drives that hold them. `bits` gives each drive's bit number.
 
     Blobs beyond the first `SETS_MAX` drive sets are in `coarse`, which records only their tolerance
@@ -79,56 +79,56 @@ class Counted:
     """
 
     bits: Mapping[DriveId, int]
-    held: Mapping[Places, Amount]
-    coarse: Mapping[int, Amount]
+    held: Mapping[DriveMasks, BlobTotal]
+    coarse: Mapping[int, BlobTotal]
     m: int
     """The highest parity count of any blob."""
 
 
-def tolerance_of(counted: Counted, live: frozenset[DriveId]) -> dict[int, Amount]:
+def totals_by_tolerance(counted: BlobsByDrives, live: frozenset[DriveId]) -> dict[int, BlobTotal]:
     """Return the totals for each remaining tolerance from `LOST` to m, given the readable drives.
 
     Coarsely counted blobs are assumed to lose a shard with every offline drive, which gives a lower
     bound.
     """
     mask = sum(1 << bit for drive, bit in counted.bits.items() if drive in live)
-    gone = len(counted.bits) - mask.bit_count()
-    told = dict.fromkeys(range(LOST, counted.m + 1), NOTHING)
+    offline = len(counted.bits) - mask.bit_count()
+    totals = dict.fromkeys(range(LOST, counted.m + 1), NOTHING)
     for places, amount in counted.held.items():
         left = places.tolerance(mask)
-        told[left] = told[left].plus(amount)
+        totals[left] = totals[left].plus(amount)
     for before, amount in counted.coarse.items():
-        left = max(before - gone, LOST)
-        told[left] = told[left].plus(amount)
-    return told
+        left = max(before - offline, LOST)
+        totals[left] = totals[left].plus(amount)
+    return totals
 
 
-class Counting:
+class RedundancyCounter:
     """Accumulates a redundancy count, one blob at a time."""
 
     def __init__(self, sets_max: int = SETS_MAX) -> None:
         self._sets_max = sets_max
         self._bits: dict[DriveId, int] = {}
-        self._held: dict[Places, Amount] = {}
-        self._coarse: dict[int, Amount] = {}
+        self._held: dict[DriveMasks, BlobTotal] = {}
+        self._coarse: dict[int, BlobTotal] = {}
         self._m = 0
 
-    def add(self, blob: Found) -> None:
+    def add(self, blob: LocatedBlob) -> None:
         """Count a blob with its current shard locations."""
         self._m = max(self._m, blob.ref.m)
-        one = Amount(1, blob.ref.size_bytes)
-        places = self._places(blob)
+        one = BlobTotal(1, blob.ref.size_bytes)
+        places = self._masks_of(blob)
         if places in self._held or len(self._held) < self._sets_max:
             self._held[places] = self._held.get(places, NOTHING).plus(one)
         else:
             left = max(blob.tolerance, LOST)
             self._coarse[left] = self._coarse.get(left, NOTHING).plus(one)
 
-    def counted(self) -> Counted:
+    def finish(self) -> BlobsByDrives:
         """Return the finished count. No blob may be added afterward."""
-        return Counted(self._bits, self._held, self._coarse, self._m)
+        return BlobsByDrives(self._bits, self._held, self._coarse, self._m)
 
-    def _places(self, blob: Found) -> Places:
+    def _masks_of(self, blob: LocatedBlob) -> DriveMasks:
         masks = []
         seen = shared = 0
         for holdings in blob.shards.values():
@@ -144,7 +144,7 @@ class Counting:
                 alone |= mask
             elif mask:
                 others.append(mask)
-        return Places(blob.ref.k, alone, tuple(sorted(others)))
+        return DriveMasks(blob.ref.k, alone, tuple(sorted(others)))
 
 
 class ToleranceCounts:
@@ -168,17 +168,17 @@ class ToleranceCounts:
         self._clock = clock
         self.damaged = 0
         """The number of records that the last count could not decode. A shard scan repairs them."""
-        self._newest: Counted | None = None
+        self._newest: BlobsByDrives | None = None
         self._began_at = 0.0
-        self._again_at = 0.0
-        self._told: tuple[frozenset[DriveId], dict[int, Amount]] | None = None
+        self._recount_at = 0.0
+        self._cached_totals: tuple[frozenset[DriveId], dict[int, BlobTotal]] | None = None
 
-    def take(self, counting: Counting, began: float) -> None:
+    def take(self, counting: RedundancyCounter, began: float) -> None:
         """Store the result of a complete scan that started at the monotonic time `began`."""
         now = self._clock.monotonic()
-        self._newest, self._told = counting.counted(), None
+        self._newest, self._cached_totals = counting.finish(), None
         self._began_at = round(self._clock.now_ns() / 1e9 - (now - began), 3)
-        self._again_at = now + max(AGAIN_SECONDS, AGAIN_FACTOR * (now - began))
+        self._recount_at = now + max(RECOUNT_SECONDS, RECOUNT_FACTOR * (now - began))
 
     async def work(self) -> None:
         """Count again if that is due. The first count always comes from repair's shard scan.
@@ -186,18 +186,18 @@ class ToleranceCounts:
         The old count is kept while a drive that may return is offline, because a new count would
         miss its shards.
         """
-        if self._newest is None or self._waits() or self._clock.monotonic() < self._again_at:
+        if self._newest is None or self._waits() or self._clock.monotonic() < self._recount_at:
             return
         began = turn = self._clock.monotonic()
-        counting = Counting()
+        counting = RedundancyCounter()
         damaged: set[bytes] = set()
         # An unreadable part table counts as one lost blob.
-        async for refs in blobs(
+        async for refs in scan_blobs(
             self._metastore, self._objects, lambda *_: None, lambda kv: damaged.add(kv.key)
         ):
-            for blob in await find(refs, self._nodes):
+            for blob in await locate_blobs(refs, self._nodes):
                 counting.add(blob)
-            await self._clock.sleep((self._clock.monotonic() - turn) * WALK_REST_FACTOR)
+            await self._clock.sleep((self._clock.monotonic() - turn) * PAUSE_FACTOR)
             turn = self._clock.monotonic()
         self.damaged = len(damaged)
         if not self._waits():
@@ -212,8 +212,8 @@ class ToleranceCounts:
         """
         if self._newest is None:
             return None
-        if self._told is None or self._told[0] != live:
-            self._told = live, tolerance_of(self._newest, live)
+        if self._cached_totals is None or self._cached_totals[0] != live:
+            self._cached_totals = live, totals_by_tolerance(self._newest, live)
         return {
             "began_at_seconds": self._began_at,
             "coarse": sum(amount.blobs for amount in self._newest.coarse.values()),
@@ -222,6 +222,6 @@ class ToleranceCounts:
                     "blobs": amount.blobs,
                     "bytes": amount.size_bytes,
                 }
-                for left, amount in self._told[1].items()
+                for left, amount in self._cached_totals[1].items()
             },
         }

@@ -42,7 +42,7 @@ class WidthRestorationProgress:
 
 
 @dataclass(slots=True)
-class _Walk:
+class _QueuePass:
     """The state of one pass over the queue.
 
     All entries are checked against `live`, the number of writable drives at the start, so that the
@@ -62,7 +62,7 @@ class WidthRestoration:
         self._metastore = metastore
         self._recoding = recoding
         self._clock = clock
-        self._walk: _Walk | None = None
+        self._walk: _QueuePass | None = None
         self._futile_with: int | None = None
         self._futile_since = 0.0
         self.progress = WidthRestorationProgress()
@@ -72,7 +72,7 @@ class WidthRestoration:
 
         An object that cannot be re-encoded stays queued for the next pass.
         """
-        walk = self._walk or _Walk(self._recoding.live_drives())
+        walk = self._walk or _QueuePass(self._recoding.live_drives())
         end = prefix_end(keys.REDUCED_WIDTH)
         page = await self._metastore.range(Range(walk.after, end, limit=PAGE_ENTRIES))
         if self._walk is None:
@@ -102,7 +102,7 @@ class WidthRestoration:
         age = self._clock.monotonic() - self._futile_since
         return self._futile_with == live and age < FUTILE_SECONDS
 
-    async def _reencode(self, entry: KeyValue, walk: _Walk) -> None:
+    async def _reencode(self, entry: KeyValue, walk: _QueuePass) -> None:
         record_key = entry.key[len(keys.REDUCED_WIDTH) :]
         (current,) = await self._metastore.get_many([record_key])
         settle = (unchanged(entry.key, entry.mod_revision),)
@@ -118,4 +118,4 @@ class WidthRestoration:
         if not self._recoding.fits(scheme):
             return
         found = ObjectEntry(record_key, record, current.mod_revision)
-        self.progress.done += await self._recoding.store_again(found, record, settle)
+        self.progress.done += await self._recoding.reencode_and_swap(found, record, settle)

@@ -35,37 +35,41 @@ log = logging.getLogger("ostraka.keeper.replication")
 
 
 async def queue_existing(
-    metastore: Metastore, entry: BucketEntry, begun: KeyValue, *, keeps_ids: bool
+    metastore: Metastore, entry: BucketEntry, cursor: KeyValue, *, keeps_ids: bool
 ) -> None:
-    """Queue the next page of existing objects, and advance the cursor `begun` or delete it at the
+    """Queue the next page of existing objects, and advance the cursor `cursor` or delete it at the
     end.
 
     `keeps_ids` is whether the remote store preserves version ids.
     """
-    destination = keys.destination_of_queue(keys.queue_of_backfill(begun.key))
+    destination = keys.destination_of_queue(keys.queue_of_backfill(cursor.key))
     objects = keys.objects_of(entry.bucket_id)
     families = [objects]
     if keeps_ids:
         families += [keys.marker(objects), keys.versions_of(objects), objects]
-    told = decode(BackfillRecord, begun.value)
-    for number in range(told.family, len(families)):
+    position = decode(BackfillRecord, cursor.value)
+    for number in range(position.family, len(families)):
         family = families[number]
-        is_begun = number == told.family and told.after
-        start = told.after + b"\x00" if is_begun else family
+        is_begun = number == position.family and position.after
+        start = position.after + b"\x00" if is_begun else family
         page = await metastore.range(Range(start, prefix_end(family), limit=PAGE_RECORDS))
         if page.kvs:
-            now = BackfillRecord(bucket=told.bucket, family=number, after=page.kvs[-1].key)
-            behind = await _behind(metastore, page.kvs) if family.startswith(keys.MARKERS) else ()
-            tasks = _queued(entry, destination, (*behind, *page.kvs))
-            await _go_on(metastore, begun, (*tasks, Put(begun.key, encode(now))))
+            advanced = BackfillRecord(bucket=position.bucket, family=number, after=page.kvs[-1].key)
+            behind = (
+                await _versions_behind(metastore, page.kvs)
+                if family.startswith(keys.MARKERS)
+                else ()
+            )
+            tasks = _task_writes(entry, destination, (*behind, *page.kvs))
+            await _commit_page(metastore, cursor, (*tasks, Put(cursor.key, encode(advanced))))
             return
-    await _go_on(metastore, begun, (DeleteRange(begun.key),))
+    await _commit_page(metastore, cursor, (DeleteRange(cursor.key),))
     assert entry.replication is not None
     name = entry.replication.destinations.get(destination)
     log.info("the existing objects of bucket %s are queued for replication to %s", entry.name, name)
 
 
-async def _behind(metastore: Metastore, markers: tuple[KeyValue, ...]) -> list[KeyValue]:
+async def _versions_behind(metastore: Metastore, markers: tuple[KeyValue, ...]) -> list[KeyValue]:
     """Return the newest version behind each delete marker.
 
     That version is sent first. Otherwise the remote bucket's lifecycle rules could remove the lone
@@ -76,12 +80,16 @@ async def _behind(metastore: Metastore, markers: tuple[KeyValue, ...]) -> list[K
     return [kv for each in found for kv in each.kvs]
 
 
-async def _go_on(metastore: Metastore, begun: KeyValue, writes: tuple[Operation, ...]) -> None:
+async def _commit_page(
+    metastore: Metastore, cursor: KeyValue, writes: tuple[Operation, ...]
+) -> None:
     """Apply the writes, unless the backfill was restarted concurrently."""
-    await metastore.txn(Txn((unchanged(begun.key, begun.mod_revision),), writes))
+    await metastore.txn(Txn((unchanged(cursor.key, cursor.mod_revision),), writes))
 
 
-def _queued(entry: BucketEntry, destination: bytes, kvs: tuple[KeyValue, ...]) -> Iterator[Put]:
+def _task_writes(
+    entry: BucketEntry, destination: bytes, kvs: tuple[KeyValue, ...]
+) -> Iterator[Put]:
     for kv in kvs:
         try:
             record = decode(ObjectRecord, kv.value)

@@ -38,25 +38,25 @@ rule.
 """
 
 
-class Waiting(NamedTuple):
+class QueuedTask(NamedTuple):
     """A replication task with its metadata key and revision."""
 
     kv: KeyValue
     task: ReplicationTask
 
 
-def tasks_in(kvs: Iterable[KeyValue]) -> list[Waiting]:
+def decode_tasks(kvs: Iterable[KeyValue]) -> list[QueuedTask]:
     """Decode queued replication tasks. Raises RecordError."""
-    return [Waiting(kv, decode(ReplicationTask, kv.value)) for kv in kvs]
+    return [QueuedTask(kv, decode(ReplicationTask, kv.value)) for kv in kvs]
 
 
-async def queues_waited_for(metastore: Metastore) -> list[bytes]:
+async def pending_queues(metastore: Metastore) -> list[bytes]:
     """Return the prefixes of the queues that have tasks or a pending backfill.
 
     For a bucket with tasks in the old format, only the prefix of those tasks is returned.
     """
-    begun = all_under(metastore, keys.BACKFILLS, page_keys=_PAGE_TASKS, keys_only=True)
-    found = {keys.queue_of_backfill(kv.key): None async for kv in begun}
+    cursors = all_under(metastore, keys.BACKFILLS, page_keys=_PAGE_TASKS, keys_only=True)
+    found = {keys.queue_of_backfill(kv.key): None async for kv in cursors}
     found |= dict.fromkeys(
         await groups_under(metastore, keys.REPLICATIONS, keys.queue_of, page_keys=_PAGE_TASKS)
     )
@@ -68,34 +68,36 @@ async def queues_waited_for(metastore: Metastore) -> list[bytes]:
     ]
 
 
-async def begun_and_bucket(metastore: Metastore, queue: bytes) -> tuple[KeyValue | None, str]:
+async def read_cursor_and_bucket(metastore: Metastore, queue: bytes) -> tuple[KeyValue | None, str]:
     """Return a queue's backfill cursor (or None) and its bucket's name. Raises RecordError.
 
     The name is "" if the queue is empty.
     """
-    begun, first = await metastore.read(
+    cursors, first = await metastore.read(
         (Range(keys.backfill(queue)), Range(queue, prefix_end(queue), limit=_FEW_TASKS))
     )
-    if begun.kvs:
-        return begun.kvs[0], decode(BackfillRecord, begun.kvs[0].value).bucket
+    if cursors.kvs:
+        return cursors.kvs[0], decode(BackfillRecord, cursors.kvs[0].value).bucket
     return None, decode(ReplicationTask, first.kvs[0].value).bucket if first.kvs else ""
 
 
-async def look_anew(metastore: Metastore, queue: bytes) -> None:
+async def repair_queue(metastore: Metastore, queue: bytes) -> None:
     """Delete a queue's damaged tasks, and start a backfill to find the unreplicated objects
     again.
     """
     existing = keys.backfill(queue)
-    bucket = await _name_of(metastore, keys.bucket_of_queue(queue))
-    anew = Put(existing, encode(BackfillRecord(bucket=bucket))) if bucket else DeleteRange(existing)
-    await metastore.txn(Txn((), (anew,)))
+    bucket = await _bucket_name(metastore, keys.bucket_of_queue(queue))
+    backfill = (
+        Put(existing, encode(BackfillRecord(bucket=bucket))) if bucket else DeleteRange(existing)
+    )
+    await metastore.txn(Txn((), (backfill,)))
     async for page in pages_under(metastore, queue, page_keys=OPERATIONS_MAX):
         ends = tuple(DeleteRange(kv.key) for kv in page.kvs if not _is_readable(kv))
         if ends:
             await metastore.txn(Txn((), ends))
 
 
-async def _name_of(metastore: Metastore, bucket_id: BucketId) -> str:
+async def _bucket_name(metastore: Metastore, bucket_id: BucketId) -> str:
     async for kv in all_under(metastore, keys.BUCKETS, page_keys=_PAGE_BUCKETS):
         with contextlib.suppress(RecordError):
             if decode(BucketRecord, kv.value).bucket_id == bucket_id:
@@ -117,7 +119,7 @@ async def move_tasks(metastore: Metastore, bucket: bytes, destinations: Collecti
     """
     destinations = destinations or (_NOWHERE,)
     limit = OPERATIONS_MAX // (1 + len(destinations))
-    begun, waiting, refused = await metastore.read(
+    cursors, waiting, rejected = await metastore.read(
         (
             Range(keys.backfill(bucket)),
             Range(bucket, keys.queues_of(bucket), limit=limit),
@@ -125,7 +127,7 @@ async def move_tasks(metastore: Metastore, bucket: bytes, destinations: Collecti
         )
     )
     writes: list[Operation] = []
-    for kv in (*waiting.kvs, *refused.kvs, *begun.kvs)[:limit]:
+    for kv in (*waiting.kvs, *rejected.kvs, *cursors.kvs)[:limit]:
         writes += [Put(keys.with_destination(kv.key, each), kv.value) for each in destinations]
         writes.append(DeleteRange(kv.key))
     if writes:

@@ -49,16 +49,16 @@ from gateway.s3.errors import S3Error
 from gateway.s3.signing import SigningCredentials
 from ops.keeper.replication.backfill import queue_existing
 from ops.keeper.replication.queues import (
-    Waiting,
-    begun_and_bucket,
-    look_anew,
+    QueuedTask,
+    decode_tasks,
     move_tasks,
-    queues_waited_for,
-    tasks_in,
+    pending_queues,
+    read_cursor_and_bucket,
+    repair_queue,
 )
 from ops.keeper.replication.requests import has_long_tags
-from ops.keeper.replication.sender import Refused, ReplicaSender, Store
-from ops.keeper.target_workers import LOOK_SECONDS, TargetWorkers
+from ops.keeper.replication.sender import RemoteStoreClient, ReplicaRejected, ReplicaSender
+from ops.keeper.target_workers import WAIT_SECONDS, TargetWorkers
 from placement.errors import PlacementError
 from placement.metastore.interface import (
     OPERATIONS_MAX,
@@ -75,27 +75,27 @@ from placement.runtime.clock import Clock
 
 ROUND_VERSIONS: Final = 64
 """The number of tasks that are read from a queue in one request."""
-UNDER_WAY: Final = 4
+CONCURRENT_KEYS: Final = 4
 """The number of keys that a round sends concurrently."""
-LONG_SECONDS: Final = 10.0
+SLOW_ROUND_SECONDS: Final = 10.0
 """After this long, a round starts no more keys and lets the next round begin."""
-LONG_MAX: Final = 4
+SLOW_KEYS_MAX: Final = 4
 """The most slow keys of a queue that may continue alongside its next round."""
-ROUNDS_OF_STORE: Final = 64
+ROUNDS_PER_STORE: Final = 64
 """The most concurrent rounds per remote store. After an outage, thousands of buckets may be
 waiting.
 """
-REFUSED_SECONDS: Final = 900.0
+REJECTED_RETRY_SECONDS: Final = 900.0
 """The delay before a rejected version is retried."""
 WAITING_MAX: Final = 1_000_000
 """The most versions queued for one bucket and destination, which take about 200 MB of metadata."""
 _FAILED_KEYS_MAX: Final = 4096
 """The most failing keys that are remembered per queue, so that rounds can skip past them."""
-_PUT_OFF_AT_ONCE: Final = 10_000
-_LARGE: Final = 10_000
+_DEFERRED_AT_ONCE: Final = 10_000
+_LARGE_QUEUE_TASKS: Final = 10_000
 _COUNT_SECONDS: Final = 10.0
 """How often a large queue is counted, because counting costs more than sending a page."""
-_RACES_MAX: Final = 8 + DESTINATIONS_MAX
+_ATTEMPTS_MAX: Final = 8 + DESTINATIONS_MAX
 """Attempts to update a version's status. Every other destination may be updating it
 concurrently.
 """
@@ -115,11 +115,11 @@ _UNREADABLE: Final = (
 
 log = logging.getLogger("ostraka.keeper.replication")
 
-Dial = Callable[[RemoteRecord, str], Store]
+RemoteClientFactory = Callable[[RemoteRecord, str], RemoteStoreClient]
 """Creates the client for a remote store from its record and its secret key."""
 
 
-def dialler(clock: Clock) -> Dial:
+def remote_client_factory(clock: Clock) -> RemoteClientFactory:
     """Return a factory for HTTP clients of remote stores."""
 
     def dial(remote: RemoteRecord, secret_key: str) -> S3Client:
@@ -131,7 +131,7 @@ def dialler(clock: Clock) -> Dial:
 
 
 @dataclass(slots=True)
-class Headway:
+class ReplicationCounts:
     """Replication counters for one bucket and destination since the process started.
 
     `waiting` and `refused` are the queue sizes at the last count.
@@ -144,44 +144,44 @@ class Headway:
     failed: int = 0
 
 
-class Replications:
+class Replicator:
     """The background job that replicates queued versions, in one round at a time per queue."""
 
-    def __init__(self, context: Context, dial: Dial) -> None:
+    def __init__(self, context: Context, dial: RemoteClientFactory) -> None:
         self._context = context
         self._metadata = context.metadata
         self._metastore = context.metadata.metastore
         self._dial = dial
         self._rounds = TargetWorkers(context.clock)
-        self._stores: dict[str, tuple[RemoteRecord, Store]] = {}
+        self._stores: dict[str, tuple[RemoteRecord, RemoteStoreClient]] = {}
         self._turns: defaultdict[str, asyncio.Semaphore] = defaultdict(
-            lambda: asyncio.Semaphore(ROUNDS_OF_STORE)
+            lambda: asyncio.Semaphore(ROUNDS_PER_STORE)
         )
         """Limits the concurrent rounds of each remote store."""
-        self._under_way: dict[bytes, set[bytes]] = {}
+        self._in_flight: dict[bytes, set[bytes]] = {}
         """The object keys that are being sent, by queue."""
         self._counted_at: dict[bytes, float] = {}
         """When each large queue was last counted."""
         self._failed_keys: defaultdict[bytes, set[bytes]] = defaultdict(set)
-        self._told: dict[bytes, tuple[str, str]] = {}
-        self.headways: dict[tuple[str, str], Headway] = {}
+        self._queue_names: dict[bytes, tuple[str, str]] = {}
+        self.counts: dict[tuple[str, str], ReplicationCounts] = {}
         """The counters by (bucket name, destination)."""
 
     @property
     def sent(self) -> int:
         """The number of versions sent since the process started."""
-        return sum(each.sent for each in self.headways.values())
+        return sum(each.sent for each in self.counts.values())
 
     @property
     def waiting(self) -> int:
         """The number of queued versions, as of each queue's last count."""
-        return sum(each.waiting for each in self.headways.values())
+        return sum(each.waiting for each in self.counts.values())
 
     def told(self) -> dict[str, Any]:
         """Return the counters of each bucket and destination for the admin API."""
         replicated = [
             {"bucket": bucket, "destination": destination, **asdict(each)}
-            for (bucket, destination), each in self.headways.items()
+            for (bucket, destination), each in self.counts.items()
         ]
         return {"replicated": replicated}
 
@@ -189,10 +189,10 @@ class Replications:
         """Start the rounds that are due. Return whether a round is running or more tasks are
         ready.
         """
-        for queue in await queues_waited_for(self._metastore):
+        for queue in await pending_queues(self._metastore):
             name = queue.hex()
             if self._rounds.may_begin(name):
-                self._rounds.begin(name, self._in_turn(queue))
+                self._rounds.begin(name, self._limited_round(queue))
         return await self._rounds.wait()
 
     async def close(self) -> None:
@@ -204,7 +204,7 @@ class Replications:
             store.close()
         self._stores.clear()
 
-    async def _in_turn(self, queue: bytes) -> bool:
+    async def _limited_round(self, queue: bytes) -> bool:
         """Run a round as soon as the remote store's concurrency limit allows it."""
         turns = self._turns[await self._store_of(queue)]
         with contextlib.ExitStack() as turn:
@@ -214,14 +214,14 @@ class Replications:
 
     async def _store_of(self, queue: bytes) -> str:
         """Return the name of the queue's remote store, or "" if it is unknown."""
-        if queue in self._told:
-            return _store_in(self._told[queue][1])
+        if queue in self._queue_names:
+            return _store_name(self._queue_names[queue][1])
         with contextlib.suppress(RecordError):
-            _, bucket = await begun_and_bucket(self._metastore, queue)
+            _, bucket = await read_cursor_and_bucket(self._metastore, queue)
             entry = await self._bucket(bucket, queue)
             if entry is not None and entry.replication is not None:
                 destinations = entry.replication.destinations
-                return _store_in(destinations.get(keys.destination_of_queue(queue), ""))
+                return _store_name(destinations.get(keys.destination_of_queue(queue), ""))
         return ""
 
     async def _round(self, queue: bytes, turn: contextlib.ExitStack) -> bool:
@@ -232,10 +232,10 @@ class Replications:
         destination = keys.destination_of_queue(queue)
         try:
             tasks, is_more = await self._page(queue) if destination else ([], True)
-            begun, bucket = await begun_and_bucket(self._metastore, queue)
+            cursor, bucket = await read_cursor_and_bucket(self._metastore, queue)
         except RecordError as error:
             log.warning("a replication queue has a damaged entry, rescanning its bucket: %s", error)
-            await look_anew(self._metastore, queue)
+            await repair_queue(self._metastore, queue)
             return True
         entry = await self._bucket(bucket, queue)
         replication = None if entry is None else entry.replication
@@ -246,87 +246,87 @@ class Replications:
         if entry is None or destination not in destinations:  # the bucket or the rule was deleted
             self._failed_keys.pop(queue, None)
             self._counted_at.pop(queue, None)
-            told = self._told.pop(queue, None)
+            names = self._queue_names.pop(queue, None)
             # else a recreated bucket uses these counters
-            if told is not None and told not in self._told.values():
-                self.headways.pop(told, None)
-            await self._forget(entry, tasks, begun)
+            if names is not None and names not in self._queue_names.values():
+                self.counts.pop(names, None)
+            await self._discard_tasks(entry, tasks, cursor)
             return is_more
-        told = self._told[queue] = entry.name, destinations[destination]
-        headway = self.headways.setdefault(told, Headway())
-        if not tasks and begun is None and queue in self._under_way:
+        names = self._queue_names[queue] = entry.name, destinations[destination]
+        counts = self.counts.setdefault(names, ReplicationCounts())
+        if not tasks and cursor is None and queue in self._in_flight:
             turn.close()
-            await self._count(entry, queue, headway, is_more=is_more)
-            await self._context.clock.sleep(LOOK_SECONDS)
+            await self._count(entry, queue, counts, is_more=is_more)
+            await self._context.clock.sleep(WAIT_SECONDS)
             return False
-        sent_before, failure = headway.sent, None
+        sent_before, failure = counts.sent, None
         try:
             sender = await self._sender(entry, destinations[destination])
-            failure = await self._send_all(entry, sender, queue, tasks, headway, turn)
+            failure = await self._send_all(entry, sender, queue, tasks, counts, turn)
             # Continue the backfill even if some versions failed: it only needs a store that
             # responds.
-            if begun is not None and not is_more:
+            if cursor is not None and not is_more:
                 keeps_ids = await sender.keeps_ids()
-                await queue_existing(self._metastore, entry, begun, keeps_ids=keeps_ids)
+                await queue_existing(self._metastore, entry, cursor, keeps_ids=keeps_ids)
         except NoSuchBucket:
             return True  # the next round discards the queue
         except (RemoteRequestError, *_UNREADABLE) as error:
             failure = str(error)
-        await self._count(entry, queue, headway, is_more=is_more)
+        await self._count(entry, queue, counts, is_more=is_more)
         name = queue.hex()
         if failure is None:
-            self._rounds.went_well(name)
-            return is_more or begun is not None
-        headway.failed += 1
-        if self._rounds.pause(name, progressed=headway.sent > sent_before):
+            self._rounds.reset_backoff(name)
+            return is_more or cursor is not None
+        counts.failed += 1
+        if self._rounds.pause(name, progressed=counts.sent > sent_before):
             log.warning(
-                "replication of bucket %s to %s failed and will be retried: %s", *told, failure
+                "replication of bucket %s to %s failed and will be retried: %s", *names, failure
             )
         return False
 
-    async def _forget(
-        self, entry: BucketEntry | None, tasks: Sequence[Waiting], begun: KeyValue | None
+    async def _discard_tasks(
+        self, entry: BucketEntry | None, tasks: Sequence[QueuedTask], cursor: KeyValue | None
     ) -> None:
         """Discard the tasks and the backfill of a deleted bucket, or of a destination that no rule
         names.
         """
         if entry is not None:
             for each in tasks:
-                await self._settle(entry, each, await self._version(entry, each.task), "")
-        ends = [each.kv.key for each in tasks] + ([begun.key] if begun is not None else [])
+                await self._finish_task(entry, each, await self._version(entry, each.task), "")
+        ends = [each.kv.key for each in tasks] + ([cursor.key] if cursor is not None else [])
         for start in range(0, len(ends), OPERATIONS_MAX):
             some = ends[start : start + OPERATIONS_MAX]
             await self._metastore.txn(Txn((), tuple(DeleteRange(key) for key in some)))
 
-    async def _page(self, queue: bytes) -> tuple[list[Waiting], bool]:
+    async def _page(self, queue: bytes) -> tuple[list[QueuedTask], bool]:
         """Return the next tasks to send, and whether more are queued.
 
         Reading continues past pages whose keys have all failed before or are being sent. Rejected
         versions that are due for a retry come last.
         """
         # must be taken before the queue is read
-        sent_now = frozenset(self._under_way.get(queue, ()))
-        refused = keys.failed_replications(queue)
-        now_ms, pause_ms = self._context.clock.now_ms(), int(REFUSED_SECONDS * 1000)
-        due = refused + max(now_ms - pause_ms, 0).to_bytes(8, "big")
+        sent_now = frozenset(self._in_flight.get(queue, ()))
+        rejected = keys.failed_replications(queue)
+        now_ms, pause_ms = self._context.clock.now_ms(), int(REJECTED_RETRY_SECONDS * 1000)
+        due = rejected + max(now_ms - pause_ms, 0).to_bytes(8, "big")
         # written by a clock that was ahead
-        ahead = refused + (now_ms + pause_ms).to_bytes(8, "big")
+        ahead = rejected + (now_ms + pause_ms).to_bytes(8, "big")
         waiting, again, early = await self._metastore.read(
             (
-                Range(queue, refused, limit=ROUND_VERSIONS),
-                Range(refused, due, limit=ROUND_VERSIONS),
-                Range(ahead, prefix_end(refused), limit=ROUND_VERSIONS),
+                Range(queue, rejected, limit=ROUND_VERSIONS),
+                Range(rejected, due, limit=ROUND_VERSIONS),
+                Range(ahead, prefix_end(rejected), limit=ROUND_VERSIONS),
             )
         )
 
-        def left(kvs: Iterable[KeyValue]) -> list[Waiting]:
-            return [each for each in tasks_in(kvs) if each.task.object_key not in sent_now]
+        def left(kvs: Iterable[KeyValue]) -> list[QueuedTask]:
+            return [each for each in decode_tasks(kvs) if each.task.object_key not in sent_now]
 
         tasks = page = left(waiting.kvs)
         failed_keys = self._failed_keys[queue]
         while waiting.more and all(each.task.object_key in failed_keys for each in page):
             after = waiting.kvs[-1].key + b"\x00"
-            waiting = await self._metastore.range(Range(after, refused, limit=ROUND_VERSIONS))
+            waiting = await self._metastore.range(Range(after, rejected, limit=ROUND_VERSIONS))
             page = left(waiting.kvs)
             tasks += page
         if not waiting.more:
@@ -334,40 +334,40 @@ class Replications:
         return tasks, waiting.more or again.more or early.more
 
     async def _count(
-        self, entry: BucketEntry, queue: bytes, headway: Headway, *, is_more: bool
+        self, entry: BucketEntry, queue: bytes, counts: ReplicationCounts, *, is_more: bool
     ) -> None:
         now = self._context.clock.monotonic()
         if is_more and now - self._counted_at.get(queue, -math.inf) < _COUNT_SECONDS:
             return
-        refused = keys.failed_replications(queue)
+        rejected = keys.failed_replications(queue)
         waiting, failed = await self._metastore.read(
             (
-                Range(queue, refused, count_only=True),
-                Range(refused, prefix_end(queue), count_only=True),
+                Range(queue, rejected, count_only=True),
+                Range(rejected, prefix_end(queue), count_only=True),
             )
         )
-        headway.waiting, headway.refused = waiting.count, failed.count
-        if waiting.count + failed.count > _LARGE:
+        counts.waiting, counts.refused = waiting.count, failed.count
+        if waiting.count + failed.count > _LARGE_QUEUE_TASKS:
             self._counted_at[queue] = now
         else:
             self._counted_at.pop(queue, None)
         # Loop, because more than one batch can accumulate during the longest back-off.
-        for _ in range(WAITING_MAX, waiting.count, _PUT_OFF_AT_ONCE):
-            await self._put_off(entry, queue)
+        for _ in range(WAITING_MAX, waiting.count, _DEFERRED_AT_ONCE):
+            await self._defer_oldest(entry, queue)
 
-    async def _put_off(self, entry: BucketEntry, queue: bytes) -> None:
+    async def _defer_oldest(self, entry: BucketEntry, queue: bytes) -> None:
         """Drop the oldest tasks of a full queue, and start a backfill that queues their objects
         again later.
         """
         first = await self._metastore.range(
-            Range(queue, prefix_end(queue), limit=_PUT_OFF_AT_ONCE, keys_only=True)
+            Range(queue, prefix_end(queue), limit=_DEFERRED_AT_ONCE, keys_only=True)
         )
         if not first.kvs:
             return
-        anew = BackfillRecord(bucket=entry.name)
+        backfill = BackfillRecord(bucket=entry.name)
         writes = (
             DeleteRange(queue, first.kvs[-1].key + b"\x00"),
-            Put(keys.backfill(queue), encode(anew)),
+            Put(keys.backfill(queue), encode(backfill)),
         )
         await self._metastore.txn(Txn((), writes))
 
@@ -383,7 +383,7 @@ class Replications:
         """Return a sender for the destination. Raises RemoteRequestError if its store is not
         configured.
         """
-        remote = await self._metadata.remotes.read(_store_in(destination))
+        remote = await self._metadata.remotes.read(_store_name(destination))
         if remote is None or not remote.allows_account(entry.record.owner):
             raise RemoteRequestError("the remote store is not configured for this bucket's owner")
         known = self._stores.get(remote.name)
@@ -399,8 +399,8 @@ class Replications:
         entry: BucketEntry,
         sender: ReplicaSender,
         queue: bytes,
-        tasks: Sequence[Waiting],
-        headway: Headway,
+        tasks: Sequence[QueuedTask],
+        counts: ReplicationCounts,
         turn: contextlib.ExitStack,
     ) -> str | None:
         """Send the tasks, and return the first error other than a rejected version, or None.
@@ -417,50 +417,54 @@ class Replications:
 
         def step_aside() -> None:
             nonlocal timer
-            is_few = len(self._under_way.get(queue, ())) <= LONG_MAX
-            if is_few and self._rounds.step_aside(queue.hex()):
+            is_few = len(self._in_flight.get(queue, ())) <= SLOW_KEYS_MAX
+            if is_few and self._rounds.detach(queue.hex()):
                 lines.clear()
                 turn.close()
             else:
-                timer = loop.call_later(LONG_SECONDS, step_aside)
+                timer = loop.call_later(SLOW_ROUND_SECONDS, step_aside)
 
         async def send_lines() -> None:
             while lines and not failures:
                 key, line = lines.pop()
                 try:
-                    with self._being_sent(queue, key):
+                    with self._track_in_flight(queue, key):
                         for each in line:
-                            await self._send(entry, sender, each, headway)
+                            await self._send(entry, sender, each, counts)
                     failed_keys.discard(key)
                 except (RemoteRequestError, PlacementError, *_UNREADABLE) as error:
                     if len(failed_keys) < _FAILED_KEYS_MAX:
                         failed_keys.add(key)
                     failures.append(error)
 
-        timer = loop.call_later(LONG_SECONDS, step_aside)
+        timer = loop.call_later(SLOW_ROUND_SECONDS, step_aside)
         try:
             async with asyncio.TaskGroup() as group:
-                for _ in range(UNDER_WAY):
+                for _ in range(CONCURRENT_KEYS):
                     group.create_task(send_lines())
         finally:
             timer.cancel()
-        headway.sent_bytes += sender.sent_bytes
+        counts.sent_bytes += sender.sent_bytes
         if failures and isinstance(failures[0], (NoSuchBucket, PlacementError)):
             raise failures[0]
         return str(failures[0]) if failures else None
 
     @contextlib.contextmanager
-    def _being_sent(self, queue: bytes, key: bytes) -> Iterator[None]:
-        self._under_way.setdefault(queue, set()).add(key)
+    def _track_in_flight(self, queue: bytes, key: bytes) -> Iterator[None]:
+        self._in_flight.setdefault(queue, set()).add(key)
         try:
             yield
         finally:
-            self._under_way[queue].discard(key)
-            if not self._under_way[queue]:
-                del self._under_way[queue]
+            self._in_flight[queue].discard(key)
+            if not self._in_flight[queue]:
+                del self._in_flight[queue]
 
     async def _send(
-        self, entry: BucketEntry, sender: ReplicaSender, waiting: Waiting, headway: Headway
+        self,
+        entry: BucketEntry,
+        sender: ReplicaSender,
+        waiting: QueuedTask,
+        counts: ReplicationCounts,
     ) -> None:
         """Replicate one version and record its status.
 
@@ -469,14 +473,14 @@ class Replications:
         task = waiting.task
         if task.upload_id:
             key = keys.key_of_object(task.object_key).decode()
-            await sender.end_upload(key, task.upload_id)
+            await sender.abort_upload(key, task.upload_id)
         version = await self._version(entry, task)
         rule = None if version is None else _rule_of(entry, waiting, version)
         if version is None or rule is None:
-            await self._settle(entry, waiting, version, "")
+            await self._finish_task(entry, waiting, version, "")
             return
-        if _is_told_by_another(waiting, _status_of(entry, waiting, version)):
-            await self._settle(entry, waiting, None, "")
+        if _is_redundant(waiting, _status_of(entry, waiting, version)):
+            await self._finish_task(entry, waiting, None, "")
             return
         is_current = not version.record_key.startswith(keys.VERSIONS)
         if (
@@ -485,10 +489,10 @@ class Replications:
             and not await sender.keeps_ids()
         ):
             # Newer versions were sent since, and this one would supersede them.
-            await self._settle(entry, waiting, None, "")
+            await self._finish_task(entry, waiting, None, "")
             return
         try:
-            note = partial(self._note_upload, waiting)
+            note = partial(self._save_upload_id, waiting)
             is_made = task.is_new and await sender.send(version, rule, note)
             # A new replica already has these attributes, except tags that are too long for a
             # header.
@@ -498,16 +502,16 @@ class Replications:
                     is_current=is_current or task.is_new,
                     may_end_retention=entry.record.object_lock and not is_made,
                 )
-        except (Refused, BlobDamaged) as refusal:
-            await self._refuse(entry, waiting, version, rule, refusal)
+        except (ReplicaRejected, BlobDamaged) as rejection:
+            await self._record_rejection(entry, waiting, version, rule, rejection)
             return
-        headway.sent += 1
-        await self._settle(entry, waiting, version, ReplicationStatus.COMPLETED)
+        counts.sent += 1
+        await self._finish_task(entry, waiting, version, ReplicationStatus.COMPLETED)
 
-    async def _refuse(
+    async def _record_rejection(
         self,
         entry: BucketEntry,
-        waiting: Waiting,
+        waiting: QueuedTask,
         version: ObjectEntry,
         rule: ReplicationRule,
         reason: Exception,
@@ -516,13 +520,13 @@ class Replications:
 
         Raises `reason` if it is only a transient read error.
         """
-        now = await self._version(entry, waiting.task)
-        if now is None:
-            await self._settle(entry, waiting, None, "")
+        current = await self._version(entry, waiting.task)
+        if current is None:
+            await self._finish_task(entry, waiting, None, "")
             return
-        is_stored_anew = now.mod_revision != version.mod_revision
+        was_rewritten = current.mod_revision != version.mod_revision
         if isinstance(reason, BlobDamaged) and (
-            is_stored_anew or isinstance(reason, BlobUnavailable)
+            was_rewritten or isinstance(reason, BlobUnavailable)
         ):
             raise reason
         log.warning(
@@ -533,11 +537,11 @@ class Replications:
             rule_id=rule.id,
             destination=rule.arn,
             made_ms=max(version.record.modified_ms, version.record.order // 1_000_000),
-            reason=_reason_told(reason),
+            reason=_failure_reason(reason),
         )
-        await self._settle(entry, waiting, version, ReplicationStatus.FAILED, failure)
+        await self._finish_task(entry, waiting, version, ReplicationStatus.FAILED, failure)
 
-    async def _note_upload(self, waiting: Waiting, upload_id: str) -> None:
+    async def _save_upload_id(self, waiting: QueuedTask, upload_id: str) -> None:
         task = msgspec.structs.replace(waiting.task, upload_id=upload_id)
         key, revision = waiting.kv.key, waiting.kv.mod_revision
         await self._metastore.txn(Txn((unchanged(key, revision),), (Put(key, encode(task)),)))
@@ -549,10 +553,10 @@ class Replications:
             require_readable(version)
         return version
 
-    async def _settle(
+    async def _finish_task(
         self,
         entry: BucketEntry,
-        waiting: Waiting,
+        waiting: QueuedTask,
         sent: ObjectEntry | None,
         status: str,
         failure: FailedReplication | None = None,
@@ -570,47 +574,52 @@ class Replications:
             key = keys.failed_replication(waiting.kv.key, now_ms)
             done = (*done, Put(key, waiting.kv.value))
             if not keys.is_failed_replication(waiting.kv.key):
-                told = queue_event(
+                events = queue_event(
                     entry, _FAILED, sent.record_key, sent.record, now_ms, replication=failure
                 )
-                done = (*done, *told)
-        for _ in range(_RACES_MAX):
-            now = None if sent is None else await self._version(entry, waiting.task)
+                done = (*done, *events)
+        for _ in range(_ATTEMPTS_MAX):
+            current = None if sent is None else await self._version(entry, waiting.task)
             is_amended = (
                 status != ReplicationStatus.FAILED
-                and now is not None
+                and current is not None
                 and sent is not None
-                and now.record.commit_id != sent.record.commit_id
+                and current.record.commit_id != sent.record.commit_id
             )
-            if is_amended and status and now is not None and not _status_of(entry, waiting, now):
+            if (
+                is_amended
+                and status
+                and current is not None
+                and not _status_of(entry, waiting, current)
+            ):
                 return
-            if now is None or sent is None or is_amended:
+            if current is None or sent is None or is_amended:
                 await self._metastore.txn(Txn((), done))
                 return
             destination = keys.destination_of_queue(waiting.kv.key)
-            record = with_replication_status(entry, now.record, destination, status)
+            record = with_replication_status(entry, current.record, destination, status)
             txn = Txn(
-                (unchanged(now.record_key, now.mod_revision),),
-                (*done, Put(now.record_key, encode(record))),
+                (unchanged(current.record_key, current.mod_revision),),
+                (*done, Put(current.record_key, encode(record))),
             )
             if (await self._metadata.transactions.run(txn)).succeeded:
                 return
 
 
-def _store_in(destination: str) -> str:
+def _store_name(destination: str) -> str:
     """Return the name of the remote store in a STORE/BUCKET destination."""
     return destination.rpartition("/")[0]
 
 
-def _reason_told(reason: Exception) -> str:
+def _failure_reason(reason: Exception) -> str:
     """Return the failure reason for an event: S3's documented reason, else the error code or the
     message.
     """
-    code = reason.code if isinstance(reason, Refused) else ""
+    code = reason.code if isinstance(reason, ReplicaRejected) else ""
     return _REASONS.get(code) or code or str(reason)
 
 
-def _is_told_by_another(waiting: Waiting, status: str) -> bool:
+def _is_redundant(waiting: QueuedTask, status: str) -> bool:
     """Return whether another task makes this one unnecessary, given the version's `status`.
 
     A rejected version may have been sent since, and the retry of a FAILED version includes later
@@ -621,14 +630,16 @@ def _is_told_by_another(waiting: Waiting, status: str) -> bool:
     return not waiting.task.is_new and status == ReplicationStatus.FAILED
 
 
-def _status_of(entry: BucketEntry, waiting: Waiting, version: ObjectEntry) -> str:
+def _status_of(entry: BucketEntry, waiting: QueuedTask, version: ObjectEntry) -> str:
     """Return the version's replication status for the task's destination."""
     assert entry.replication is not None
     statuses = statuses_by_destination(entry.replication, version.record)
     return statuses.get(keys.destination_of_queue(waiting.kv.key), "")
 
 
-def _rule_of(entry: BucketEntry, waiting: Waiting, version: ObjectEntry) -> ReplicationRule | None:
+def _rule_of(
+    entry: BucketEntry, waiting: QueuedTask, version: ObjectEntry
+) -> ReplicationRule | None:
     """Return the rule that replicates the version to the task's destination, or None."""
     rules = rules_of_version(entry, waiting.task.object_key, version.record)
     return rules.get(keys.destination_of_queue(waiting.kv.key))

@@ -24,7 +24,7 @@ from gateway.operations.objects.lock_headers import HOLD, MODE, UNTIL, format_le
 from gateway.s3.headers import format_iso8601, parse_iso8601
 from gateway.s3.xml import document, element
 
-_BY_DEFAULT = "CRC64NVME"
+_DEFAULT_ALGORITHM = "CRC64NVME"
 """The default checksum algorithm. Stores either compute it unasked or do not support it."""
 
 _TAGGING_SIZE_MAX = 4096
@@ -49,7 +49,7 @@ def without_past_retention(record: ObjectRecord, now_ms: int) -> ObjectRecord:
     return msgspec.structs.replace(record, retention=None)
 
 
-def id_there(record: ObjectRecord) -> bytes:
+def replica_version_id(record: ObjectRecord) -> bytes:
     """Return the version's id in the remote store.
 
     The id of a null version is derived from its time and ETag, so that it sorts correctly and is
@@ -66,7 +66,7 @@ def replica_header(record: ObjectRecord) -> dict[str, str]:
     """Return the header that carries the version's id and time. Stores that ignore it assign their
     own.
     """
-    return {REPLICA_HEADER: replica_text(Replica(id_there(record), record.modified_ms))}
+    return {REPLICA_HEADER: replica_text(Replica(replica_version_id(record), record.modified_ms))}
 
 
 def headers_of_object(record: ObjectRecord, rule: ReplicationRule) -> dict[str, str]:
@@ -99,7 +99,7 @@ def headers_of_body(record: ObjectRecord) -> dict[str, str]:
     """Return the checksum headers with which the remote store verifies a single-part object."""
     headers = {"content-md5": b64encode(record.etag).decode()}
     checksum = record.checksum
-    if checksum is not None and checksum.algorithm != _BY_DEFAULT:
+    if checksum is not None and checksum.algorithm != _DEFAULT_ALGORITHM:
         name = f"x-amz-checksum-{checksum.algorithm.lower()}"
         headers[name] = b64encode(checksum.value).decode()
     return headers
@@ -129,7 +129,7 @@ def _checksum_of_parts(record: ObjectRecord, *, is_wanted: bool = False) -> Chec
     """Return the object's checksum if its parts are sent with checksums, or None."""
     checksum = record.checksum
     if checksum is None or (
-        checksum.algorithm == _BY_DEFAULT and not (is_wanted or is_locked(record))
+        checksum.algorithm == _DEFAULT_ALGORITHM and not (is_wanted or is_locked(record))
     ):
         return None
     return checksum
@@ -147,11 +147,11 @@ def part_checksum(
     if checksum is None or not value:
         return {}, ""
     text = b64encode(value).decode()
-    said = element(f"Checksum{checksum.algorithm}", text)
-    return {f"x-amz-checksum-{checksum.algorithm.lower()}": text}, said
+    xml = element(f"Checksum{checksum.algorithm}", text)
+    return {f"x-amz-checksum-{checksum.algorithm.lower()}": text}, xml
 
 
-def is_same(record: ObjectRecord, parts: Sequence[SentPart]) -> bool:
+def etags_match(record: ObjectRecord, parts: Sequence[SentPart]) -> bool:
     """Return whether the ETags of the sent parts match the object's ETag. Encrypted parts always
     match.
     """
@@ -164,7 +164,7 @@ def is_same(record: ObjectRecord, parts: Sequence[SentPart]) -> bool:
     return etag_of_parts(etags) == record.etag
 
 
-def completion(parts: Iterable[SentPart]) -> bytes:
+def completion_body(parts: Iterable[SentPart]) -> bytes:
     """Return the body of a CompleteMultipartUpload request."""
     return document(
         "CompleteMultipartUpload",
@@ -176,31 +176,33 @@ def completion(parts: Iterable[SentPart]) -> bytes:
     )
 
 
-def proof_of(body: bytes) -> dict[str, str]:
+def content_md5_header(body: bytes) -> dict[str, str]:
     """Return the Content-MD5 header for a request body, which some operations require."""
     if not body:
         return {}
     return {"content-md5": b64encode(md5(body, usedforsecurity=False).digest()).decode()}
 
 
-def tagging(tags: Tags) -> bytes:
+def tagging_body(tags: Tags) -> bytes:
     """Return the body of a PutObjectTagging request."""
-    shown = (f"<Tag>{element('Key', key)}{element('Value', value)}</Tag>" for key, value in tags)
-    return document("Tagging", ("<TagSet>", *shown, "</TagSet>"))
+    elements = (f"<Tag>{element('Key', key)}{element('Value', value)}</Tag>" for key, value in tags)
+    return document("Tagging", ("<TagSet>", *elements, "</TagSet>"))
 
 
-def yields_governance(there: Mapping[str, str], wanted: Retention | None, now_ms: int) -> bool:
+def needs_governance_bypass(
+    remote_headers: Mapping[str, str], wanted: Retention | None, now_ms: int
+) -> bool:
     """Return whether setting the retention `wanted` requires a governance bypass.
 
-    `there` are the response headers of the remote version.
+    `remote_headers` are the response headers of the remote version.
     """
-    until_ms = parse_iso8601(there.get(UNTIL, ""))
-    if there.get(MODE) != GOVERNANCE or until_ms is None:
+    until_ms = parse_iso8601(remote_headers.get(UNTIL, ""))
+    if remote_headers.get(MODE) != GOVERNANCE or until_ms is None:
         return False
     return not may_change_retention((GOVERNANCE, until_ms), wanted, now_ms=now_ms, bypass=False)
 
 
-def retention(kept: Retention | None) -> bytes:
+def retention_body(kept: Retention | None) -> bytes:
     """Return the body of a PutObjectRetention request. With None, it removes the retention."""
     if kept is None:
         return document("Retention", ())
@@ -210,6 +212,6 @@ def retention(kept: Retention | None) -> bytes:
     )
 
 
-def legal_hold(record: ObjectRecord) -> bytes:
+def legal_hold_body(record: ObjectRecord) -> bytes:
     """Return the body of a PutObjectLegalHold request."""
     return document("LegalHold", (element("Status", format_legal_hold(hold=record.legal_hold)),))

@@ -24,8 +24,8 @@ from gateway.s3.errors import S3Error
 from ops.keeper.replication import requests
 from placement.buffer import Buffer
 
-_TRY_AGAIN: Final = frozenset({401, 407, 408, 425, 429})
-_OF_EVERY_VERSION: Final = frozenset(
+_RETRYABLE_STATUSES: Final = frozenset({401, 407, 408, 425, 429})
+_STORE_ERROR_CODES: Final = frozenset(
     {
         *("InvalidAccessKeyId", "SignatureDoesNotMatch", "RequestTimeTooSkewed", "NoSuchBucket"),
         *("AuthorizationHeaderMalformed", "PermanentRedirect", "TemporaryRedirect"),
@@ -35,12 +35,12 @@ _OF_EVERY_VERSION: Final = frozenset(
 
 If they rejected versions, old versions would never reach a store that assigns its own ids.
 """
-_OF_WHAT_IS_SENT: Final = frozenset({400, 411, 413, 414, 431, 501})
+_REJECTION_STATUSES: Final = frozenset({400, 411, 413, 414, 431, 501})
 """Statuses that reject the version even without an S3 error code.
 
 Any other response without a code probably comes from a proxy, a login page or a maintenance page.
 """
-_DELETED_THERE: Final = frozenset({"NoSuchKey", "NoSuchVersion", "MethodNotAllowed"})
+_DELETED_ERROR_CODES: Final = frozenset({"NoSuchKey", "NoSuchVersion", "MethodNotAllowed"})
 """Error codes for modifying a remote version that was deleted or is behind a delete marker."""
 _PART_PAUSES_SECONDS: Final = (1.0, 4.0, 16.0)
 """The delays before each retry of a part, so that one failed part does not restart the whole
@@ -49,24 +49,24 @@ upload.
 _AT_ONCE_SIZE_BYTES_MAX: Final = 256 << 10
 """Bodies up to this size are sent with the request headers. Larger ones wait for 100 Continue."""
 Query = tuple[tuple[str, str], ...]
-Note = Callable[[str], Awaitable[None]]
+OnUploadStarted = Callable[[str], Awaitable[None]]
 
 
-class Refused(Exception):
+class ReplicaRejected(Exception):
     """The remote store rejected this version, but may accept others. `code` is its error code, if
     any.
     """
 
-    def __init__(self, told: str, code: str = "") -> None:
-        super().__init__(told)
+    def __init__(self, message: str, code: str = "") -> None:
+        super().__init__(message)
         self.code = code
 
 
-class _InvalidRequest(Refused):
+class _InvalidRequest(ReplicaRejected):
     """The remote store returned InvalidRequest, for example for a part without a checksum."""
 
 
-class _IsThere(Refused):
+class _AlreadyReplicated(ReplicaRejected):
     """The remote store already has this version, because the response to an earlier attempt was
     lost.
 
@@ -74,7 +74,7 @@ class _IsThere(Refused):
     """
 
 
-class Store(Protocol):
+class RemoteStoreClient(Protocol):
     """A client of a remote S3 store, as implemented by `gateway.http_client.s3_client.S3Client`."""
 
     async def request(
@@ -98,28 +98,30 @@ class Store(Protocol):
 class ReplicaSender:
     """Sends object versions to one bucket of a remote store."""
 
-    def __init__(self, context: Context, store: Store, bucket: str) -> None:
+    def __init__(self, context: Context, store: RemoteStoreClient, bucket: str) -> None:
         self._context = context
         self._store = store
         self._bucket = bucket
         self.sent_bytes = 0
         self._wants_checksums = False
 
-    async def send(self, version: ObjectEntry, rule: ReplicationRule, note: Note) -> bool:
+    async def send(
+        self, version: ObjectEntry, rule: ReplicationRule, on_upload: OnUploadStarted
+    ) -> bool:
         """Send a version, and return False if the remote store already had it.
 
-        `note` is called with the id of a new multipart upload, so that another keeper can abort it.
+        `on_upload` is called with the id of a new multipart upload, so that another keeper can abort it.
         Raises Refused, RemoteRequestError if the store is unhealthy, and any error from reading the
         object.
         """
         record, key = self._record(version), version.key
-        with contextlib.suppress(_IsThere):
+        with contextlib.suppress(_AlreadyReplicated):
             if record.delete_marker:
-                done = await self._ask("DELETE", key, headers=requests.replica_header(record))
+                done = await self._request("DELETE", key, headers=requests.replica_header(record))
                 if done.status != HTTPStatus.NO_CONTENT:
-                    raise _no_answer_of_s3(done)
+                    raise _not_s3_error(done)
             elif record.etag_parts:
-                await self._send_parts(record, key, rule, note)
+                await self._send_parts(record, key, rule, on_upload)
             else:
                 headers = {
                     **requests.headers_of_object(record, rule),
@@ -130,10 +132,10 @@ class ReplicaSender:
             return True
         return False
 
-    async def end_upload(self, key: str, upload_id: str) -> None:
+    async def abort_upload(self, key: str, upload_id: str) -> None:
         """Abort a remote multipart upload if it still exists. Raises RemoteRequestError."""
         query = (("uploadId", upload_id),)
-        _demand_well(await self._store.request("DELETE", self._bucket, key, query))
+        _require_healthy(await self._store.request("DELETE", self._bucket, key, query))
 
     async def keeps_ids(self) -> bool:
         """Return whether the remote store preserves version ids, so that versions can be sent in
@@ -141,12 +143,12 @@ class ReplicaSender:
 
         Raises RemoteRequestError.
         """
-        answer = await self._store.request("HEAD", self._bucket)
-        _demand_well(answer)
-        if answer.status == HTTPStatus.NOT_FOUND:
-            raise _no_answer_of_s3(answer)
+        response = await self._store.request("HEAD", self._bucket)
+        _require_healthy(response)
+        if response.status == HTTPStatus.NOT_FOUND:
+            raise _not_s3_error(response)
         # Check both headers, because many proxies replace the Server header.
-        return REPLICA_HEADER in answer.headers or answer.headers.get("server") == SERVER_NAME
+        return REPLICA_HEADER in response.headers or response.headers.get("server") == SERVER_NAME
 
     async def amend(
         self, version: ObjectEntry, *, is_current: bool, may_end_retention: bool
@@ -158,60 +160,66 @@ class ReplicaSender:
         Otherwise it is the remote bucket's own, and stays. Raises the same errors as `send`.
         """
         record, key = self._record(version), version.key
-        query: Query = (("versionId", version_text(requests.id_there(record))),)
-        found = await self._look_at(key, query)
+        query: Query = (("versionId", version_text(requests.replica_version_id(record))),)
+        found = await self._head(key, query)
         if found.status >= 300 and not await self.keeps_ids():
             if not is_current:
                 return
             query = ()
-            found = await self._look_at(key, query)
-        yields = may_end_retention and requests.yields_governance(
+            found = await self._head(key, query)
+        bypass_governance = may_end_retention and requests.needs_governance_bypass(
             found.headers, record.retention, self._context.clock.now_ms()
         )
         try:
-            await self._change(record, key, query, yields=yields)
-        except Refused as refusal:
+            await self._put_attributes(record, key, query, bypass_governance=bypass_governance)
+        except ReplicaRejected as rejection:
             # A HEAD response has no body, so only this error shows whether the version was deleted.
-            if found.status < 300 or refusal.code not in _DELETED_THERE:
+            if found.status < 300 or rejection.code not in _DELETED_ERROR_CODES:
                 raise
 
-    async def _look_at(self, key: str, query: Query) -> RemoteResponse:
+    async def _head(self, key: str, query: Query) -> RemoteResponse:
         found = await self._store.request("HEAD", self._bucket, key, query)
-        _demand_well(found)
+        _require_healthy(found)
         if found.status < 300 and "etag" not in found.headers:
-            raise _no_answer_of_s3(found)
+            raise _not_s3_error(found)
         return found
 
-    async def _change(self, record: ObjectRecord, key: str, query: Query, *, yields: bool) -> None:
-        """Write the remote version's tags, retention and legal hold. `yields` bypasses governance
+    async def _put_attributes(
+        self, record: ObjectRecord, key: str, query: Query, *, bypass_governance: bool
+    ) -> None:
+        """Write the remote version's tags, retention and legal hold. `bypass_governance` bypasses governance
         mode.
         """
         if record.tags:
-            await self._ask("PUT", key, (("tagging", ""), *query), requests.tagging(record.tags))
+            await self._request(
+                "PUT", key, (("tagging", ""), *query), requests.tagging_body(record.tags)
+            )
         else:
-            await self._ask("DELETE", key, (("tagging", ""), *query))
-        if record.retention is not None or yields:
-            headers = {BYPASS: "true"} if yields else {}
-            body = requests.retention(record.retention)
-            await self._ask("PUT", key, (("retention", ""), *query), body, headers)
+            await self._request("DELETE", key, (("tagging", ""), *query))
+        if record.retention is not None or bypass_governance:
+            headers = {BYPASS: "true"} if bypass_governance else {}
+            body = requests.retention_body(record.retention)
+            await self._request("PUT", key, (("retention", ""), *query), body, headers)
         if record.hold is not None:
-            await self._ask("PUT", key, (("legal-hold", ""), *query), requests.legal_hold(record))
+            await self._request(
+                "PUT", key, (("legal-hold", ""), *query), requests.legal_hold_body(record)
+            )
 
     def _record(self, version: ObjectEntry) -> ObjectRecord:
         return requests.without_past_retention(version.record, self._context.clock.now_ms())
 
     async def _send_parts(
-        self, record: ObjectRecord, key: str, rule: ReplicationRule, note: Note
+        self, record: ObjectRecord, key: str, rule: ReplicationRule, on_upload: OnUploadStarted
     ) -> None:
         is_wanted = self._wants_checksums
         try:
-            await self._send_upload(record, key, rule, note, is_wanted=is_wanted)
+            await self._send_upload(record, key, rule, on_upload, is_wanted=is_wanted)
         except _InvalidRequest:
             if is_wanted or requests.is_locked(record):
                 raise
             # A bucket with a default retention requires part checksums, which only a rejected part
             # reveals.
-            await self._send_upload(record, key, rule, note, is_wanted=True)
+            await self._send_upload(record, key, rule, on_upload, is_wanted=True)
             self._wants_checksums = True
 
     async def _send_upload(
@@ -219,7 +227,7 @@ class ReplicaSender:
         record: ObjectRecord,
         key: str,
         rule: ReplicationRule,
-        note: Note,
+        on_upload: OnUploadStarted,
         *,
         is_wanted: bool,
     ) -> None:
@@ -228,24 +236,24 @@ class ReplicaSender:
             **requests.headers_of_object(record, rule),
             **requests.headers_of_upload(record, is_wanted=is_wanted),
         }
-        begun = await self._ask("POST", key, (("uploads", ""),), headers=headers)
-        upload_id = _text_in(begun, "InitiateMultipartUploadResult", "UploadId")
+        begun = await self._request("POST", key, (("uploads", ""),), headers=headers)
+        upload_id = _element_text(begun, "InitiateMultipartUploadResult", "UploadId")
         upload = (("uploadId", upload_id),)
         try:
-            await note(upload_id)
+            await on_upload(upload_id)
             sent, offset = [], 0
             for part in await parts_of(record, self._context.objects):
                 proof = requests.part_checksum(record, part.checksum, is_wanted=is_wanted)
                 sent.append(await self._send_part(record, key, upload, part, offset, proof))
                 offset += part.size_bytes
-            if not requests.is_same(record, sent):
-                raise Refused("the remote store computed different ETags for the parts")
-            body = requests.completion(sent)
-            done = await self._ask("POST", key, upload, body, requests.replica_header(record))
-            _text_in(done, "CompleteMultipartUploadResult", "ETag")
+            if not requests.etags_match(record, sent):
+                raise ReplicaRejected("the remote store computed different ETags for the parts")
+            body = requests.completion_body(sent)
+            done = await self._request("POST", key, upload, body, requests.replica_header(record))
+            _element_text(done, "CompleteMultipartUploadResult", "ETag")
         except Exception:  # not on cancellation, which must not wait for the remote store
             with contextlib.suppress(RemoteRequestError):
-                await self.end_upload(key, upload_id)
+                await self.abort_upload(key, upload_id)
             raise
 
     async def _send_part(
@@ -262,7 +270,7 @@ class ReplicaSender:
         pauses = iter(_PART_PAUSES_SECONDS)
         while True:
             try:
-                answer = await self._send_bytes(
+                response = await self._send_bytes(
                     record, key, query, headers, offset, part.size_bytes
                 )
                 break
@@ -270,8 +278,8 @@ class ReplicaSender:
                 if (seconds := next(pauses, None)) is None:
                     raise
                 await self._context.clock.sleep(seconds)
-        is_encrypted = "x-amz-server-side-encryption" in answer.headers
-        etag = answer.headers.get("etag", "")
+        is_encrypted = "x-amz-server-side-encryption" in response.headers
+        etag = response.headers.get("etag", "")
         return requests.SentPart(part.number, etag, checksum, is_encrypted)
 
     async def _send_bytes(
@@ -296,16 +304,16 @@ class ReplicaSender:
             body = pieces()
         else:
             body = b"".join([bytes(piece) async for piece in pieces()])
-        answer = await self._store.request(
+        response = await self._store.request(
             "PUT", self._bucket, key, query, headers, body, size_bytes
         )
-        _demand_taken(answer)
-        if "etag" not in answer.headers:
-            raise _no_answer_of_s3(answer)
+        _require_success(response)
+        if "etag" not in response.headers:
+            raise _not_s3_error(response)
         self.sent_bytes += size_bytes
-        return answer
+        return response
 
-    async def _ask(
+    async def _request(
         self,
         method: str,
         key: str,
@@ -313,63 +321,67 @@ class ReplicaSender:
         body: bytes = b"",
         headers: Mapping[str, str] | None = None,
     ) -> RemoteResponse:
-        said = {**(headers or {}), **requests.proof_of(body)}
-        answer = await self._store.request(method, self._bucket, key, query, said, body, len(body))
-        _demand_taken(answer)
-        return answer
+        all_headers = {**(headers or {}), **requests.content_md5_header(body)}
+        response = await self._store.request(
+            method, self._bucket, key, query, all_headers, body, len(body)
+        )
+        _require_success(response)
+        return response
 
 
-def _demand_well(answer: RemoteResponse) -> None:
-    is_unable = answer.status >= 500 and answer.status != HTTPStatus.NOT_IMPLEMENTED
-    is_elsewhere = 300 <= answer.status < 400
-    if is_unable or is_elsewhere or answer.status in _TRY_AGAIN:
+def _require_healthy(response: RemoteResponse) -> None:
+    is_unable = response.status >= 500 and response.status != HTTPStatus.NOT_IMPLEMENTED
+    is_elsewhere = 300 <= response.status < 400
+    if is_unable or is_elsewhere or response.status in _RETRYABLE_STATUSES:
         raise RemoteRequestError(
-            f"the remote store returned {answer.status} {_code_of(answer.body)}".strip()
+            f"the remote store returned {response.status} {_error_code(response.body)}".strip()
         )
 
 
-def _demand_taken(answer: RemoteResponse) -> None:
+def _require_success(response: RemoteResponse) -> None:
     """Raise Refused or RemoteRequestError unless the response is a success."""
-    _demand_well(answer)
-    if answer.status == HTTPStatus.PRECONDITION_FAILED:  # the only condition is `REPLICA_HEADER`
-        raise _IsThere(f"the remote store returned {answer.status}")
-    if not 200 <= answer.status < 300:
-        code = _code_of(answer.body)
-        if not code and answer.status not in _OF_WHAT_IS_SENT:
-            raise _no_answer_of_s3(answer)
-        told = f"the remote store returned {answer.status} {code}".strip()
-        if code in _OF_EVERY_VERSION:
-            raise RemoteRequestError(told)
-        raise (_InvalidRequest if code == "InvalidRequest" else Refused)(told, code)
+    _require_healthy(response)
+    if response.status == HTTPStatus.PRECONDITION_FAILED:  # the only condition is `REPLICA_HEADER`
+        raise _AlreadyReplicated(f"the remote store returned {response.status}")
+    if not 200 <= response.status < 300:
+        code = _error_code(response.body)
+        if not code and response.status not in _REJECTION_STATUSES:
+            raise _not_s3_error(response)
+        message = f"the remote store returned {response.status} {code}".strip()
+        if code in _STORE_ERROR_CODES:
+            raise RemoteRequestError(message)
+        raise (_InvalidRequest if code == "InvalidRequest" else ReplicaRejected)(message, code)
 
 
-def _no_answer_of_s3(answer: RemoteResponse) -> RemoteRequestError:
+def _not_s3_error(response: RemoteResponse) -> RemoteRequestError:
     return RemoteRequestError(
-        f"the remote store returned {answer.status}, but not as an S3 response"
+        f"the remote store returned {response.status}, but not as an S3 response"
     )
 
 
-def _text_in(answer: RemoteResponse, root: str, name: str) -> str:
+def _element_text(response: RemoteResponse, root: str, name: str) -> str:
     """Return the text of the element `name` in an XML response.
 
     A 200 response can still hold an error (S3 API Reference, CompleteMultipartUpload).
     """
     try:
-        tree = parse_document(answer.body, root)
+        tree = parse_document(response.body, root)
     except S3Error as error:
-        code = _code_of(answer.body)
+        code = _error_code(response.body)
         if not code:
-            raise _no_answer_of_s3(answer) from error
+            raise _not_s3_error(response) from error
         if code in ("InternalError", "ServiceUnavailable", "SlowDown"):
             raise RemoteRequestError(f"the remote store returned {code}") from error
-        raise Refused(f"the remote store returned {code} instead of a {root}", code) from error
+        raise ReplicaRejected(
+            f"the remote store returned {code} instead of a {root}", code
+        ) from error
     for child in tree:
         if name_of(child) == name:
             return child.text or ""
-    raise Refused(f"the remote store returned a {root} without {name}")
+    raise ReplicaRejected(f"the remote store returned a {root} without {name}")
 
 
-def _code_of(body: bytes) -> str:
+def _error_code(body: bytes) -> str:
     """Return the error code in an S3 error response body, or ""."""
     try:
         return next(

@@ -31,7 +31,7 @@ from gateway.metadata.transactions.retry import Transactions, TxnOutcome
 from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
 from ops.keeper.gc.orphan_search import OrphanSearch
-from ops.keeper.gc.write_windows import Windows
+from ops.keeper.gc.write_windows import WriteWindowManager
 from ops.keeper.jobs import Duties
 from placement.errors import OutcomeUnknown
 from placement.ids import BucketId
@@ -212,7 +212,7 @@ def shards_name_no_owner(world: World) -> None:
 @rule("the sweep knows snapshots", "power")
 def snapshots_are_swept(world: World) -> None:
     """What no object names is an orphan, also a copy of the metadata."""
-    is_named = OrphanSearch._is_named
+    is_named = OrphanSearch._refers_to_blob
 
     async def only_objects_name(
         self: OrphanSearch, owner: KeyValue, envelope: ShardEnvelope
@@ -221,14 +221,14 @@ def snapshots_are_swept(world: World) -> None:
         return not is_snapshot and await is_named(self, owner, envelope)
 
     async def orphan(*ignored: Any) -> Any:
-        return ops.keeper.blob_usage.Usage.ORPHAN
+        return ops.keeper.blob_usage.BlobUsage.ORPHAN
 
     async def claimed(*ignored: Any) -> bool:
         return True
 
-    OrphanSearch._is_named = only_objects_name
+    OrphanSearch._refers_to_blob = only_objects_name
     ops.keeper.blob_usage._usage_of_part = orphan
-    ops.keeper.gc.orphan_search.claim_part = claimed
+    ops.keeper.gc.orphan_search.claim_snapshot_part = claimed
 
 
 @rule("a claim looks for references", "copies")
@@ -353,7 +353,7 @@ def groups_that_moved_on_are_not_recognised(world: World) -> None:
 def garbage_is_forgotten_at_once(world: World) -> None:
     """An entry goes with the shards."""
     ops.keeper.gc.garbage.RETENTION_SECONDS = 0.0
-    Windows.closed_since = lambda self, revision: True
+    WriteWindowManager.closed_since = lambda self, revision: True
 
 
 @rule("a first commit compares the write window in which its shards were stored", "late commits")
@@ -369,7 +369,7 @@ def commits_ignore_their_window(world: World) -> None:
 )
 def claims_are_forgotten_in_open_windows(world: World) -> None:
     """Ninety seconds are long enough, it says."""
-    Windows.closed_since = lambda self, revision: True
+    WriteWindowManager.closed_since = lambda self, revision: True
 
 
 @rule("a copy to a new key compares the garbage entry of its group", "copies")

@@ -25,13 +25,13 @@ from gateway.metadata.objects.commits import Commits
 from gateway.metadata.objects.long_reads import LongReads
 from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
-from ops.keeper.gc.garbage import Garbage
+from ops.keeper.gc.garbage import GarbageCollector
 from ops.keeper.gc.orphan_search import OrphanSearch
-from ops.keeper.repair.absent_drives import Absences
-from ops.keeper.repair.blob_envelopes import BlobEnvelopes, envelopes_of
+from ops.keeper.repair.absent_drives import DriveStateTimer
+from ops.keeper.repair.blob_envelopes import BlobEnvelopes, read_blob_envelopes
 from ops.keeper.repair.epoch_closing import EpochClosing
 from ops.keeper.repair.repair import Repair
-from ops.keeper.repair.shard_scan import Found
+from ops.keeper.repair.shard_scan import LocatedBlob
 from ops.keeper.repair.width_restoration import WidthRestoration
 from ops.processes.keeper_command import LedDuties
 from placement.cluster_map import MapDrive
@@ -76,7 +76,7 @@ def delete_before_a_move_is_verified(world: World) -> None:
     """What moves is deleted in its former place before it is stored in the new one."""
     rebuild = Repair._rebuild
 
-    async def hasty(self: Any, blob: Found, index: int, drive: MapDrive) -> int:
+    async def hasty(self: Any, blob: LocatedBlob, index: int, drive: MapDrive) -> int:
         for holding in blob.shards.get(index, []):
             shard = ShardId(blob.ref.blob, index)
             await self._nodes[holding.node].delete([(holding.drive, shard)])
@@ -112,7 +112,7 @@ def one_shard_decides(world: World) -> None:
         data = pread(entry.envelope_length, entry.offset + HEADER_SIZE_BYTES)
         return None if data is None else bytes(data)
 
-    unclear, told = OrphanSearch._unclear, {}
+    unclear, told = OrphanSearch._filter_candidates, {}
 
     async def remembered(self: OrphanSearch, envelopes: Any) -> Any:
         found = await unclear(self, envelopes)
@@ -120,12 +120,12 @@ def one_shard_decides(world: World) -> None:
         return found
 
     async def the_one(nodes: Any, blob: Any) -> Any:
-        found = await envelopes_of(nodes, blob)
+        found = await read_blob_envelopes(nodes, blob)
         return BlobEnvelopes(tuple(h for h in found.shards if h.envelope == told.get(blob)), 0)
 
-    OrphanSearch._unclear = remembered
+    OrphanSearch._filter_candidates = remembered
     storage_node.drive.reader.read_envelope = unverified
-    ops.keeper.gc.orphan_search.envelopes_of = the_one
+    ops.keeper.gc.orphan_search.read_blob_envelopes = the_one
 
 
 @rule("a commit compares the map that it was placed by", "moves")
@@ -149,7 +149,7 @@ def plans_outlive_their_map(world: World) -> None:
 @rule("marks are removed before an inventory", "absent drives")
 def marks_forgotten_after_the_inventory(world: World) -> None:
     """Damage marks are removed when an inventory ends, those put meanwhile too."""
-    forget, take = Repair._forget_marks, Repair._inventory
+    forget, take = Repair._delete_damage_marks, Repair._scan_all_shards
 
     async def nothing(self: Repair) -> None:
         return None
@@ -158,8 +158,8 @@ def marks_forgotten_after_the_inventory(world: World) -> None:
         await take(self)
         await forget(self)
 
-    Repair._forget_marks = nothing
-    Repair._inventory = then_forget
+    Repair._delete_damage_marks = nothing
+    Repair._scan_all_shards = then_forget
 
 
 @rule("a drive that was left out is marked", "absent drives")
@@ -185,7 +185,7 @@ def epochs_closed_unverified(world: World) -> None:
 @rule("an epoch closes when an inventory counted on every drive that shards belong on", "moves")
 def epochs_closed_before_homes_are_known(world: World) -> None:
     """A new drive that the keeper has not asked yet is passed over."""
-    ops.keeper.repair.epoch_closing.uncounted = lambda *_: frozenset()
+    ops.keeper.repair.epoch_closing.uncovered_drives = lambda *_: frozenset()
 
 
 @rule(
@@ -282,19 +282,19 @@ def put_out_in_twos(world: World) -> None:
 def absences_are_counted_unseen(world: World) -> None:
     """Whoever is away after an outage was away all the time."""
 
-    def see(self: Absences, now: float, away: Iterable[DriveId]) -> None:
+    def see(self: DriveStateTimer, now: float, away: Iterable[DriveId]) -> None:
         step = 0.0 if self._seen_at is None else now - self._seen_at
         self._seen_at = now
         self._seconds = {drive: self._seconds.get(drive, -step) + step for drive in away}
 
-    Absences.see = see
-    Absences.blind = lambda self: None
+    DriveStateTimer.observe = see
+    DriveStateTimer.record_gap = lambda self: None
 
 
 @rule("who was put out for an absence is taken in again", "absent drives")
 def absent_drives_stay_out(world: World) -> None:
     """An operator has to say so."""
-    ops.keeper.repair.absent_drives._back = lambda now, there: []
+    ops.keeper.repair.absent_drives._returned_drives = lambda now, there: []
 
 
 @rule("a GET that misses shards reads its record again", "copies")
@@ -331,9 +331,9 @@ def ages_by_the_wall_clock(world: World) -> None:
         def monotonic(self) -> float:
             return float(self.now_ns()) / 1e9
 
-    begin = Garbage.__init__
+    begin = GarbageCollector.__init__
 
-    def begun(self: Garbage, metastore: Any, objects: Any, nodes: Any, clock: Any) -> None:
+    def begun(self: GarbageCollector, metastore: Any, objects: Any, nodes: Any, clock: Any) -> None:
         begin(self, metastore, objects, nodes, Wall(clock))
 
-    Garbage.__init__ = begun
+    GarbageCollector.__init__ = begun

@@ -6,7 +6,8 @@ from collections.abc import Awaitable, Callable
 
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, ObjectRecord, encode
-from ops.keeper.repair.repair import Repair, View
+from ops.keeper.repair.placement_view import PlacementView
+from ops.keeper.repair.repair import Repair
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.codec import checksum_bytes, codec_for
 from placement.hashing import Placement
@@ -52,7 +53,7 @@ class Cluster:
             self.metastore,
             None,  # type: ignore[arg-type]  # no manifests here
             {"local": self.node},
-            lambda: View(self.placement, self.live, self.waits, self.lost),
+            lambda: PlacementView(self.placement, self.live, self.waits, self.lost),
             self.clock,
             term=lambda: self.term,
         )

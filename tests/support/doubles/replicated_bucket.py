@@ -19,7 +19,7 @@ from gateway.http_client.s3_client import RemoteRequestError, RemoteResponse
 from gateway.metadata import keys
 from gateway.metadata.buckets.replication import BackfillRecord, pack_replication
 from gateway.metadata.records import BucketRecord, ObjectRecord, encode
-from ops.keeper.replication.replicator import Headway, Replications
+from ops.keeper.replication.replicator import ReplicationCounts, Replicator
 from placement.buffer import Buffer
 from placement.metastore.interface import Put, Range, Txn, prefix_end
 from tests.support.doubles.metadata_doubles import OWNER, Rig, stored
@@ -105,7 +105,7 @@ class ReplicatedBucket:
         context: Any = SimpleNamespace(
             metadata=self.rig.metadata, clock=self.rig.clock, objects=None, encryption=None
         )
-        self.duty = Replications(context, lambda remote, _: stores[remote.name])
+        self.duty = Replicator(context, lambda remote, _: stores[remote.name])
 
     async def ready(self, rule: ReplicationRule | None = RULE) -> "ReplicatedBucket":
         await self.rig.ready()
@@ -166,8 +166,8 @@ class ReplicatedBucket:
         begun = Put(keys.backfill(queue), encode(BackfillRecord(bucket="bucket")))
         await self.rig.memory.txn(Txn((), (begun,)))
 
-    def progress(self, rule: ReplicationRule = RULE) -> Headway:
-        return self.duty.headways["bucket", rule.destination]
+    def progress(self, rule: ReplicationRule = RULE) -> ReplicationCounts:
+        return self.duty.counts["bucket", rule.destination]
 
     async def waiting(self) -> int:
         every = Range(keys.REPLICATIONS, prefix_end(keys.REPLICATIONS))

@@ -16,7 +16,7 @@ from gateway.metadata.snapshots import (
 from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
 from ops.keeper import metadata_snapshots as duty
-from ops.keeper.metadata_snapshots import Snapshot
+from ops.keeper.metadata_snapshots import SnapshotWriter
 from ops.rebuild.restore import RebuildIdentity, RestoreResult, claim_store, restore
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.ids import DriveId, Epoch, Slot
@@ -54,8 +54,8 @@ class Store:
         )
         self.duty = self.another()
 
-    def another(self) -> Snapshot:
-        return Snapshot(self.metastore, self.objects, self.clock, SeededRandomness(2))
+    def another(self) -> SnapshotWriter:
+        return SnapshotWriter(self.metastore, self.objects, self.clock, SeededRandomness(2))
 
     async def begin(self) -> None:
         drives = tuple(MapDrive(Slot(i), d, "n", "h", "z") for i, d in enumerate(DRIVES))
@@ -83,7 +83,7 @@ class Store:
     async def content(self) -> dict[bytes, bytes]:
         return await content(self.metastore)
 
-    async def work(self, duty: Snapshot | None = None, times: int = 200) -> None:
+    async def work(self, duty: SnapshotWriter | None = None, times: int = 200) -> None:
         """Run the job until it is idle and has written everything that it read."""
         for _ in range(3):
             for _ in range(times):

@@ -4,7 +4,7 @@ from unittest.mock import patch
 
 from ops.keeper.gc import orphan_rules
 from ops.keeper.gc.sweep import Sweep
-from ops.keeper.repair.repair import View
+from ops.keeper.repair.placement_view import PlacementView
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.hashing import Placement
 from placement.ids import DriveId, Epoch, Slot
@@ -16,7 +16,7 @@ class ImmediateSweep(Sweep):
 
     def __init__(self, metastore, nodes, clock, objects=None) -> None:
         drives = tuple(MapDrive(Slot(n), DriveId(bytes([n]) * 16), "n", "n", "n") for n in range(6))
-        view = View(Placement(ClusterMap(Epoch(1), drives, Scheme(4, 2))), frozenset())
+        view = PlacementView(Placement(ClusterMap(Epoch(1), drives, Scheme(4, 2))), frozenset())
         super().__init__(metastore, nodes, lambda: view, clock, objects)
 
     async def work(self) -> None:

@@ -6,7 +6,7 @@ import aiormq
 from aiormq.abc import AbstractChannel, AbstractConnection
 
 from gateway.domain.broker_addresses import BrokerAddress
-from ops.keeper.notifications.brokers.interface import Client, Login
+from ops.keeper.notifications.brokers.interface import BrokerClient, BrokerLogin
 
 _PERSISTENT = 2
 
@@ -41,7 +41,7 @@ class AmqpPublisher:
         await self._connection.close()
 
 
-async def connect(address: BrokerAddress, login: Login) -> AmqpPublisher:
+async def connect(address: BrokerAddress, login: BrokerLogin) -> AmqpPublisher:
     """Connect to an AMQP broker and open a channel with publisher confirms."""
     scheme = "amqp" if login.tls is None else "amqps"
     user = f"{quote(login.user, safe='')}:{quote(login.password, safe='')}@" if login.user else ""
@@ -59,4 +59,4 @@ async def connect(address: BrokerAddress, login: Login) -> AmqpPublisher:
     )
 
 
-CLIENT = Client(connect, (aiormq.AMQPError, aiormq.exceptions.ChannelInvalidStateError))
+CLIENT = BrokerClient(connect, (aiormq.AMQPError, aiormq.exceptions.ChannelInvalidStateError))

@@ -5,7 +5,7 @@ import logging
 import sys
 from typing import Final
 
-from ops.keeper.notifications.brokers.interface import Client
+from ops.keeper.notifications.brokers.interface import BrokerClient
 
 _LIBRARIES: Final = {
     "kafka": "aiokafka",
@@ -28,7 +28,7 @@ class ClientMissing(Exception):
     """A broker's client library is not installed. The message gives the command to install it."""
 
 
-def demand_client(system: str) -> None:
+def require_client(system: str) -> None:
     """Raise ClientMissing unless the client library for the broker `system` is installed."""
     if importlib.util.find_spec(_LIBRARIES[system]) is None:
         raise ClientMissing(
@@ -37,12 +37,12 @@ def demand_client(system: str) -> None:
         )
 
 
-def client_of(system: str) -> Client:
+def client_of(system: str) -> BrokerClient:
     """Import and return the client for the broker `system`. Raises ClientMissing.
 
     The import is lazy, because most stores use no broker.
     """
-    demand_client(system)
+    require_client(system)
     # Silence the library: its errors are raised, and the delivery job logs them once.
     logging.getLogger(_LIBRARIES[system]).setLevel(logging.CRITICAL)
     match system:

@@ -8,7 +8,12 @@ from typing import Final
 from gateway.domain.broker_addresses import parse_broker_address, parse_broker_credentials
 from gateway.http_client.webhook import TIMEOUT_SECONDS, DeliveryFailed
 from ops.keeper.notifications.brokers.clients import ClientMissing, client_of
-from ops.keeper.notifications.brokers.interface import Client, Login, Publisher, Target
+from ops.keeper.notifications.brokers.interface import (
+    BrokerClient,
+    BrokerLogin,
+    EventTarget,
+    Publisher,
+)
 from placement.runtime.clock import Clock
 from placement.runtime.supervised_tasks import is_being_cancelled
 from placement.runtime.tls import client_context
@@ -24,7 +29,7 @@ class _Connection:
     failure.
     """
 
-    def __init__(self, target: Target, client: Client) -> None:
+    def __init__(self, target: EventTarget, client: BrokerClient) -> None:
         self._target = target
         self._client = client
         self._failures: tuple[type[Exception], ...] = (OSError, ValueError, *client.failures)
@@ -40,7 +45,7 @@ class _Connection:
         """Publish a message, connecting first if necessary. Raises DeliveryFailed."""
         try:
             async with asyncio.timeout(TIMEOUT_SECONDS):
-                publisher = await self._opened()
+                publisher = await self._ensure_open()
                 await publisher.publish(key, message)
         except TimeoutError:
             self.may_be_stale = False
@@ -70,7 +75,7 @@ class _Connection:
             if is_being_cancelled():
                 raise
 
-    async def _opened(self) -> Publisher:
+    async def _ensure_open(self) -> Publisher:
         async with self._opening:
             if self.failure:
                 raise DeliveryFailed(self.failure)
@@ -82,19 +87,21 @@ class _Connection:
                         address.system, self._target.authorization
                     )
                 tls = await asyncio.to_thread(client_context) if address.uses_tls else None
-                self._publisher = await self._client.connect(address, Login(user, password, tls))
+                self._publisher = await self._client.connect(
+                    address, BrokerLogin(user, password, tls)
+                )
             return self._publisher
 
 
 class BrokerConnections:
     """The pool of broker connections of one process."""
 
-    def __init__(self, clock: Clock, client_of: Callable[[str], Client] = client_of) -> None:
+    def __init__(self, clock: Clock, client_of: Callable[[str], BrokerClient] = client_of) -> None:
         self._clock = clock
         self._client_of = client_of
-        self._connections: dict[Target, _Connection] = {}
+        self._connections: dict[EventTarget, _Connection] = {}
 
-    async def publish(self, target: Target, key: str, message: bytes) -> None:
+    async def publish(self, target: EventTarget, key: str, message: bytes) -> None:
         """Publish a message and wait for the broker's acknowledgment.
 
         Raises DeliveryFailed, in which case the broker may still have received the message.
@@ -120,7 +127,7 @@ class BrokerConnections:
         while self._connections:
             await self._connections.popitem()[1].close()
 
-    def _connection_to(self, target: Target) -> _Connection:
+    def _connection_to(self, target: EventTarget) -> _Connection:
         connection = self._connections.get(target)
         if connection is None:
             try:
@@ -131,7 +138,7 @@ class BrokerConnections:
         return connection
 
     async def _publish(
-        self, connection: _Connection, target: Target, key: str, message: bytes
+        self, connection: _Connection, target: EventTarget, key: str, message: bytes
     ) -> None:
         connection.users += 1
         try:

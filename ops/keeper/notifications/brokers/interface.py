@@ -12,7 +12,7 @@ reported.
 """
 
 
-class Target(NamedTuple):
+class EventTarget(NamedTuple):
     """A destination's URL and credentials. `authorization` is USER:PASSWORD, a token, or ""."""
 
     url: str
@@ -37,7 +37,7 @@ class Publisher(Protocol):
         ...
 
 
-class Login(NamedTuple):
+class BrokerLogin(NamedTuple):
     """The credentials and TLS context for a broker connection.
 
     `user` and `password` are "" without credentials, and a token is a password without a user.
@@ -52,10 +52,10 @@ class Login(NamedTuple):
         return f"Login({self.user!r})"
 
 
-class Client(NamedTuple):
+class BrokerClient(NamedTuple):
     """A broker's connect function, and the errors that its library raises besides OSError and
     TimeoutError.
     """
 
-    connect: Callable[[BrokerAddress, Login], Awaitable[Publisher]]
+    connect: Callable[[BrokerAddress, BrokerLogin], Awaitable[Publisher]]
     failures: tuple[type[Exception], ...]

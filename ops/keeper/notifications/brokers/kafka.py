@@ -4,7 +4,7 @@ from aiokafka import AIOKafkaProducer
 from aiokafka.errors import KafkaError
 
 from gateway.domain.broker_addresses import BrokerAddress
-from ops.keeper.notifications.brokers.interface import CONNECT_SECONDS, Client, Login
+from ops.keeper.notifications.brokers.interface import CONNECT_SECONDS, BrokerClient, BrokerLogin
 
 
 class KafkaPublisher:
@@ -24,7 +24,7 @@ class KafkaPublisher:
         await self._producer.stop()
 
 
-async def connect(address: BrokerAddress, login: Login) -> KafkaPublisher:
+async def connect(address: BrokerAddress, login: BrokerLogin) -> KafkaPublisher:
     """Start a Kafka producer for the topic in the address."""
     transport = "PLAINTEXT" if login.tls is None else "SSL"
     producer = AIOKafkaProducer(
@@ -46,4 +46,4 @@ async def connect(address: BrokerAddress, login: Login) -> KafkaPublisher:
     return KafkaPublisher(producer, address.target)
 
 
-CLIENT = Client(connect, (KafkaError,))
+CLIENT = BrokerClient(connect, (KafkaError,))

@@ -15,7 +15,7 @@ from paho.mqtt.enums import CallbackAPIVersion, MQTTErrorCode, MQTTProtocolVersi
 from paho.mqtt.reasoncodes import ReasonCode
 
 from gateway.domain.broker_addresses import BrokerAddress
-from ops.keeper.notifications.brokers.interface import CONNECT_SECONDS, Client, Login
+from ops.keeper.notifications.brokers.interface import CONNECT_SECONDS, BrokerClient, BrokerLogin
 
 VERSION_5_SECONDS: Final = 3.0
 """How long to wait for the response to an MQTT 5 CONNECT. Some older brokers never respond."""
@@ -132,7 +132,7 @@ def _settle(waiting: asyncio.Future[None], failure: Exception | None) -> None:
         waiting.set_exception(failure)
 
 
-async def connect(address: BrokerAddress, login: Login) -> MqttPublisher:
+async def connect(address: BrokerAddress, login: BrokerLogin) -> MqttPublisher:
     """Connect with MQTT 5, or with MQTT 3.1.1 if the broker does not support version 5."""
     try:
         return await _connect(address, login, MQTTProtocolVersion.MQTTv5)
@@ -153,7 +153,7 @@ async def connect(address: BrokerAddress, login: Login) -> MqttPublisher:
 
 
 async def _connect(
-    address: BrokerAddress, login: Login, version: MQTTProtocolVersion
+    address: BrokerAddress, login: BrokerLogin, version: MQTTProtocolVersion
 ) -> MqttPublisher:
     connection = _Connection(
         CallbackAPIVersion.VERSION2, protocol=version, reconnect_on_failure=False
@@ -182,4 +182,4 @@ def _warn_once_of_old_version(endpoint: str) -> None:
     )
 
 
-CLIENT = Client(connect, ())
+CLIENT = BrokerClient(connect, ())

@@ -13,7 +13,7 @@ from nats.js import JetStreamContext
 from nats.js.errors import Error as StreamError
 
 from gateway.domain.broker_addresses import BrokerAddress
-from ops.keeper.notifications.brokers.interface import CONNECT_SECONDS, Client, Login
+from ops.keeper.notifications.brokers.interface import CONNECT_SECONDS, BrokerClient, BrokerLogin
 
 _ENFORCES_TLS_SINCE: Final = (2, 17)
 """Older versions of nats-py send the password in clear text unless the server requires TLS."""
@@ -68,7 +68,7 @@ class JetStreamPublisher:
         await self._connection.close()
 
 
-async def connect(address: BrokerAddress, login: Login) -> NatsPublisher | JetStreamPublisher:
+async def connect(address: BrokerAddress, login: BrokerLogin) -> NatsPublisher | JetStreamPublisher:
     """Connect to one of the servers in the address."""
     if login.tls is not None:
         _require_enforced_tls()
@@ -112,4 +112,4 @@ def _require_enforced_tls() -> None:
         )
 
 
-CLIENT = Client(connect, (Error, StreamError))
+CLIENT = BrokerClient(connect, (Error, StreamError))

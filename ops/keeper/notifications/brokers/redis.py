@@ -8,7 +8,7 @@ from redis.backoff import NoBackoff
 from redis.exceptions import RedisError
 
 from gateway.domain.broker_addresses import BrokerAddress
-from ops.keeper.notifications.brokers.interface import CONNECT_SECONDS, Client, Login
+from ops.keeper.notifications.brokers.interface import CONNECT_SECONDS, BrokerClient, BrokerLogin
 
 
 class RedisPublisher:
@@ -16,22 +16,22 @@ class RedisPublisher:
     subscribers.
     """
 
-    def __init__(self, redis: Redis, kind: str, place: str) -> None:
+    def __init__(self, redis: Redis, kind: str, name: str) -> None:
         self._redis = redis
         self._kind = kind
-        self._place = place
+        self._name = name
 
     async def publish(self, key: str, message: bytes) -> None:
         if self._kind == "list":
-            await self._redis.rpush(self._place, message)
+            await self._redis.rpush(self._name, message)
         else:
-            await self._redis.publish(self._place, message)
+            await self._redis.publish(self._name, message)
 
     async def close(self) -> None:
         await self._redis.aclose()
 
 
-async def connect(address: BrokerAddress, login: Login) -> RedisPublisher:
+async def connect(address: BrokerAddress, login: BrokerLogin) -> RedisPublisher:
     """Create a Redis client for the list or channel in the address."""
     redis = Redis(
         host=address.host,
@@ -47,8 +47,8 @@ async def connect(address: BrokerAddress, login: Login) -> RedisPublisher:
         protocol=2,  # all servers support RESP2, and nothing here needs RESP3
         single_connection_client=True,
     )
-    [(kind, place)] = address.options.items()
-    return RedisPublisher(redis, kind, place)
+    [(kind, name)] = address.options.items()
+    return RedisPublisher(redis, kind, name)
 
 
-CLIENT = Client(connect, (RedisError,))
+CLIENT = BrokerClient(connect, (RedisError,))

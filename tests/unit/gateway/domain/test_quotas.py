@@ -99,7 +99,7 @@ async def counted(rig: Rig, duty: BucketAccounting) -> None:
         for _ in range(10):
             await asyncio.sleep(0)
         done = all(c.is_whole and not c.is_changed for c in duty._counts.values())
-        if not more and done and (duty._stands or not duty._counts):
+        if not more and done and (duty._is_watch_live or not duty._counts):
             await rig.metadata.quotas.mirror.load()
             return
     raise AssertionError("it is never done")

@@ -35,7 +35,7 @@ from gateway.metadata.records import (
     encode,
 )
 from gateway.metadata.snapshots import RebuiltRecord, SnapshotPart, SnapshotState
-from ops.history.sizes import Sample, SizeHistory
+from ops.history.sizes import SizeHistory, SizeSample
 from ops.history.traffic import Traffic
 
 GOLDEN = Path(__file__).parents[3] / "golden" / "records_v1.txt"
@@ -259,7 +259,7 @@ EXAMPLES: dict[str, Record] = {
         requests=3, failures=1, received_bytes=5, sent_bytes=6, latencies=(0, 2, 1)
     ),
     "sizes over time": SizeHistory(
-        samples=(Sample(at_seconds=1_700_000_000, size_bytes=5, capacity_bytes=9),)
+        samples=(SizeSample(at_seconds=1_700_000_000, size_bytes=5, capacity_bytes=9),)
     ),
     "master key": KmsKeyRecord(
         key_id="team/a",

@@ -22,7 +22,7 @@ from ops.health.problems import KINDS, Code
 from ops.health.readiness import why_clock_is_unready
 from ops.health.result import Tolerance
 from ops.health.text import headline_of
-from ops.keeper.repair.drive_last_seen import Sighting
+from ops.keeper.repair.drive_last_seen import LastSeenDrive
 from ops.text.language import languages, speak
 from placement.hashing import Placement
 from placement.ids import Partition
@@ -239,7 +239,7 @@ def test_the_machine_with_the_wrong_clock_is_named_and_not_ready():
 
 
 def test_an_old_record_does_not_say_when_a_drive_went_offline():
-    record = {"00": Sighting("/early", 1, 1000), "01": Sighting("/late", 1, 9000)}
+    record = {"00": LastSeenDrive("/early", 1, 1000), "01": LastSeenDrive("/late", 1, 9000)}
     seen = last_seen_of(record, is_current=False).values()
     assert [(one.path, one.at_seconds) for one in seen] == [("/early", 1.0), ("/late", None)]
 

@@ -6,21 +6,32 @@ from itertools import pairwise
 
 import pytest
 
-from ops.history.sizes import DAY_SECONDS, Sample, full_in_seconds, is_due, size_at, thinned
+from ops.history.sizes import (
+    DAY_SECONDS,
+    SizeSample,
+    full_in_seconds,
+    is_due,
+    size_at,
+    thin_samples,
+)
 
 NOW = 1_700_000_000
 TB = 10**12
 
 
-def samples(days: float, used: Callable[[float], float], capacity: int = 100 * TB) -> list[Sample]:
+def samples(
+    days: float, used: Callable[[float], float], capacity: int = 100 * TB
+) -> list[SizeSample]:
     """As the keeper notes them."""
-    kept: tuple[Sample, ...] = ()
+    kept: tuple[SizeSample, ...] = ()
     begun = NOW - int(days * DAY_SECONDS)
     for at in range(begun, NOW + 1, 3600):
         if kept and not is_due(kept[-1].at_seconds, at):
             continue
         size = int(used((at - begun) / DAY_SECONDS))
-        kept = thinned((*kept, Sample(at_seconds=at, size_bytes=size, capacity_bytes=capacity)), at)
+        kept = thin_samples(
+            (*kept, SizeSample(at_seconds=at, size_bytes=size, capacity_bytes=capacity)), at
+        )
     return list(kept)
 
 
@@ -67,7 +78,7 @@ def test_what_goes_up_and_down_is_not_forecast() -> None:
 
 def test_the_size_of_a_bucket_at_a_time() -> None:
     made = NOW - 10 * DAY_SECONDS
-    known = (Sample(at_seconds=NOW - 2 * DAY_SECONDS, size_bytes=5),)
+    known = (SizeSample(at_seconds=NOW - 2 * DAY_SECONDS, size_bytes=5),)
     assert size_at(known, made, NOW - DAY_SECONDS) == 5
     assert size_at(known, made, NOW - 3 * DAY_SECONDS) is None, "not counted yet"
     assert size_at(known, made, NOW - 30 * DAY_SECONDS) == 0, "not made yet"

@@ -7,7 +7,7 @@ import pytest
 from gateway.metadata import keys
 from gateway.metadata.records import encode
 from gateway.metrics import Histogram, OperationCounts, RequestCounts
-from ops.history.traffic import SPANS, Traffic, answered_within, rates_of, traffic_of
+from ops.history.traffic import SPANS, Traffic, latency_quantile, rates_of, traffic_of
 from ops.history.traffic_log import TrafficLog, read_traffic
 from placement.metastore.interface import Put, Txn
 from placement.metastore.memory import MemoryMetastore
@@ -128,9 +128,9 @@ def test_rates_are_those_of_the_time_that_a_slot_has_lasted() -> None:
 def test_quantiles_lie_between_the_bounds() -> None:
     counts = [0] * 16
     counts[3], counts[15] = 98, 2  # 2.5 to 5 ms; longer than the last bound
-    assert answered_within(0.5, counts) == pytest.approx(0.00377, abs=1e-4)
-    assert answered_within(0.99, counts) == 30.0
-    assert answered_within(0.5, ()) == 0.0
+    assert latency_quantile(0.5, counts) == pytest.approx(0.00377, abs=1e-4)
+    assert latency_quantile(0.99, counts) == 30.0
+    assert latency_quantile(0.5, ()) == 0.0
 
 
 def test_refusals_are_no_errors_of_the_store() -> None:

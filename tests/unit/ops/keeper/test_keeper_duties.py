@@ -83,8 +83,8 @@ def test_what_stepped_aside_is_broken_off_with_the_rest() -> None:
 
         workers.begin("one", takes_long())
         assert not workers.may_begin("one")
-        assert workers.step_aside("one")
-        assert not workers.step_aside("one")
+        assert workers.detach("one")
+        assert not workers.detach("one")
         assert workers.may_begin("one")
         workers.begin("one", takes_long())
         await eventually_async(lambda: under_way == 2)

@@ -41,7 +41,7 @@ def test_changes_are_copied_on_while_all_keys_are_looked_at(
         async def verify(*, afresh: bool = False) -> None:
             await ended.wait()
 
-        monkeypatch.setattr(duty, "LOOK_SECONDS", 0.01)
+        monkeypatch.setattr(duty, "VERIFY_WAIT_SECONDS", 0.01)
         monkeypatch.setattr(store.metastore, "verify", verify)
         await store.fill(300)
         told = []
@@ -72,7 +72,7 @@ def test_a_keeper_that_ends_looks_at_no_more_keys(monkeypatch: pytest.MonkeyPatc
             finally:
                 ends.append(afresh)
 
-        monkeypatch.setattr(duty, "LOOK_SECONDS", 0.01)
+        monkeypatch.setattr(duty, "VERIFY_WAIT_SECONDS", 0.01)
         monkeypatch.setattr(store.metastore, "verify", verify)
         await store.fill(3)
         for _ in range(5):

@@ -23,10 +23,10 @@ from ops.cli.admin.status import snapshot_line
 from ops.config.environment import SNAPSHOT_SECONDS
 from ops.errors import OperationFailed
 from ops.keeper import metadata_snapshots as duty
-from ops.keeper.blob_usage import Usage, usage_of
+from ops.keeper.blob_usage import BlobUsage, usage_of
 from ops.keeper.jobs import Duties
-from ops.keeper.metadata_snapshots import Snapshot
-from ops.keeper.repair.shard_scan import blobs
+from ops.keeper.metadata_snapshots import SnapshotWriter
+from ops.keeper.repair.shard_scan import scan_blobs
 from ops.rebuild.plan import candidate_plans
 from ops.rebuild.restore import RebuildIdentity, claim_store, confirm_rebuild, restore
 from ops.store.metadata_age import DeletionGuard
@@ -293,7 +293,9 @@ def test_two_whole_snapshots_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
         queued = await store.metastore.range(Range(keys.GARBAGE, prefix_end(keys.GARBAGE)))
         gone = {part.data.blob for (number, _), (part, _) in store.parts().items() if number == 1}
         assert {kv.key[2:] for kv in queued.kvs} == gone
-        named = {ref.blob async for page in blobs(store.metastore, store.objects) for ref in page}
+        named = {
+            ref.blob async for page in scan_blobs(store.metastore, store.objects) for ref in page
+        }
         assert named == {decode(SnapshotPart, kv.value).data.blob for kv in found.kvs}
 
     run(story, monkeypatch)
@@ -385,7 +387,7 @@ def test_the_sweep_takes_what_was_begun_and_never_counted(monkeypatch: pytest.Mo
         for drive in store.node.drives.values():
             for _, envelope in drive.shards.values():
                 usage = await usage_of(store.metastore, decode_envelope(envelope), now_ms=0)
-                assert usage is Usage.USED
+                assert usage is BlobUsage.USED
 
     run(story, monkeypatch)
 
@@ -603,7 +605,7 @@ def test_a_rebuild_that_broke_off_begins_again(monkeypatch: pytest.MonkeyPatch) 
         await topology.refresh()
         await topology.poll()
         objects = ObjectStore(store.nodes, topology, store.clock, SeededRandomness(8), buffers=1)
-        await store.work(Snapshot(fresh, objects, store.clock, SeededRandomness(9)))
+        await store.work(SnapshotWriter(fresh, objects, store.clock, SeededRandomness(9)))
         await objects.close()
         newest = next(candidate_plans(part for part, _ in store.parts().values()))
         assert newest.end.incarnation == 2

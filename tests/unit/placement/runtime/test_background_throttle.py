@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ops.keeper.metadata_snapshots import Snapshot
+from ops.keeper.metadata_snapshots import SnapshotWriter
 from placement.ids import BlobId
 from placement.metastore.interface import Range, RangeResult
 from placement.runtime.background_throttle import (
@@ -137,7 +137,7 @@ def test_a_copy_rests_between_pages_while_processors_are_scarce(
         monkeypatch.setattr(store.metastore, "range", slow)
         took = []
         for pressure in (0.0, 0.9):
-            copying = Snapshot(
+            copying = SnapshotWriter(
                 store.metastore,
                 store.objects,
                 store.clock,

@@ -15,8 +15,9 @@ from gateway.metadata.records import BlobRef, MapCurrent, ObjectRecord, encode
 from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
 from gateway.s3.checksums import Digests
-from ops.keeper.repair.repair import Repair, View
-from ops.keeper.repair.shard_scan import find
+from ops.keeper.repair.placement_view import PlacementView
+from ops.keeper.repair.repair import Repair
+from ops.keeper.repair.shard_scan import locate_blobs
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.errors import PeerUnavailable
 from placement.ids import BucketId, DriveId, Epoch, Slot
@@ -168,7 +169,7 @@ class Served:
 
     async def mend(self) -> ImmediateSweep:
         """Scrub, repair and sweep, until there is nothing left to do."""
-        everything = View(self.topology.placement, frozenset(self.store.drives))
+        everything = PlacementView(self.topology.placement, frozenset(self.store.drives))
         repair = Repair(
             self.store.metastore, self.objects, self.nodes, lambda: everything, self.store.clock,
             term=lambda: 1,
@@ -223,7 +224,7 @@ async def look(served: Served, struck: list[str]) -> None:
     assert sweep.progress.removed == 0, struck
     assert not (wrong := await settled(served.client)), (wrong, struck)
     assert await served.bad_shards() == [], struck
-    for found in await find(refs, served.nodes):
+    for found in await locate_blobs(refs, served.nodes):
         assert found.tolerance == found.ref.m, struck
     assert await served.wrong() == [], struck
 

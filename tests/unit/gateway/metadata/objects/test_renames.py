@@ -165,7 +165,7 @@ def test_an_inventory_finds_what_was_renamed_behind_its_back(
             await copy(rig, "b", (await versions_of(rig, "b"))[0].version_id, key)
         named: set[bytes] = set()
         pages = 0
-        async for page in inventory.blobs(rig.memory, None):  # type: ignore[arg-type]
+        async for page in inventory.scan_blobs(rig.memory, None):  # type: ignore[arg-type]
             named |= {ref.blob for ref in page}
             pages += 1
             if pages == 1:

@@ -554,7 +554,7 @@ async def check_listings(rig: Rig, space: dict[bytes, ObjectRecord]) -> None:
             :size
         ]
         assert (listing.last is not None) == (len(whole) > size)
-    refs = [page async for page in inventory.blobs(rig.memory, None)]  # type: ignore[arg-type]
+    refs = [page async for page in inventory.scan_blobs(rig.memory, None)]  # type: ignore[arg-type]
     named = {ref.blob for page in refs for ref in page}
     assert named == {record.data.blob for record in space.values() if record.data is not None}
 
@@ -569,7 +569,7 @@ def test_the_inventory_reads_the_versions_of_a_key_at_one_instant(
         await ready(rig)
         made = [await put(rig, key) for key in "aabbbbbcd" for _ in range(2)]
         named = set()
-        async for page in inventory.blobs(rig.memory, None):  # type: ignore[arg-type]
+        async for page in inventory.scan_blobs(rig.memory, None):  # type: ignore[arg-type]
             named |= {ref.blob for ref in page}
         assert named == {record.group for record in made}
         await rig.memory.txn(Txn((), (Put(b"unrelated", b""),)))

@@ -17,7 +17,7 @@ from gateway.metadata.store import Metadata
 from gateway.metadata.transactions.garbage_backlog import UNPUBLISHED_MAX, count_garbage_entries
 from gateway.operations.error_map import to_s3_error
 from ops.keeper.gc import garbage
-from ops.keeper.gc.garbage import GRACE_SECONDS, Garbage
+from ops.keeper.gc.garbage import GRACE_SECONDS, GarbageCollector
 from ops.keeper.gc.garbage_counts import COUNT_SECONDS
 from placement.errors import MetastoreUnavailable
 from placement.metastore.interface import DeleteRange, Put, Range, Txn, prefix_end
@@ -46,7 +46,7 @@ class Scene:
 
         self.rig.clock.sleep = slept  # type: ignore[method-assign]
         self.metadata = self.rig.metadata
-        self.keeper = Garbage(self.rig.memory, None, {}, self.rig.clock)  # type: ignore[arg-type]
+        self.keeper = GarbageCollector(self.rig.memory, None, {}, self.rig.clock)  # type: ignore[arg-type]
 
     async def put(self, key: str, by: Metadata | None = None) -> None:
         metadata = by or self.metadata

@@ -13,7 +13,7 @@ from gateway.metadata.records import encode
 from ops.admin.api.bucket_sizes import BUCKETS_MAX, BucketLook, bucket_sizes
 from ops.admin.api.server import authorizer
 from ops.admin.errors import AdminError
-from ops.history.sizes import DAY_SECONDS, samples_in
+from ops.history.sizes import DAY_SECONDS, decode_samples
 from ops.keeper.buckets.size_samples import SizeSamples
 from placement.ids import DriveId
 from placement.metastore.interface import DeleteRange, Put, Txn
@@ -115,7 +115,7 @@ def test_drives_are_noted_while_all_are_there() -> None:
                 await duty.work()
             rig.clock.wall_ms += DAY_SECONDS * 1000
         (found,) = await rig.memory.get_many([keys.SPACE])
-        assert [sample.size_bytes for sample in samples_in(found)] == [20, 40]
+        assert [sample.size_bytes for sample in decode_samples(found)] == [20, 40]
 
     asyncio.run(run())
 

@@ -10,7 +10,7 @@ import pytest
 from ops.cli.admin import rebuild as rebuild_cli
 from ops.cli.admin.output import plain
 from ops.cli.cluster_options import ClusterOptions
-from ops.keeper.repair.drive_last_seen import DriveSightings, read_sightings
+from ops.keeper.repair.drive_last_seen import LastSeenRecorder, read_last_seen
 from placement.ids import DriveId
 from placement.metastore.memory import MemoryMetastore
 from placement.runtime.clock import SystemClock
@@ -38,8 +38,8 @@ def test_drives_that_went_are_remembered_over_a_restart() -> None:
     async def scene() -> None:
         node, metastore = OneNode(), MemoryMetastore(SystemClock())
 
-        def duty() -> DriveSightings:
-            return DriveSightings(
+        def duty() -> LastSeenRecorder:
+            return LastSeenRecorder(
                 metastore,
                 {"n1": node},  # type: ignore[dict-item]
                 SystemClock(),
@@ -52,7 +52,7 @@ def test_drives_that_went_are_remembered_over_a_restart() -> None:
             msgspec.structs.replace(node.reported[0], condition=DriveCondition.MISSING, shards=0),
         )
         await duty().work()
-        seen = await read_sightings(metastore)
+        seen = await read_last_seen(metastore)
         assert {(one.path, one.shards) for one in seen.values()} == {("n1:/d1", 7), ("n1:/d2", 7)}
 
     asyncio.run(scene())

@@ -163,7 +163,11 @@ async def settled(rig: Rig, duty: BucketAccounting) -> None:
         more = await duty.work()
         for _ in range(10):
             await asyncio.sleep(0)
-        if not more and duty._stands and not any(c.is_changed for c in duty._counts.values()):
+        if (
+            not more
+            and duty._is_watch_live
+            and not any(c.is_changed for c in duty._counts.values())
+        ):
             return
     raise AssertionError("it is never done")
 

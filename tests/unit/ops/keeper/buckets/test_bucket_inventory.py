@@ -290,7 +290,11 @@ def test_lists_name_canonical_ids_and_dates_are_of_whole_seconds() -> None:
     acl = (("1", "FULL_CONTROL"), ("2", "READ"), ("AllUsers", "READ"))
     record = msgspec.structs.replace(Rig().record(), owner="1", acl=acl, modified_ms=1_397)
     entry = ObjectEntry(keys.object_(BucketId(b"bucket-1"), b"k"), record, 1)
-    text = inventory_lines.Lines("stock", rule, ()).of([entry], {"1": "one", "2": "two"}).decode()
+    text = (
+        inventory_lines.InventoryFormatter("stock", rule, ())
+        .format_lines([entry], {"1": "one", "2": "two"})
+        .decode()
+    )
     (row,) = csv.reader([text])
     told = dict(zip(columns_of(rule), row, strict=True))
     assert (told["LastModifiedDate"], told["ObjectOwner"]) == ("1970-01-01T00:00:01.000Z", "one")

@@ -204,7 +204,7 @@ def test_the_last_buckets_have_their_turn_however_often_a_pass_is_interrupted(
 ) -> None:
     """By outages, or since another keeper leads: each pass began with the first bucket."""
     monkeypatch.setattr(lifecycle, "PAGE_RECORDS", 2)
-    monkeypatch.setattr(lifecycle, "NOTE_SECONDS", 0.0)
+    monkeypatch.setattr(lifecycle, "CHECKPOINT_SECONDS", 0.0)
     rule = LifecycleRule(id="r", enabled=True, noncurrent_days=1, noncurrent_kept=1)
     rules = pack_lifecycle((rule,))
 

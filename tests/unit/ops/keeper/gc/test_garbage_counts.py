@@ -9,11 +9,11 @@ from gateway.domain.storage import garbage_backlog
 from gateway.metadata import keys
 from gateway.metadata.limit_records import GarbageCountRecord
 from gateway.metadata.records import decode, encode
-from ops.keeper.gc.garbage_counts import COUNT_SECONDS, PART, GarbageCounts
+from ops.keeper.gc.garbage_counts import COUNT_SECONDS, PUBLISH_DIVISOR, GarbageCounts
 from placement.metastore.interface import DeleteRange, Metastore, Put, Txn, prefix_end
 from tests.support.doubles.metadata_doubles import HeldMetastore, Rig
 
-SLOWED = 10 * PART
+SLOWED = 10 * PUBLISH_DIVISOR
 
 
 @pytest.fixture(autouse=True)
@@ -40,7 +40,7 @@ class Scene:
 
     async def tell(self, keeper: GarbageCounts, collected: int = 0) -> None:
         self.rig.clock.seconds += COUNT_SECONDS
-        await keeper.tell(collected)
+        await keeper.update(collected)
 
     async def told(self) -> GarbageCountRecord | None:
         (found,) = await self.rig.memory.get_many([keys.GARBAGE_WAITING])
@@ -107,8 +107,8 @@ def test_who_leads_again_counts_from_what_another_left() -> None:
         await scene.rig.memory.txn(Txn((), (gone,)))
         await scene.tell(second)
         before = await scene.told()
-        await scene.queue(SLOWED // PART)
-        await scene.tell(first, collected=SLOWED // PART)  # as fast as it comes
+        await scene.queue(SLOWED // PUBLISH_DIVISOR)
+        await scene.tell(first, collected=SLOWED // PUBLISH_DIVISOR)  # as fast as it comes
         assert await scene.told() != before
 
     run(scenario)

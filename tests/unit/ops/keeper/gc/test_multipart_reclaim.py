@@ -572,7 +572,7 @@ def test_a_sweep_asks_no_node_about_parts_that_an_object_names(
             service.rig.memory, {"n": service.node}, service.rig.clock, service.store
         )
         await sweep.work()
-        assert sweep.progress.looked_at > count
+        assert sweep.progress.scanned > count
         assert "locate" not in service.node.calls
 
     runner_in(tmp_path, monkeypatch)(scenario)

@@ -12,7 +12,7 @@ from ops.errors import OperationFailed
 from ops.keeper.gc import orphan_rules
 from ops.keeper.gc.orphan_ledger import resume_sweep
 from ops.keeper.gc.sweep import EARLY_PASS_GAP_SECONDS, Sweep
-from ops.keeper.repair.repair import View
+from ops.keeper.repair.placement_view import PlacementView
 from placement.cluster_map import DriveState
 from placement.hashing import Placement
 from placement.ids import BucketId
@@ -35,7 +35,7 @@ def start_sweep(cluster: Cluster) -> Sweep:
     return Sweep(
         cluster.metastore,
         {"local": cluster.node},
-        lambda: View(cluster.placement, cluster.live),
+        lambda: PlacementView(cluster.placement, cluster.live),
         cluster.clock,
     )
 

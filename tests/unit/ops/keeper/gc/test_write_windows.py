@@ -7,8 +7,8 @@ from gateway.metadata import keys
 from gateway.metadata.records import GarbageRecord, ObjectRecord, decode
 from gateway.metadata.transactions.blob_groups import garbage_write
 from gateway.metadata.transactions.write_windows import is_open, window_compare, window_of
-from ops.keeper.gc.garbage import GRACE_SECONDS, RETENTION_SECONDS, Garbage
-from ops.keeper.gc.write_windows import WINDOW_SECONDS, Windows
+from ops.keeper.gc.garbage import GRACE_SECONDS, RETENTION_SECONDS, GarbageCollector
+from ops.keeper.gc.write_windows import WINDOW_SECONDS, WriteWindowManager
 from placement.metastore.interface import (
     DeleteRange,
     Put,
@@ -44,7 +44,7 @@ class Scene:
         self.metastore = MemoryMetastore(SystemClock())
         nodes: Any = {}
         objects: Any = None
-        self.garbage = Garbage(self.metastore, objects, nodes, self.clock)
+        self.garbage = GarbageCollector(self.metastore, objects, nodes, self.clock)
 
     async def numbers(self) -> list[int]:
         """The windows that are open."""
@@ -83,7 +83,7 @@ def test_the_first_window_that_was_closed_is_not_opened_by_a_late_sending() -> N
             return await apply(txn)
 
         at.metastore.txn = noting  # type: ignore[method-assign]
-        windows = Windows(at.metastore, at.clock)
+        windows = WriteWindowManager(at.metastore, at.clock)
         for _ in range(3):
             await windows.read()
             at.clock.at += WINDOW_SECONDS
@@ -97,7 +97,7 @@ def test_the_first_window_that_was_closed_is_not_opened_by_a_late_sending() -> N
 def test_a_window_is_open_while_it_is_the_newest_and_one_longer() -> None:
     async def scene() -> None:
         at = Scene()
-        windows = Windows(at.metastore, at.clock)
+        windows = WriteWindowManager(at.metastore, at.clock)
         before = window_compare(await at.numbers())
         assert await at.admits(before)
         for expected in ([1], [1, 2], [2, 3], [3, 4]):
@@ -116,7 +116,10 @@ def test_a_window_is_open_while_it_is_the_newest_and_one_longer() -> None:
 def test_another_keeper_waits_anew_and_does_not_overtake() -> None:
     async def scene() -> None:
         at = Scene()
-        one, other = Windows(at.metastore, at.clock), Windows(at.metastore, at.clock)
+        one, other = (
+            WriteWindowManager(at.metastore, at.clock),
+            WriteWindowManager(at.metastore, at.clock),
+        )
         await one.read()
         await other.read()
         at.clock.at += WINDOW_SECONDS

@@ -17,8 +17,8 @@ from gateway.metadata.objects.event_queue import EventRecord
 from gateway.metadata.records import BucketRecord, decode, encode
 from gateway.metadata.settings import destinations
 from ops.keeper.notifications import delivery as notifications
-from ops.keeper.notifications.brokers.interface import Target
-from ops.keeper.notifications.delivery import AGE_SECONDS_MAX, Notifications
+from ops.keeper.notifications.brokers.interface import EventTarget
+from ops.keeper.notifications.delivery import AGE_SECONDS_MAX, EventDelivery
 from ops.keeper.target_workers import PAUSE_SECONDS
 from placement.errors import OutcomeUnknown
 from placement.membership.records import CLUSTER, cluster_record
@@ -36,7 +36,7 @@ class Webhooks:
         self.never: set[str] = set()
         self.hangs: set[str] = set()
 
-    async def send(self, target: Target, name: str, message: bytes) -> None:
+    async def send(self, target: EventTarget, name: str, message: bytes) -> None:
         key = json.loads(message)["Key"].removeprefix("b/")
         assert name == f"b/{key}"
         if target.url in self.hangs:
@@ -51,7 +51,7 @@ class Scene:
 
     def __init__(self) -> None:
         self.rig, self.webhooks = Rig(), Webhooks()
-        self.duty = Notifications(self.rig.metadata, self.rig.clock, self.webhooks.send)
+        self.duty = EventDelivery(self.rig.metadata, self.rig.clock, self.webhooks.send)
 
     async def queue(self, destination: str, *names: str, age_seconds: int = 0) -> None:
         """Events of keys with these names."""
@@ -160,12 +160,12 @@ def test_an_event_is_not_given_up_before_it_was_tried() -> None:
 def test_nor_because_another_one_was_refused() -> None:
     async def scene(it: Scene) -> None:
         names = [f"{number:03}" for number in range(3 * notifications.ROUND_EVENTS)]
-        it.webhooks.never |= {*names[: notifications.UNDER_WAY]}
+        it.webhooks.never |= {*names[: notifications.WEBHOOK_CONCURRENCY]}
         await it.queue("one", *names, age_seconds=2 * AGE_SECONDS_MAX)
         await it.later(0)
         await it.later(PAUSE_SECONDS[0])
-        assert [key for _, key in it.webhooks.taken] == names[notifications.UNDER_WAY :]
-        assert it.duty.deliveries["one"].dropped == notifications.UNDER_WAY
+        assert [key for _, key in it.webhooks.taken] == names[notifications.WEBHOOK_CONCURRENCY :]
+        assert it.duty.deliveries["one"].dropped == notifications.WEBHOOK_CONCURRENCY
 
     play(scene)
 
@@ -214,7 +214,7 @@ def test_what_was_refused_is_remembered_though_an_event_comes_before_it() -> Non
         names = [f"{number:03}" for number in range(3 * notifications.ROUND_EVENTS)]
         it.webhooks.never.update(names)
         await it.queue("one", *names)
-        for _ in names[:: notifications.UNDER_WAY]:
+        for _ in names[:: notifications.WEBHOOK_CONCURRENCY]:
             await it.later(PAUSE_SECONDS[1])
         await it.queue("one", "early", age_seconds=9)
         await it.later(PAUSE_SECONDS[1])
@@ -234,7 +234,7 @@ def test_a_broker_gets_the_events_of_an_object_in_order_or_waits() -> None:
         sent: dict[str, list[str]] = {"b/0": [], "b/1": [], "b/2": []}
         refusals = 3
 
-        async def send(target: Target, name: str, message: bytes) -> None:
+        async def send(target: EventTarget, name: str, message: bytes) -> None:
             nonlocal refusals
             order = json.loads(message)["Records"][0]["s3"]["object"]["sequencer"]
             for _ in range(int(order, 16) % 5):
@@ -244,7 +244,7 @@ def test_a_broker_gets_the_events_of_an_object_in_order_or_waits() -> None:
                 raise DeliveryFailed("no")
             sent[name].append(order)
 
-        duty = Notifications(it.rig.metadata, it.rig.clock, send)
+        duty = EventDelivery(it.rig.metadata, it.rig.clock, send)
         for _ in range(15):
             for age_seconds in (0, 7):  # by the clocks of two gateways
                 await it.queue("one", "0", "1", "2", age_seconds=age_seconds)
@@ -271,10 +271,10 @@ def test_events_are_later_than_those_of_before_a_move_to_another_metadata() -> N
         for _ in range(changes):
             await it.rig.memory.txn(Txn((), (Put(CLUSTER, record),)))
 
-        async def send(_: Target, __: str, message: bytes) -> None:
+        async def send(_: EventTarget, __: str, message: bytes) -> None:
             told.append(json.loads(message)["Records"][0]["s3"]["object"]["sequencer"])
 
-        duty = Notifications(it.rig.metadata, it.rig.clock, send)
+        duty = EventDelivery(it.rig.metadata, it.rig.clock, send)
         await it.queue("one", "a")
         while await duty.work():
             pass

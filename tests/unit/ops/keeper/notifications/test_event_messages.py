@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from gateway.metadata.objects.event_queue import EventRecord, FailedReplication
-from ops.keeper.notifications.event_messages import message_of
+from ops.keeper.notifications.event_messages import encode_event_message
 
 SIZE, ETAG = {"size": 9}, {"eTag": "437b930db84b8079c2dd804a71936b5f"}
 NOTHING = {"eTag": "d41d8cd98f00b204e9800998ecf8427e"}
@@ -43,7 +43,7 @@ def test_what_is_told_of_an_object(event: str, version: str, told: dict[str, obj
         etag=str(ETAG["eTag"]),
         version="v",
     )
-    message = json.loads(message_of(record, 255))
+    message = json.loads(encode_event_message(record, 255))
     assert (message["EventName"], message["Key"]) == (f"s3:{event}", "b/a b@c/d")
     (only,) = message["Records"]
     assert (only["eventName"], only["eventVersion"]) == (event, version)
@@ -65,7 +65,7 @@ def test_transitions_and_failed_replications_carry_their_data() -> None:
         host_id="host",
         storage_class="STANDARD_IA",
     )
-    (told,) = json.loads(message_of(plain, 1))["Records"]
+    (told,) = json.loads(encode_event_message(plain, 1))["Records"]
     assert told["responseElements"] == {"x-amz-request-id": "id", "x-amz-id-2": "host"}
     moved = {"destinationStorageClass": "STANDARD_IA"}
     assert told["lifecycleEventData"] == {"transitionEventData": moved}
@@ -76,7 +76,7 @@ def test_transitions_and_failed_replications_carry_their_data() -> None:
             rule_id="far", destination="arn:aws:s3:::far/b", made_ms=1, reason="EntityTooLarge"
         ),
     )
-    (told,) = json.loads(message_of(failed, 1))["Records"]
+    (told,) = json.loads(encode_event_message(failed, 1))["Records"]
     assert "lifecycleEventData" not in told
     assert told["replicationEventData"] == {
         "replicationRuleId": "far",

@@ -11,8 +11,8 @@ import pytest
 from gateway.metadata import keys
 from ops.admin.drives.out import declare_out
 from ops.errors import OperationFailed
-from ops.keeper.gc.history_compaction import History
-from ops.keeper.repair.absent_drives import Absences, AbsentDrives
+from ops.keeper.gc.history_compaction import HistoryCompaction
+from ops.keeper.repair.absent_drives import DriveStateTimer, OfflineDrives
 from ops.keeper.repair.epoch_closing import EpochClosing, registered_conditions, reported_conditions
 from ops.keeper.repair.repair import RepairProgress
 from ops.keeper.runner import Duty
@@ -84,7 +84,7 @@ class Rig:
         self.metastore = Fallible(SystemClock())
         self.maps = MapStore(self.metastore)
         view = MembershipView(self.metastore, self.clock)
-        self.departures = AbsentDrives(self.metastore, self.maps, view, self.clock, 10.0)
+        self.departures = OfflineDrives(self.metastore, self.maps, view, self.clock, 10.0)
 
     async def open(self, count: int = 7) -> "Rig":
         first = first_map([record(i) for i in range(count)], Scheme(4, 2), 16)
@@ -112,17 +112,17 @@ class Rig:
 
 
 def test_an_absence_counts_only_while_it_is_seen() -> None:
-    absences = Absences()
+    absences = DriveStateTimer()
     drive = DriveId(b"d" * 16)
-    absences.see(0.0, [drive])
-    absences.see(3.0, [drive])
+    absences.observe(0.0, [drive])
+    absences.observe(3.0, [drive])
     assert absences.seconds == {drive: 3.0}
-    absences.blind()
-    absences.see(50.0, [drive])
+    absences.record_gap()
+    absences.observe(50.0, [drive])
     assert absences.seconds == {drive: 3.0}
-    absences.see(90.0, [drive])  # this process stood still
+    absences.observe(90.0, [drive])  # this process stood still
     assert absences.seconds == {drive: 8.0}
-    absences.see(91.0, [])
+    absences.observe(91.0, [])
     assert absences.seconds == {}
     assert absences.longer_than(0) == frozenset()
 
@@ -451,7 +451,7 @@ def test_old_history_is_forgotten_and_young_history_kept() -> None:
     async def scene() -> None:
         clock = HandClock()
         metastore = MemoryMetastore(SystemClock())
-        history = History(metastore, clock, kept_seconds=100)
+        history = HistoryCompaction(metastore, clock, kept_seconds=100)
         revisions = []
         for number in range(6):
             done = await metastore.txn(Txn((), (Put(keys.MAP_CURRENT, bytes([number])),)))
@@ -471,7 +471,7 @@ def test_history_is_forgotten_also_after_an_older_etcd_was_restored() -> None:
     async def scene() -> None:
         clock = HandClock()
         newer, older = MemoryMetastore(SystemClock()), MemoryMetastore(SystemClock())
-        history = History(newer, clock, kept_seconds=100)
+        history = HistoryCompaction(newer, clock, kept_seconds=100)
         for metastore, count in ((newer, 50), (older, 1)):
             history._metastore = metastore
             for _ in range(8):

@@ -9,9 +9,9 @@ from gateway.metadata.multipart.uploads import read_parts
 from gateway.metadata.records import BlobRef, RecordError
 from gateway.operations.error_map import to_s3_error
 from ops.keeper.gc.garbage import GRACE_SECONDS as GARBAGE_SECONDS
-from ops.keeper.gc.garbage import Garbage
+from ops.keeper.gc.garbage import GarbageCollector
 from ops.keeper.gc.sweep import GRACE_SECONDS
-from ops.keeper.repair.shard_scan import find
+from ops.keeper.repair.shard_scan import locate_blobs
 from placement.ids import BucketId, UploadId
 from placement.metastore.interface import Metastore, Put, Txn
 from tests.support.doubles import multipart_service
@@ -88,7 +88,7 @@ def test_repair_goes_past_a_damaged_record_and_mends_it_from_its_shards() -> Non
         cluster.clock.seconds += 1000
         await cluster.repair.work()  # now what it names is whole again, too
         assert not cluster.repair.progress.pending
-        for blob in await find(cluster.refs, {"local": cluster.node}):
+        for blob in await locate_blobs(cluster.refs, {"local": cluster.node}):
             assert blob.missing == ()
 
     run_repair(scenario)
@@ -101,7 +101,7 @@ def test_a_record_that_decays_meanwhile_is_found_by_the_next_count() -> None:
         before = await flip(cluster.metastore, key)
         await cluster.repair.work()
         cluster.clock.seconds += 1000
-        await cluster.repair.census.work()
+        await cluster.repair.redundancy.work()
         await cluster.repair.work()
         (found,) = await cluster.metastore.get_many([key])
         assert found is not None
@@ -139,7 +139,7 @@ def test_garbage_goes_on_past_a_damaged_part_of_an_upload_that_was_aborted(
         await s.abort(upload)
         await s.call("PutObject", "PUT", "other", b"bytes")
         await s.call("DeleteObject", "DELETE", "other")
-        garbage = Garbage(s.rig.memory, s.store, {"n": s.node}, s.rig.clock)
+        garbage = GarbageCollector(s.rig.memory, s.store, {"n": s.node}, s.rig.clock)
         await garbage.work()
         s.rig.clock.seconds += GARBAGE_SECONDS
         await garbage.work()
@@ -164,7 +164,7 @@ def test_parts_of_an_aborted_upload_whose_garbage_entry_is_damaged_are_not_kept(
         await uploaded(s, upload)
         await s.abort(upload)
         await flip(s.rig.memory, keys.garbage(bytes.fromhex(upload)))
-        garbage = Garbage(s.rig.memory, s.store, {"n": s.node}, s.rig.clock)
+        garbage = GarbageCollector(s.rig.memory, s.store, {"n": s.node}, s.rig.clock)
         await garbage.work()
         s.rig.clock.seconds += GARBAGE_SECONDS
         await garbage.work()

@@ -33,7 +33,7 @@ def object_record(name: str) -> bytes:
 async def walked(store: MemoryMetastore, change: Txn, step: int) -> set[str]:
     """The blobs that an inventory sees while the change comes after so many of its pages."""
     found: set[str] = set()
-    pages = inventory.blobs(store, objects=None)  # type: ignore[arg-type]
+    pages = inventory.scan_blobs(store, objects=None)  # type: ignore[arg-type]
     turn = 0
     if step == 0:
         await store.txn(change)
@@ -90,6 +90,6 @@ def test_objects_of_many_parts_are_not_all_looked_at_together() -> None:
         store = MemoryMetastore(TestClock())
         puts = [Put(keys.object_(BUCKET, b"%d" % name), encode(record)) for name in range(9)]
         await store.txn(Txn((), tuple(puts)))
-        return [len(refs) async for refs in inventory.blobs(store, objects=None)]  # type: ignore[arg-type]
+        return [len(refs) async for refs in inventory.scan_blobs(store, objects=None)]  # type: ignore[arg-type]
 
     assert asyncio.run(main()) == [2000, 2000, 2000, 2000, 1000]

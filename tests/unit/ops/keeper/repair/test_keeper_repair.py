@@ -11,8 +11,9 @@ import pytest
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, GarbageRecord, ObjectRecord, decode, encode
 from gateway.objects.errors import BlobUnavailable
-from ops.keeper.repair.repair import Repair, View
-from ops.keeper.repair.shard_scan import find
+from ops.keeper.repair.placement_view import PlacementView
+from ops.keeper.repair.repair import Repair
+from ops.keeper.repair.shard_scan import locate_blobs
 from placement.cluster_map import ClusterMap, DriveState
 from placement.errors import PeerUnavailable
 from placement.hashing import Placement
@@ -31,7 +32,7 @@ def test_two_shards_of_a_blob_are_never_rebuilt_on_one_drive() -> None:
     async def scenario(cluster: Cluster) -> None:
         cluster.wipe(DRIVES[0], DRIVES[3])
         await cluster.repair.work()
-        for found in await find(cluster.refs, {"local": cluster.node}):
+        for found in await locate_blobs(cluster.refs, {"local": cluster.node}):
             held = [holding.drive for where in found.shards.values() for holding in where]
             assert len(held) == len(set(held))
             # Copies find spare drives; four plus two has none to spare, and says so.
@@ -54,7 +55,7 @@ def test_drives_that_come_back_empty_get_every_shard_home(pair: tuple[int, int])
         assert cluster.repair.progress.pending_with(cluster.live) == 0
         assert cluster.repair.progress.tolerance == 2
         assert cluster.bodies() == before
-        for found in await find(cluster.refs, {"local": cluster.node}):
+        for found in await locate_blobs(cluster.refs, {"local": cluster.node}):
             order = cluster.placement.write_order(BlobId(found.ref.blob))
             for index, held in found.shards.items():
                 assert [h.drive for h in held] == [order[index].drive_id]
@@ -93,7 +94,7 @@ def test_a_list_of_parts_that_cannot_be_read_holds_up_nothing_but_the_end_of_mov
             cluster.metastore,
             NoLists(),  # type: ignore[arg-type]
             {"local": cluster.node},
-            lambda: View(cluster.placement, cluster.live, cluster.waits),
+            lambda: PlacementView(cluster.placement, cluster.live, cluster.waits),
             cluster.clock,
             term=lambda: cluster.term,
         )
@@ -104,9 +105,9 @@ def test_a_list_of_parts_that_cannot_be_read_holds_up_nothing_but_the_end_of_mov
         assert cluster.repair.progress.unreadable == 1
         assert not cluster.repair.progress.due
         for ref in cluster.refs:
-            (blob,) = await find([ref], {"local": cluster.node})
+            (blob,) = await locate_blobs([ref], {"local": cluster.node})
             assert blob.missing == ()
-        census = cluster.repair.census.told(cluster.live)
+        census = cluster.repair.redundancy.told(cluster.live)
         assert census is not None
         assert census["by_tolerance"]["lost"]["blobs"] == 1
         await cluster.metastore.txn(Txn((), (DeleteRange(listed),)))
@@ -170,10 +171,12 @@ def test_what_a_drive_holds_that_is_waited_for_is_not_rebuilt_elsewhere() -> Non
         assert cluster.repair.progress.pending > 0
         mark = keys.damage(Partition(3), Slot(2))
         await cluster.metastore.txn(Txn((), (Put(mark, b""),)))
-        assert not await cluster.repair.marks()  # it is about the drive that is waited for
+        assert (
+            not await cluster.repair.has_damage_marks()
+        )  # it is about the drive that is waited for
         other = keys.damage(Partition(3), Slot(1))
         await cluster.metastore.txn(Txn((), (Put(other, b""),)))
-        assert await cluster.repair.marks()
+        assert await cluster.repair.has_damage_marks()
         await cluster.repair.work()
         left = await cluster.metastore.get_many([mark, other])
         assert [kv is not None for kv in left] == [True, False]
@@ -260,7 +263,7 @@ def test_what_an_inventory_could_not_ask_is_told_until_one_has_asked_it() -> Non
         assert await look(leaving) == {leaving}
         assert await look() == frozenset()
         # What has a drive left to go to has gone there.
-        for found in await find(cluster.refs, {"local": cluster.node}):
+        for found in await locate_blobs(cluster.refs, {"local": cluster.node}):
             if found.ref.k == 1:
                 assert leaving not in found.drives
                 assert found.tolerance == 2
@@ -300,13 +303,13 @@ def test_what_was_seen_before_another_led_counts_no_more() -> None:
 
         await cluster.repair.work()
         assert seen() == (False, 1)
-        cluster.repair.begin_anew()
+        cluster.repair.restart()
         assert seen() == (True, 0)
         # Nor what an inventory finds that began before.
         located = cluster.node.locate
 
         async def led_meanwhile(blobs: Sequence[BlobId]) -> tuple[tuple[ShardInfo, ...], ...]:
-            cluster.repair.begin_anew()
+            cluster.repair.restart()
             return await located(blobs)
 
         cluster.node.locate = led_meanwhile  # type: ignore[method-assign]
@@ -380,7 +383,7 @@ def test_shards_that_lie_in_each_others_places_go_home_with_none_missing_meanwhi
 
         async def watched(wanted: Sequence[tuple[DriveId, ShardId]]) -> tuple[Outcome, ...]:
             done = await delete(wanted)
-            (found,) = await find([ref], {"local": cluster.node})
+            (found,) = await locate_blobs([ref], {"local": cluster.node})
             assert found.tolerance == 2
             return done
 
@@ -423,7 +426,7 @@ def test_wherever_shards_lie_they_all_come_home_and_nothing_is_risked_meanwhile(
         assert not cluster.repair.progress.due
         assert cluster.repair.progress.misplaced == 0
         assert cluster.bodies() == before
-        for found in await find(cluster.refs, {"local": cluster.node}):
+        for found in await locate_blobs(cluster.refs, {"local": cluster.node}):
             order = cluster.placement.write_order(BlobId(found.ref.blob))
             for index, held in found.shards.items():
                 assert [h.drive for h in held] == [order[index].drive_id]
@@ -466,10 +469,10 @@ def scatter(cluster: Cluster, ref: BlobRef, chance: random.Random) -> None:
 
 async def losses_borne(cluster: Cluster, ref: BlobRef) -> int:
     """The most drives of which any may be lost together with the blob still readable."""
-    (found,) = await find([ref], {"local": cluster.node})
+    (found,) = await locate_blobs([ref], {"local": cluster.node})
     for count in range(1, len(DRIVES) + 1):
         for lost in itertools.combinations(DRIVES, count):
-            left = sum(not set(places) <= set(lost) for places in found.places.values())
+            left = sum(not set(places) <= set(lost) for places in found.drives_by_index.values())
             if left < ref.k:
                 return count - 1
     raise AssertionError("a blob needs some drive")
@@ -527,7 +530,7 @@ def test_a_sweep_under_load_asks_for_many_new_shards_at_once() -> None:
         sweep = ImmediateSweep(counting, {"local": cluster.node}, cluster.clock)
         await sweep.work()
         assert sweep.progress.orphans == 0
-        assert sweep.progress.looked_at > 5 * len(cluster.node.drives)
+        assert sweep.progress.scanned > 5 * len(cluster.node.drives)
         assert counting.calls <= 2 * len(cluster.node.drives)
 
     run(scenario)

@@ -20,7 +20,7 @@ from tests.support.doubles.repair_cluster import DRIVES, Cluster, run
 
 def test_an_inventory_goes_on_where_a_node_did_not_answer(monkeypatch: pytest.MonkeyPatch) -> None:
     """It began anew. Where a node restarts every few minutes, what comes last was never repaired."""
-    monkeypatch.setattr(repair, "NODE_AGAIN_SECONDS", 0.0)
+    monkeypatch.setattr(repair, "NODE_RETRY_SECONDS", 0.0)
     monkeypatch.setattr(inventory, "PAGE_RECORDS", 10)
 
     async def scenario(cluster: Cluster) -> None:
@@ -151,7 +151,7 @@ def test_all_nodes_are_asked_at_once_where_shards_are() -> None:
 
         nodes = {name: Asked([drive]) for name, drive in zip("abc", DRIVES, strict=False)}
         ref = BlobRef(blob=bytes(16), k=1, m=1, stripe_size_bytes=1, size_bytes=1)
-        (found,) = await inventory.find([ref], nodes)
+        (found,) = await inventory.locate_blobs([ref], nodes)
         assert found.missing == (0, 1)
 
     asyncio.run(main())

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ops.keeper.repair.relocation import relocatable
+from ops.keeper.repair.relocation import relocatable_shards
 from placement.ids import DriveId
 
 A, B, C, D, E = [DriveId(bytes([n]) * 16) for n in range(5)]
@@ -21,7 +21,7 @@ HOMES = {0: A, 1: B, 2: C}
     ],
 )
 def test_with_every_home_in_use_all_go_home(held: dict[int, list[DriveId]]) -> None:
-    assert relocatable(held, HOMES) == [0, 1, 2]
+    assert relocatable_shards(held, HOMES) == [0, 1, 2]
 
 
 @pytest.mark.parametrize(
@@ -37,8 +37,8 @@ def test_with_every_home_in_use_all_go_home(held: dict[int, list[DriveId]]) -> N
 def test_what_is_in_the_way_of_one_whose_home_is_away_stays(
     held: dict[int, list[DriveId]], able: list[int]
 ) -> None:
-    assert relocatable(held, {0: A, 1: B}) == able
+    assert relocatable_shards(held, {0: A, 1: B}) == able
 
 
 def test_what_is_missing_is_in_nobodys_way() -> None:
-    assert relocatable({0: [B], 1: [], 2: [C]}, HOMES) == [0, 2]
+    assert relocatable_shards({0: [B], 1: [], 2: [C]}, HOMES) == [0, 2]

@@ -25,23 +25,23 @@ A, B = DriveId(b"a" * 16), DriveId(b"b" * 16)
 def test_partitions_fall_due_evenly_over_a_pass_and_a_batch_is_bounded(
     days: float, until: int
 ) -> None:
-    state = plan.begin(1_000 * DAY_MS, 4096)
+    state = plan.first_pass(1_000 * DAY_MS, 4096)
     assert plan.next_batch(state, int((1_000 + days) * DAY_MS), PASS).until == until
 
 
 def test_a_pass_that_a_clock_began_in_the_future_begins_now() -> None:
-    state = plan.next_batch(plan.begin(9_000 * DAY_MS, 4096), 1_000 * DAY_MS, PASS)
+    state = plan.next_batch(plan.first_pass(9_000 * DAY_MS, 4096), 1_000 * DAY_MS, PASS)
     assert plan.next_batch(state, 1_001 * DAY_MS, PASS).until == 256
 
 
 def test_a_batch_that_is_begun_is_finished_before_more_falls_due() -> None:
-    state = plan.next_batch(plan.begin(0, 4096), DAY_MS // 2, PASS)
+    state = plan.next_batch(plan.first_pass(0, 4096), DAY_MS // 2, PASS)
     assert plan.next_batch(state, 9 * DAY_MS, PASS) is state
 
 
 @given(st.integers(0, 16), st.lists(st.integers(0, 5 * DAY_MS), max_size=60))
 def test_every_partition_is_due_once_in_each_pass(power: int, steps: list[int]) -> None:
-    state, now, seen = plan.begin(0, 1 << power), 0, list[int]()
+    state, now, seen = plan.first_pass(0, 1 << power), 0, list[int]()
     for step in steps:
         now += step
         number = state.number
@@ -51,7 +51,7 @@ def test_every_partition_is_due_once_in_each_pass(power: int, steps: list[int]) 
         assert batch.partition == len(seen)
         assert batch.until - batch.partition <= plan.BATCH_PARTITIONS_MAX
         seen += range(batch.partition, batch.until)
-        state = plan.batch_done(batch, now)
+        state = plan.finish_batch(batch, now)
         if state.number > number:
             assert seen == list(range(1 << power))
             assert (state.partition, state.began_ms) == (0, now)
@@ -66,8 +66,8 @@ def test_a_batch_holds_the_shards_of_its_partitions_alone(
     blob = BlobId(name)
     first = data.draw(st.integers(0, count - 1))
     until = data.draw(st.integers(first + 1, count))
-    state = msgspec.structs.replace(plan.begin(0, count), partition=first, until=until)
-    where = plan.position(state, [A])
+    state = msgspec.structs.replace(plan.first_pass(0, count), partition=first, until=until)
+    where = plan.next_position(state, [A])
     assert where is not None
     after = (b"", -1) if where.after is None else (where.after.blob, where.after.index)
     listed = (blob, 0) > after and plan.in_batch(state, blob)
@@ -75,16 +75,16 @@ def test_a_batch_holds_the_shards_of_its_partitions_alone(
 
 
 def test_drives_are_walked_one_after_the_other_and_each_goes_on_where_it_was() -> None:
-    state = plan.next_batch(plan.begin(0, 4096), DAY_MS, PASS)
+    state = plan.next_batch(plan.first_pass(0, 4096), DAY_MS, PASS)
     shard = ShardId(BlobId(b"\x00\x07" + bytes(14)), 3)
-    assert plan.position(state, [B, A]) == (A, None)
-    state = plan.verified(state, A, shard)
+    assert plan.next_position(state, [B, A]) == (A, None)
+    state = plan.mark_verified(state, A, shard)
     state = decode(plan.ScrubRecord, encode(state))  # as after a restart
-    assert plan.position(state, [B, A]) == (A, shard)
-    assert plan.position(state, [B]) == (B, None)  # A is away now: its place is not B's
-    state = plan.drive_done(state, A)
-    assert plan.position(state, [A, B]) == (B, None)
-    assert plan.position(plan.drive_done(state, B), [A, B]) is None
+    assert plan.next_position(state, [B, A]) == (A, shard)
+    assert plan.next_position(state, [B]) == (B, None)  # A is away now: its place is not B's
+    state = plan.finish_drive(state, A)
+    assert plan.next_position(state, [A, B]) == (B, None)
+    assert plan.next_position(plan.finish_drive(state, B), [A, B]) is None
 
 
 def test_bytes_written_by_the_first_release_are_still_read() -> None:
@@ -98,15 +98,15 @@ def test_bytes_written_by_the_first_release_are_still_read() -> None:
 
 
 def test_the_age_is_that_of_the_sector_that_waits_longest() -> None:
-    state = plan.begin(0, 64)
+    state = plan.first_pass(0, 64)
     assert plan.oldest_age_seconds(state, 5_000) == 5
     for _ in range(64):
         until = state.partition + 1
         now = until * 1_000
-        state = plan.batch_done(msgspec.structs.replace(state, until=until), now)
+        state = plan.finish_batch(msgspec.structs.replace(state, until=until), now)
     assert state.number == 2
     assert plan.oldest_age_seconds(state, 64_000) == 63
-    state = plan.batch_done(msgspec.structs.replace(state, until=1), 65_000)
+    state = plan.finish_batch(msgspec.structs.replace(state, until=1), 65_000)
     assert plan.oldest_age_seconds(state, 65_000) == 63  # the second is the oldest now
     assert plan.oldest_age_seconds(state, 0) == 0
 
@@ -114,26 +114,26 @@ def test_the_age_is_that_of_the_sector_that_waits_longest() -> None:
 def test_each_pass_draws_other_blobs_about_one_in_so_many() -> None:
     chance = random.Random(3)
     blobs = [chance.randbytes(16) for _ in range(20_000)]
-    first, second = ({b for b in blobs if plan.is_drawn(b, n, 100)} for n in (1, 2))
+    first, second = ({b for b in blobs if plan.is_sampled(b, n, 100)} for n in (1, 2))
     assert 140 < len(first) < 260
     assert 140 < len(second) < 260
     assert len(first & second) < 20
 
 
 def test_a_piece_of_work_rests_so_long_that_the_rate_is_kept() -> None:
-    pace = plan.Pace()
-    assert pace.rest_seconds(10 << 20, 1.0, 2 << 20) == pytest.approx(4)
-    assert pace.rest_seconds(1 << 40, 1.0, 1 << 20) == plan.REST_SECONDS_MAX
+    pace = plan.ScrubThrottle()
+    assert pace.pause_seconds(10 << 20, 1.0, 2 << 20) == pytest.approx(4)
+    assert pace.pause_seconds(1 << 40, 1.0, 1 << 20) == plan.REST_SECONDS_MAX
 
 
 def test_under_load_of_clients_it_rests_longer_and_forgets_slowly_how_fast_it_was() -> None:
-    pace = plan.Pace()
-    calm = pace.rest_seconds(1 << 20, 0.01, 1 << 40)
+    pace = plan.ScrubThrottle()
+    calm = pace.pause_seconds(1 << 20, 0.01, 1 << 40)
     assert calm == pytest.approx(0.005)
-    loaded = pace.rest_seconds(1 << 20, 0.1, 1 << 40)
+    loaded = pace.pause_seconds(1 << 20, 0.1, 1 << 40)
     assert loaded == pytest.approx(0.1 * 8.8, rel=0.1)
     for _ in range(200):
-        usual = pace.rest_seconds(1 << 20, 0.1, 1 << 40)
+        usual = pace.pause_seconds(1 << 20, 0.1, 1 << 40)
     assert usual == pytest.approx(0.05)
 
 

@@ -11,15 +11,15 @@ from prometheus_client.parser import text_string_to_metric_families
 from gateway.metadata.records import BlobRef
 from gateway.metrics import RequestCounts
 from ops.cli.admin.status import stored_line
-from ops.keeper.repair.shard_scan import Found, Holding
+from ops.keeper.repair.shard_scan import LocatedBlob, ShardLocation
 from ops.keeper.repair.tolerance_counts import (
-    AGAIN_SECONDS,
     LOST,
     NOTHING,
+    RECOUNT_SECONDS,
     SETS_MAX,
-    Amount,
-    Counting,
-    tolerance_of,
+    BlobTotal,
+    RedundancyCounter,
+    totals_by_tolerance,
 )
 from ops.monitoring.metrics import StoreCounts, render
 from placement.ids import BlobId, DriveId
@@ -29,14 +29,16 @@ from tests.support.doubles.repair_cluster import DRIVES, Cluster, run
 _drives = st.sampled_from(DRIVES)
 
 
-def found(k: int, m: int, size_bytes: int, places: list[list[DriveId]]) -> Found:
+def found(k: int, m: int, size_bytes: int, places: list[list[DriveId]]) -> LocatedBlob:
     ref = BlobRef(blob=bytes(16), k=k, m=m, stripe_size_bytes=4096, size_bytes=size_bytes)
-    held = {index: [Holding("local", d) for d in drives] for index, drives in enumerate(places)}
-    return Found(ref, held)
+    held = {
+        index: [ShardLocation("local", d) for d in drives] for index, drives in enumerate(places)
+    }
+    return LocatedBlob(ref, held)
 
 
 @st.composite
-def _found(draw: st.DrawFn) -> Found:
+def _found(draw: st.DrawFn) -> LocatedBlob:
     """A blob with any drives for each of its indexes: none, several, one for two of them."""
     k, m = draw(st.integers(1, 4)), draw(st.integers(0, 2))
     index = st.lists(_drives, max_size=2, unique=True)
@@ -44,28 +46,28 @@ def _found(draw: st.DrawFn) -> Found:
     return found(k, m, draw(st.integers(0, 9000)), places)
 
 
-def looked_at(blobs: list[Found], live: frozenset[DriveId]) -> dict[int, Amount]:
+def looked_at(blobs: list[LocatedBlob], live: frozenset[DriveId]) -> dict[int, BlobTotal]:
     """The same by looking at each blob again with only these drives."""
     told = dict.fromkeys(range(LOST, max((b.ref.m for b in blobs), default=0) + 1), NOTHING)
     for blob in blobs:
         left = {i: [h for h in held if h.drive in live] for i, held in blob.shards.items()}
-        tolerance = max(Found(blob.ref, left).tolerance, LOST)
-        told[tolerance] = told[tolerance].plus(Amount(1, blob.ref.size_bytes))
+        tolerance = max(LocatedBlob(blob.ref, left).tolerance, LOST)
+        told[tolerance] = told[tolerance].plus(BlobTotal(1, blob.ref.size_bytes))
     return told
 
 
 @given(st.lists(_found(), max_size=12), st.frozensets(_drives), st.sampled_from([0, 1, SETS_MAX]))
 def test_what_is_told_is_what_looking_again_would_find(
-    blobs: list[Found], live: frozenset[DriveId], sets_max: int
+    blobs: list[LocatedBlob], live: frozenset[DriveId], sets_max: int
 ) -> None:
     """Beyond the sets that are counted apart never more than that, and with all drives the same."""
-    counting = Counting(sets_max)
+    counting = RedundancyCounter(sets_max)
     for blob in blobs:
         counting.add(blob)
-    counted = counting.counted()
+    counted = counting.finish()
     assert len(counted.held) <= sets_max
-    assert tolerance_of(counted, frozenset(DRIVES)) == looked_at(blobs, frozenset(DRIVES))
-    told, truth = tolerance_of(counted, live), looked_at(blobs, live)
+    assert totals_by_tolerance(counted, frozenset(DRIVES)) == looked_at(blobs, frozenset(DRIVES))
+    told, truth = totals_by_tolerance(counted, live), looked_at(blobs, live)
     assert told.keys() == truth.keys()
     if sets_max == SETS_MAX:
         assert told == truth
@@ -80,14 +82,14 @@ def test_what_is_told_is_what_looking_again_would_find(
 
 def told(cluster: Cluster) -> dict[str, tuple[int, int]]:
     """As gauges show it, with the drives that are live."""
-    stored = cluster.repair.census.told(cluster.live)
+    stored = cluster.repair.redundancy.told(cluster.live)
     assert stored is not None
     return {left: (a["blobs"], a["bytes"]) for left, a in stored["by_tolerance"].items()}
 
 
 def test_a_drive_that_goes_shows_at_once_and_one_that_comes_back_too() -> None:
     async def scenario(cluster: Cluster) -> None:
-        assert cluster.repair.census.told(cluster.live) is None  # nobody has looked yet
+        assert cluster.repair.redundancy.told(cluster.live) is None  # nobody has looked yet
         await cluster.repair.work()
         whole = (40, sum(ref.size_bytes for ref in cluster.refs))
         assert told(cluster) == {"lost": (0, 0), "0": (0, 0), "1": (0, 0), "2": whole}
@@ -152,14 +154,14 @@ def test_between_inventories_the_census_counts_what_was_written_but_not_while_a_
     None
 ):
     async def scenario(cluster: Cluster) -> None:
-        census = cluster.repair.census
+        census = cluster.repair.redundancy
         await census.work()
         assert census.told(cluster.live) is None  # an inventory comes first
         await cluster.repair.work()
         await cluster.store(100, 4, 4096)
         await census.work()
         assert told(cluster)["2"][0] == 40  # too early
-        cluster.clock.seconds += AGAIN_SECONDS
+        cluster.clock.seconds += RECOUNT_SECONDS
         cluster.waits = frozenset({DRIVES[5]})
         await census.work()
         assert told(cluster)["2"][0] == 40
@@ -182,15 +184,15 @@ def shown(counts: StoreCounts) -> dict[tuple[str, str], float]:
 
 
 def test_gauges_show_the_count_and_the_map_and_nothing_before_the_first() -> None:
-    counting = Counting(sets_max=1)
+    counting = RedundancyCounter(sets_max=1)
     counting.add(found(1, 1, 10, [[DRIVES[0]], [DRIVES[1]]]))
     counting.add(found(1, 1, 5, [[DRIVES[2]], [DRIVES[1]]]))
 
     async def scenario() -> dict[str, object] | None:
         cluster = Cluster()
         cluster.clock.seconds = 100.0
-        cluster.repair.census.take(counting, began=40.0)
-        return cluster.repair.census.told(frozenset(DRIVES[1:]))
+        cluster.repair.redundancy.take(counting, began=40.0)
+        return cluster.repair.redundancy.told(frozenset(DRIVES[1:]))
 
     stored = asyncio.run(scenario())
     repair = {"stored": stored, "misplaced_shards": 3}

@@ -7,7 +7,7 @@ import pytest
 
 from gateway.metadata import keys
 from ops.keeper.repair.repair import DAMAGED_PER_ROUND
-from ops.keeper.repair.shard_scan import find
+from ops.keeper.repair.shard_scan import locate_blobs
 from placement.cluster_map import DriveState
 from placement.hashing import Placement
 from placement.ids import BlobId, Epoch, Partition, Slot
@@ -74,7 +74,7 @@ def test_what_a_drive_held_that_failed_is_rebuilt_also_where_nobody_writes(meanw
         assert not await cluster.repair.work()  # its node has not said anything yet
         cluster.lost = frozenset({DRIVES[0]})
         assert await cluster.repair.work()
-        found = await find(cluster.refs, {"local": cluster.node})
+        found = await locate_blobs(cluster.refs, {"local": cluster.node})
         assert {blob.tolerance for blob in found if blob.ref.k == 1} == {2}
         assert not await cluster.repair.work()  # once is enough
 
@@ -100,10 +100,10 @@ def test_writes_that_do_without_a_full_drive_bring_one_inventory_after_the_other
         assert await cluster.repair.work()
         await write_without(0)
         assert not await cluster.repair.work()
-        assert await cluster.repair.marks()
+        assert await cluster.repair.has_damage_marks()
         cluster.clock.seconds += 3600.0
         assert await cluster.repair.work()
-        assert not await cluster.repair.marks()
+        assert not await cluster.repair.has_damage_marks()
 
     run(scenario)
 
@@ -146,7 +146,7 @@ def test_a_draining_drive_is_emptied_though_a_home_of_what_it_holds_is_full() ->
         cluster.live -= {full}
         cluster.refs = [ref for ref in cluster.refs if ref.k == 1]
         await cluster.repair.work()
-        for found in await find(cluster.refs, {"local": cluster.node}):
+        for found in await locate_blobs(cluster.refs, {"local": cluster.node}):
             assert leaving not in found.drives
             assert found.tolerance == 2
 

@@ -266,7 +266,7 @@ def test_a_drive_that_is_there_but_out_by_the_map_makes_no_object_wider(run: Run
         await service.topology.refresh()
         clients = SimpleNamespace(topology=service.topology)
         duties = cast("Duties", SimpleNamespace(_clients=clients, _waits=frozenset))
-        duty = duty_of(service, lambda: Duties.view(duties).takers)
+        duty = duty_of(service, lambda: Duties.view(duties).writable_count)
         service.node.calls.clear()
         assert not await duty.work()
         assert service.node.calls == []

@@ -7,11 +7,11 @@ from gateway.domain.versions import order_of
 from gateway.metadata.records import Checksum, ObjectRecord
 from ops.keeper.replication.requests import (
     SentPart,
-    completion,
+    completion_body,
+    content_md5_header,
     headers_of_upload,
-    id_there,
     part_checksum,
-    proof_of,
+    replica_version_id,
 )
 
 RECORD = ObjectRecord(
@@ -31,7 +31,7 @@ def test_a_completion_tells_the_checksums_of_the_parts(kind: str) -> None:
     record = msgspec.structs.replace(RECORD, checksum=checksum)
     headers, element = part_checksum(record, b"1234")
     assert headers == {"x-amz-checksum-crc32": "MTIzNA=="}
-    assert b"<ChecksumCRC32>MTIzNA==</ChecksumCRC32></Part>" in completion(
+    assert b"<ChecksumCRC32>MTIzNA==</ChecksumCRC32></Part>" in completion_body(
         [SentPart(1, "e", element)]
     )
 
@@ -48,15 +48,16 @@ def test_of_what_is_locked_every_part_has_a_checksum() -> None:
 
 def test_documents_have_a_proof() -> None:
     """MinIO refuses retentions and legal holds without one."""
-    assert proof_of(b"") == {}
-    assert proof_of(b"x") == {"content-md5": "ndTkYSaMgDT1yFZOFVxnpg=="}
+    assert content_md5_header(b"") == {}
+    assert content_md5_header(b"x") == {"content-md5": "ndTkYSaMgDT1yFZOFVxnpg=="}
 
 
 def test_a_null_version_has_one_id_and_its_place() -> None:
-    version_id = id_there(RECORD)
+    version_id = replica_version_id(RECORD)
     assert order_of(version_id) == RECORD.modified_ms * 10**6
     assert (
-        id_there(msgspec.structs.replace(RECORD, commit_id=b"d", tags=(("a", "b"),))) == version_id
+        replica_version_id(msgspec.structs.replace(RECORD, commit_id=b"d", tags=(("a", "b"),)))
+        == version_id
     )
     suspended = msgspec.structs.replace(RECORD, order=5)
-    assert order_of(id_there(suspended)) == 5
+    assert order_of(replica_version_id(suspended)) == 5

@@ -14,7 +14,7 @@ from gateway.domain.replication import ReplicationRule
 from gateway.http_client.s3_client import RemoteResponse
 from gateway.metadata.entries import ObjectEntry
 from gateway.metadata.records import BlobRef, Checksum, ObjectRecord, PartRef
-from ops.keeper.replication.sender import Refused, ReplicaSender
+from ops.keeper.replication.sender import ReplicaRejected, ReplicaSender
 from placement.buffer import Buffer
 from tests.support.doubles.metadata_doubles import Rig
 
@@ -68,7 +68,7 @@ def test_parts_that_are_others_there_are_not_completed() -> None:
     async def scene() -> None:
         far = FarStore()
         it, version = sender(far)
-        with pytest.raises(Refused):
+        with pytest.raises(ReplicaRejected):
             await it.send(version, RULE, lambda _: asyncio.sleep(0))
         assert far.asked == [
             *("POST?uploads", "PUT?partNumber?uploadId", "DELETE?uploadId"),
@@ -99,7 +99,7 @@ def test_a_part_that_fails_is_sent_again_without_the_others() -> None:
     async def scene() -> None:
         far = BusyStore()
         it, version = sender(far)
-        with pytest.raises(Refused):  # its parts have other ETags there
+        with pytest.raises(ReplicaRejected):  # its parts have other ETags there
             await it.send(version, RULE, lambda _: asyncio.sleep(0))
         part = "PUT?partNumber?uploadId"
         assert far.asked == ["POST?uploads", part, part, "DELETE?uploadId"]

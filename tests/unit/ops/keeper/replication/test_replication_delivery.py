@@ -19,7 +19,7 @@ from gateway.metadata.records import BucketRecord, EncryptionEnvelope, decode, e
 from gateway.objects.errors import BlobDamaged
 from gateway.operations.objects.lock_headers import MODE, UNTIL
 from ops.keeper.replication import replicator as replication
-from ops.keeper.replication.replicator import REFUSED_SECONDS
+from ops.keeper.replication.replicator import REJECTED_RETRY_SECONDS
 from ops.keeper.target_workers import PAUSE_SECONDS
 from placement.metastore.interface import Put, Range, Txn, prefix_end
 from tests.support.doubles.metadata_doubles import OWNER
@@ -73,12 +73,12 @@ def test_what_is_refused_is_marked_and_tried_again_behind_the_others() -> None:
         assert await it.status("a") == "FAILED"
         await it.later(1)
         assert (it.progress().waiting, it.progress().refused) == (0, 1)
-        await it.later(REFUSED_SECONDS)
+        await it.later(REJECTED_RETRY_SECONDS)
         assert await it.waiting() == 1
         it.far.refused.clear()
         await it.later(10)
         assert len(it.far.taken) == 2
-        await it.later(REFUSED_SECONDS)
+        await it.later(REJECTED_RETRY_SECONDS)
         assert it.far.methods_and_keys()[-1] == ("PUT", "a")
         assert await it.status("a") == "COMPLETED"
         assert await it.waiting() == 0
@@ -120,7 +120,7 @@ def test_what_was_refused_does_not_come_in_front_of_what_is_newer(server: str) -
         it.far.refused.clear()
         new = await it.put("a")
         await it.later()
-        await it.later(2 * REFUSED_SECONDS)
+        await it.later(2 * REJECTED_RETRY_SECONDS)
         sent = [version for _, _, version in it.far.taken]
         expected = [version_text(each.version_id) for each in (new, old)]
         assert sent == (expected if server == "Ostraka" else expected[:1])
@@ -175,7 +175,7 @@ def test_what_is_amended_of_a_refused_version_goes_with_it() -> None:
         await it.tag("a")
         await it.later()
         assert (it.far.methods_and_keys(), it.far.tags) == ([("PUT", "a")], {"a": "a=b"})
-        await it.later(2 * REFUSED_SECONDS)
+        await it.later(2 * REJECTED_RETRY_SECONDS)
         assert len(it.far.taken) == 1
         assert await it.status("a") == "COMPLETED"
         assert await it.waiting() == 0
@@ -193,7 +193,7 @@ def test_a_bucket_whose_rules_are_gone_is_not_told_of_any_more() -> None:
         assert it.duty.waiting == 1
         await it.configure(None)
         await it.later(PAUSE_SECONDS[1])
-        assert it.duty.headways == {}
+        assert it.duty.counts == {}
 
     play(scene)
 
@@ -245,7 +245,7 @@ def test_what_was_refused_is_tried_again_however_much_is_new() -> None:
         await it.put("a")
         await it.later()
         it.far.refused.clear()
-        it.rig.clock.wall_ms += int(REFUSED_SECONDS * 1000) + 1
+        it.rig.clock.wall_ms += int(REJECTED_RETRY_SECONDS * 1000) + 1
         await it.put("b")
         await it.duty.work()
         assert sorted(it.far.methods_and_keys()) == [("PUT", "a"), ("PUT", "b")]
@@ -279,7 +279,7 @@ def test_a_bucket_that_was_made_again_is_told_of() -> None:
         await it.rig.metadata.versions.delete_version(entry, "a", old.version_id)
         await it.rig.metadata.delete_bucket("bucket", OWNER)
         await it.later(PAUSE_SECONDS[1])
-        assert it.duty.headways == {}
+        assert it.duty.counts == {}
         await it.rig.metadata.create_bucket("bucket", OWNER, "us-east-1")
         await it.configure(RULE)
         await it.put("b")
@@ -417,7 +417,7 @@ def test_what_was_there_after_all_is_told_what_changed_since() -> None:
         assert await it.status("a") == "FAILED"
         it.far.refused.clear()
         it.far.known.add("a")
-        await it.later(2 * REFUSED_SECONDS)
+        await it.later(2 * REJECTED_RETRY_SECONDS)
         assert it.far.methods_and_keys() == [("PUT?tagging?versionId", "a")]
         assert await it.status("a") == "COMPLETED"
 

@@ -7,8 +7,8 @@ from gateway.domain.versions import version_text
 from gateway.metadata import keys
 from gateway.metadata.buckets.replication import BackfillRecord
 from gateway.metadata.records import ObjectRecord, decode, encode
-from ops.keeper.replication.queues import queues_waited_for
-from ops.keeper.replication.replicator import REFUSED_SECONDS
+from ops.keeper.replication.queues import pending_queues
+from ops.keeper.replication.replicator import REJECTED_RETRY_SECONDS
 from ops.keeper.target_workers import PAUSE_SECONDS
 from placement.metastore.interface import DeleteRange, Put, Range, Txn, prefix_end
 from tests.support.doubles.metadata_doubles import OWNER
@@ -48,7 +48,7 @@ def test_what_one_destination_refuses_has_failed_until_it_takes_it() -> None:
         assert (await it.status("a"), await it.status("b")) == ("FAILED", "COMPLETED")
         assert sorted(it.far.methods_and_keys()) == [("PUT", "a"), ("PUT", "b")]
         it.other.refused.clear()
-        await it.later(2 * REFUSED_SECONDS)
+        await it.later(2 * REJECTED_RETRY_SECONDS)
         assert await it.status("a") == "COMPLETED"
         assert len(it.far.taken) == 2
 
@@ -133,10 +133,10 @@ def test_a_destination_that_is_taken_out_is_waited_for_no_more(is_refused: bool)
         await it.put("a")
         await it.later()
         await it.configure(RULE)
-        await it.later(REFUSED_SECONDS + 1)
+        await it.later(REJECTED_RETRY_SECONDS + 1)
         assert await it.status("a") == "COMPLETED"
         assert await it.waiting() == 0
-        assert list(it.duty.headways) == [("bucket", RULE.destination)]
+        assert list(it.duty.counts) == [("bucket", RULE.destination)]
 
     play(scene)
 
@@ -169,7 +169,7 @@ def test_what_was_queued_for_the_only_destination_goes_there_in_order() -> None:
         assert (await it.status("a"), await it.status("refused")) == ("COMPLETED", "FAILED")
         assert it.progress().refused == 1
         it.far.refused.clear()
-        await it.later(2 * REFUSED_SECONDS)
+        await it.later(2 * REJECTED_RETRY_SECONDS)
         assert await it.status("refused") == "COMPLETED"
         assert await it.waiting() == 0
 
@@ -186,7 +186,7 @@ def test_nothing_else_of_a_bucket_is_sent_before_what_is_in_no_queue() -> None:
         await it.start_backfill()
         entry = await it.rig.metadata.bucket("bucket", OWNER)
         first = keys.replications_of(entry.bucket_id)
-        assert await queues_waited_for(it.rig.memory) == [first]
+        assert await pending_queues(it.rig.memory) == [first]
 
     play(scene)
 

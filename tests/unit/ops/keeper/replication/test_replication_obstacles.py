@@ -131,7 +131,7 @@ def test_what_was_refused_by_a_clock_that_was_ahead_is_tried_again() -> None:
         await it.later()
         it.rig.clock.wall_ms -= 30 * 86_400_000
         it.far.refused.clear()
-        await it.later(2 * replication.REFUSED_SECONDS)
+        await it.later(2 * replication.REJECTED_RETRY_SECONDS)
         assert await it.status("a") == "COMPLETED"
 
     play(scene)
@@ -142,7 +142,7 @@ def test_a_version_that_takes_long_holds_up_no_later_one(
     monkeypatch: pytest.MonkeyPatch, fails: bool
 ) -> None:
     """A huge object did, until all of it was there."""
-    monkeypatch.setattr(replication, "LONG_SECONDS", 0.01)
+    monkeypatch.setattr(replication, "SLOW_ROUND_SECONDS", 0.01)
 
     async def scene(it: ReplicatedBucket) -> None:
         begun, is_there = asyncio.Event(), asyncio.Event()
@@ -157,7 +157,7 @@ def test_a_version_that_takes_long_holds_up_no_later_one(
         made = [await it.put("huge")]
         while not begun.is_set():
             await it.duty.work()
-        names = [f"{number}" for number in range(3 * replication.UNDER_WAY)]
+        names = [f"{number}" for number in range(3 * replication.CONCURRENT_KEYS)]
         async with asyncio.timeout(10):
             for name in names:
                 await it.put(name)
@@ -177,7 +177,7 @@ def test_a_version_that_takes_long_holds_up_no_later_one(
 
 def test_not_all_buckets_are_replicated_to_a_store_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     """After an outage of it thousands had as many connections, and bodies in memory."""
-    monkeypatch.setattr(replication, "ROUNDS_OF_STORE", 3)
+    monkeypatch.setattr(replication, "ROUNDS_PER_STORE", 3)
 
     async def scene(it: ReplicatedBucket) -> None:
         under_way = most = 0
@@ -219,7 +219,7 @@ def test_what_is_queued_beyond_the_most_is_put_off_however_much_came_in_a_pause(
 ) -> None:
     """Else the metadata grows until it takes no more writes."""
     monkeypatch.setattr(replication, "WAITING_MAX", 10)
-    monkeypatch.setattr(replication, "_PUT_OFF_AT_ONCE", 5)
+    monkeypatch.setattr(replication, "_DEFERRED_AT_ONCE", 5)
 
     async def scene(it: ReplicatedBucket) -> None:
         it.far.is_down = True

@@ -16,9 +16,14 @@ import pytest
 from gateway.domain.broker_addresses import BrokerAddress
 from gateway.http_client.webhook import DeliveryFailed
 from ops.keeper.notifications.brokers import clients, connections
-from ops.keeper.notifications.brokers.clients import ClientMissing, demand_client
+from ops.keeper.notifications.brokers.clients import ClientMissing, require_client
 from ops.keeper.notifications.brokers.connections import IDLE_SECONDS, BrokerConnections
-from ops.keeper.notifications.brokers.interface import Client, Login, Publisher, Target
+from ops.keeper.notifications.brokers.interface import (
+    BrokerClient,
+    BrokerLogin,
+    EventTarget,
+    Publisher,
+)
 from placement.runtime.tls import server_context
 from tests.support.doubles.certificates import certificate_for_loopback
 from tests.support.doubles.metadata_doubles import TestClock
@@ -96,7 +101,7 @@ def test_a_server_that_never_answers_has_not_taken_the_event(
         listener = Listener(silent)
         brokers = BrokerConnections(TestClock())
         async with listener as place:
-            target = Target(ADDRESSES[system].format(place))
+            target = EventTarget(ADDRESSES[system].format(place))
             with pytest.raises(DeliveryFailed, match="no response"):
                 await brokers.publish(target, "b/k", b"{}")
             assert listener.connections
@@ -113,7 +118,7 @@ def test_a_server_that_is_away_has_not_taken_the_event(system: str) -> None:
         async with Listener(silent) as place:
             pass
         with pytest.raises(DeliveryFailed) as failed:
-            await brokers.publish(Target(ADDRESSES[system].format(place)), "b/k", b"{}")
+            await brokers.publish(EventTarget(ADDRESSES[system].format(place)), "b/k", b"{}")
         assert str(failed.value).isprintable()
         await brokers.close()
 
@@ -131,7 +136,7 @@ def test_a_server_is_reached_at_an_ipv6_address(system):
         listener = Listener(silent, host="::1")
         brokers = BrokerConnections(TestClock())
         async with listener as place:
-            target = Target(ADDRESSES[system].format(place))
+            target = EventTarget(ADDRESSES[system].format(place))
             publishing = asyncio.create_task(brokers.publish(target, "b/k", b"{}"))
             await eventually_async(lambda: listener.connections > 0 or publishing.done())
             publishing.cancel()
@@ -172,7 +177,9 @@ def test_only_servers_with_a_trusted_certificate_are_spoken_to(
                 scheme, f"{scheme}+tls"
             )
             with contextlib.suppress(DeliveryFailed):
-                await brokers.publish(Target(f"{secure}{colon}{rest}", "ann:olive"), "b/k", b"{}")
+                await brokers.publish(
+                    EventTarget(f"{secure}{colon}{rest}", "ann:olive"), "b/k", b"{}"
+                )
         await brokers.close()
 
     spoken: list[bytes] = []
@@ -190,7 +197,7 @@ def told(system: str, serve: Serve, authorization: str = "") -> None:
         brokers = BrokerConnections(TestClock())
         listener = Listener(serve)
         async with listener as place:
-            target = Target(ADDRESSES[system].format(place), authorization)
+            target = EventTarget(ADDRESSES[system].format(place), authorization)
             for text in (b"one", b"two"):
                 await brokers.publish(target, "b/k", text)
             assert listener.connections == 1
@@ -258,7 +265,7 @@ def test_kafka_orders_by_object_and_waits_for_all_replicas(monkeypatch: pytest.M
     async def scene() -> None:
         brokers = BrokerConnections(TestClock())
         await brokers.publish(
-            Target("kafka://a,b:1,[fd00::1]:2/events", "ann:olive"), "b/k", b"one"
+            EventTarget("kafka://a,b:1,[fd00::1]:2/events", "ann:olive"), "b/k", b"one"
         )
         await brokers.close()
 
@@ -293,7 +300,7 @@ def test_amqp_publishes_with_confirms_to_whom_there_is_a_queue(
 
     async def scene() -> None:
         brokers = BrokerConnections(TestClock())
-        target = Target("amqp://a/v%2Fh?exchange=e&routing_key=r", "ann:o/live")
+        target = EventTarget("amqp://a/v%2Fh?exchange=e&routing_key=r", "ann:o/live")
         await brokers.publish(target, "b/k", b"one")
         await brokers.close()
 
@@ -325,7 +332,7 @@ class Double:
     async def close(self) -> None:
         self.closed += 1
 
-    async def connect(self, address: BrokerAddress, login: Login) -> Publisher:
+    async def connect(self, address: BrokerAddress, login: BrokerLogin) -> Publisher:
         await asyncio.sleep(0)
         if self.is_down:
             raise Broken
@@ -337,11 +344,11 @@ class Double:
 def test_a_connection_is_shared_and_kept_until_it_is_idle_or_breaks() -> None:
     async def scene() -> None:
         clock, double = TestClock(), Double()
-        client = Client(double.connect, (Broken,))
+        client = BrokerClient(double.connect, (Broken,))
         brokers = BrokerConnections(clock, lambda _: client)
-        target = Target("mqtt://a/b", "ann:one")
+        target = EventTarget("mqtt://a/b", "ann:one")
 
-        async def publish_many(to: Target) -> list[BaseException | None]:
+        async def publish_many(to: EventTarget) -> list[BaseException | None]:
             return await asyncio.gather(
                 *(brokers.publish(to, str(number), b"") for number in range(5)),
                 return_exceptions=True,
@@ -360,11 +367,11 @@ def test_a_connection_is_shared_and_kept_until_it_is_idle_or_breaks() -> None:
         double.is_down = False
         assert await publish_many(target) == [None] * 5
 
-        await publish_many(Target("mqtt://a/b", "ann:two"))  # the destination was changed
+        await publish_many(EventTarget("mqtt://a/b", "ann:two"))  # the destination was changed
         assert double.opened[-1] == "two"
         closed = double.closed
         clock.seconds += IDLE_SECONDS + 1
-        await brokers.publish(Target("mqtt://a/b", "ann:two"), "k", b"")
+        await brokers.publish(EventTarget("mqtt://a/b", "ann:two"), "k", b"")
         await brokers.close_idle()
         assert double.closed == closed + 1
         await brokers.close()
@@ -384,9 +391,11 @@ def test_what_a_client_cancels_by_itself_is_not_taken() -> None:
             raise asyncio.CancelledError
 
     async def scene() -> None:
-        brokers = BrokerConnections(TestClock(), lambda _: Client(Cancels().connect, (Broken,)))
+        brokers = BrokerConnections(
+            TestClock(), lambda _: BrokerClient(Cancels().connect, (Broken,))
+        )
         with pytest.raises(DeliveryFailed, match="was aborted"):
-            await brokers.publish(Target("amqp://a/?routing_key=r"), "k", b"")
+            await brokers.publish(EventTarget("amqp://a/?routing_key=r"), "k", b"")
 
     asyncio.run(scene())
 
@@ -396,11 +405,11 @@ def test_a_client_that_is_not_installed_is_named_with_the_command(
 ) -> None:
     monkeypatch.setitem(clients._LIBRARIES, "redis", "not_there_at_all")
     with pytest.raises(ClientMissing, match=r"-m pip install 'redis>=7'$"):
-        demand_client("redis")
+        require_client("redis")
 
     async def scene() -> None:
         brokers = BrokerConnections(TestClock())
         with pytest.raises(DeliveryFailed, match="not installed"):
-            await brokers.publish(Target("redis://a/0?list=b"), "k", b"")
+            await brokers.publish(EventTarget("redis://a/0?list=b"), "k", b"")
 
     asyncio.run(scene())

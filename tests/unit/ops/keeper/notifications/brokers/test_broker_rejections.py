@@ -7,7 +7,7 @@ import pytest
 from gateway.http_client.webhook import DeliveryFailed
 from ops.keeper.notifications.brokers import mqtt, nats
 from ops.keeper.notifications.brokers.connections import BrokerConnections
-from ops.keeper.notifications.brokers.interface import Target
+from ops.keeper.notifications.brokers.interface import EventTarget
 from tests.support.doubles.metadata_doubles import TestClock
 from tests.support.waiting import eventually_async
 from tests.unit.ops.keeper.notifications.brokers.test_broker_connections import Listener
@@ -33,7 +33,7 @@ def publish(url, serve, count=1, credentials=""):
             return ""
 
         async with listener as place:
-            target = Target(url.format(place), credentials)
+            target = EventTarget(url.format(place), credentials)
             outcomes = await asyncio.gather(*(outcome(target) for _ in range(count)))
             await brokers.close()
             await eventually_async(lambda: listener.open == 0)
