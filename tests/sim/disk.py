@@ -80,7 +80,7 @@ def flush_label(operation: str, path: str) -> str:
         "_flush_one",
         "flush",
         "fsync_directory",
-        "flush_folder",
+        "flush_shard_directory",
         "flush_label",
     }
     frame: FrameType | None = sys._getframe(1)

@@ -42,19 +42,19 @@ def test_nothing_is_lost_or_left_when_all_happens_at_once(first: int, count: int
 
 
 LOSING = {
-    "_made fsync /",
-    "_made fsync drive",
-    "write_whole fdatasync drive/ostraka.drive.new",
-    "make_folders fsync drive",
+    "_create_or_adopt fsync /",
+    "_create_or_adopt fsync drive",
+    "write_atomically fdatasync drive/ostraka.drive.new",
+    "make_directories fsync drive",
     "make fsync drive/files",
     "_begin_next fsync drive/segments",
     "_flush_all fdatasync drive/segments/*.seg",
-    "_carry_out fdatasync drive/tmp/*",
-    "_flush_folders fsync drive/files/xx",
+    "_run_commit_steps fdatasync drive/tmp/*",
+    "_flush_directories fsync drive/files/xx",
     "replay_segments fdatasync drive/segments/*.seg",
-    "_settle_file fsync drive/files/xx",
-    "_order fdatasync drive/index.sqlite",
-    "_order fdatasync drive/index.sqlite-wal",
+    "_reconcile_file fsync drive/files/xx",
+    "_enable_ordered_writes fdatasync drive/index.sqlite",
+    "_enable_ordered_writes fdatasync drive/index.sqlite-wal",
 }
 """Every flush that holds up a promise."""
 HASTENING = {
@@ -67,17 +67,17 @@ HASTENING = {
 """Flushes that only save time; nothing depends on them."""
 APART = {
     "__init__ fsync drive/files",  # see the process that dies while it makes a folder, below
-    "_remove_files fsync drive/files/xx",  # see the power cuts after a stop, below
-    "_remove_files fsync drive/quarantine",
+    "remove_files fsync drive/files/xx",  # see the power cuts after a stop, below
+    "remove_files fsync drive/quarantine",
     "open_index fsync drive",  # see test_index_after_power_cuts
 }
 """What they hold up random lives do not look for."""
 
 
 SOONEST = {
-    "_order fdatasync drive/index.sqlite": 19,
-    "_order fdatasync drive/index.sqlite-wal": 19,
-    "_settle_file fsync drive/files/xx": 33,
+    "_enable_ordered_writes fdatasync drive/index.sqlite": 19,
+    "_enable_ordered_writes fdatasync drive/index.sqlite-wal": 19,
+    "_reconcile_file fsync drive/files/xx": 33,
 }
 """The first seeds that lose something by flushes that few seeds need. Changes of the code may move them."""
 
