@@ -192,9 +192,9 @@ async def list_groups(caller: MinioCaller, request: MinioAdminRequest) -> Any:
 
 
 def _parse_status(status: object) -> str:
-    if status not in _STATES:
+    if not isinstance(status, str) or status not in _STATES:
         raise _invalid_input("The status must be enabled or disabled.")
-    return _STATES[str(status)]
+    return _STATES[status]
 
 
 def _invalid_input(message: str) -> IamError:

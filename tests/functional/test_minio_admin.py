@@ -93,3 +93,9 @@ def test_what_is_not_offered_says_what_to_type(admin: Admin) -> None:
         refused = admin.ask(method, path)
         assert refused["Code"] == "NotImplemented"
         assert command in refused["Message"]
+
+
+def test_a_status_that_is_not_a_string_is_rejected(admin: Admin) -> None:
+    body = {"secretKey": "long-enough", "status": ["enabled"]}
+    error = admin.ask("PUT", "add-user", body, accessKey="listed")
+    assert "enabled or disabled" in error["Message"]

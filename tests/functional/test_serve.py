@@ -168,7 +168,7 @@ def test_a_start_without_too_many_drives_names_the_way_out_and_that_works(
     assert stopped.run_to_end()[0] == 1
     done = warm_start.run(out, CLEAN_ENVIRONMENT, 30)
     assert done.returncode == 0, done.stderr
-    assert "objects that need them are lost" in done.stdout
+    assert "objects that need these drives are lost" in done.stdout
     try:
         for key in ("first", "second"):  # the word holds for later starts, too
             s3 = stopped.start().client()
