@@ -160,10 +160,11 @@ async def test_the_object_of_a_killed_canary_is_deleted_by_another(quiet_store, 
         raise asyncio.CancelledError
 
     async with canary_of(quiet_store) as (killed, clients):
+        leftovers = await count_under(clients.metastore, keys.CANARY)  # from earlier tests
         monkeypatch.setattr(killed, "_read", die)
         with pytest.raises(asyncio.CancelledError):
             await killed.run_round()
-        assert await count_under(clients.metastore, keys.CANARY) == 1
+        assert await count_under(clients.metastore, keys.CANARY) == leftovers + 1
     assert quiet_store.admin("object", "lost")["examined"] == 0
 
     monkeypatch.setattr(canary_module, "LEFTOVER_SECONDS", 0.1)
