@@ -201,7 +201,7 @@ class Codec:
         """Compute missing fragments. Surviving data fragments are preferred, which saves work."""
         if size == 0:
             return dict.fromkeys(wanted, b"")
-        # With m = 0 nothing can be missing, because _check required all k fragments.
+        # With m = 0 nothing can be missing, because validation required all k fragments.
         assert self._coder is not None
         survivors = tuple(sorted(fragments))[: self.k]
         rebuilt = [bytearray(size) for _ in wanted]

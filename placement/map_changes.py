@@ -278,7 +278,7 @@ def without_class(current: ClusterMap, name: str) -> ClusterMap:
 
 
 def require_scheme_fits(current: ClusterMap, scheme: Scheme) -> None:
-    """Raise MapRefused if the scheme needs more drives than are up."""
+    """Raise MapChangeError if the scheme needs more drives than are up."""
     up = sum(drive.state is DriveState.UP for drive in current.drives)
     if scheme.width > up:
         raise MapChangeError(

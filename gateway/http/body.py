@@ -163,7 +163,7 @@ class RequestBody:
     def feed(self, data: bytes) -> bytes:
         """Consume bytes from the connection and return any that follow the end of the body.
 
-        Raise RefusedError if the chunked coding is invalid.
+        Raise InvalidHttpError if the chunked coding is invalid.
         """
         decoder = self._decoder
         surplus = b""

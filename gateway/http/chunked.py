@@ -27,8 +27,8 @@ class ChunkedDecoder:
         self._trailers_bytes = 0
 
     def decode(self, data: bytes) -> bytes:
-        """Decode received bytes and return the payload that they contain. Raise RefusedError if the
-        coding is invalid.
+        """Decode received bytes and return the payload that they contain. Raise InvalidHttpError if
+        the coding is invalid.
         """
         already_finished = self.finished
         assert not already_finished

@@ -60,9 +60,9 @@ class ConnectionBalancer:
         path_of: Callable[[int], str],
         listeners: Mapping[int, socket.socket] | None = None,
     ) -> None:
-        """`counts` is the descriptor from `create_shared_counts`. `path_of` returns a worker's Unix socket
-        path. `listeners` maps the other workers' numbers to their listening sockets. Raise OSError
-        on failure.
+        """`counts` is the descriptor from `create_shared_counts`. `path_of` returns a worker's Unix
+        socket path. `listeners` maps the other workers' numbers to their listening sockets. Raise
+        OSError on failure.
         """
         self._listeners = listeners or {}
         self._counts = memoryview(mmap.mmap(counts, 0)).cast("I")

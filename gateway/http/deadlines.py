@@ -29,7 +29,9 @@ class Deadline:
         return now - self._since >= limit_seconds
 
     def since(self, state: object) -> float | None:
-        """Return when `has_expired` first saw this state, or None if it last saw a different one."""
+        """Return when `has_expired` first saw this state, or None if it last saw a
+        different one.
+        """
         return self._since if self._last is not None and self._last[0] == state else None
 
     def reset(self) -> None:

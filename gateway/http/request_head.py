@@ -61,7 +61,7 @@ class HeadParser:
         self._hosts: set[str] = set()
 
     def parse(self, data: bytes) -> RequestHead:
-        """Parse a request head that ends with the blank line. Raise RefusedError if it is
+        """Parse a request head that ends with the blank line. Raise InvalidHttpError if it is
         invalid.
         """
         line = data[: data.index(b"\r\n")]
@@ -158,8 +158,8 @@ class SyntaxChecker:
         self._keep_alive = self._parser.should_keep_alive()
 
     def check(self, data: bytes) -> None:
-        """Raise RefusedError unless the head conforms to RFC 9112 and has no folded lines or bare
-        CR or LF.
+        """Raise InvalidHttpError unless the head conforms to RFC 9112 and has no folded lines or
+        bare CR or LF.
         """
         self._head_ended = self._message_ended = self._keep_alive = False
         reusable = False

@@ -13,14 +13,18 @@ from gateway.http.message import HttpRequest
 from placement.runtime.clock import Clock
 
 WATCH_VERB: Final = 98
-"""The gateway's RPC verb for polling a trace. It takes a `TracePoll` and returns a `TraceSample`."""
+"""The gateway's RPC verb for polling a trace. It takes a `TracePoll` and returns a
+`TraceSample`.
+"""
 WATCHER_TIMEOUT_SECONDS: Final = 10.0
 """A watcher that has not polled for this long is removed."""
 WATCHERS_MAX: Final = 8
 BUFFERED_REQUESTS_MAX: Final = 2000
 STATS_ENTRIES_MAX: Final = 1000
 OTHERS: Final = "…"
-"""The operation and bucket name under which requests are counted once `STATS_ENTRIES_MAX` is reached."""
+"""The operation and bucket name under which requests are counted once `STATS_ENTRIES_MAX` is
+reached.
+"""
 _KEY_CHARACTERS_MAX: Final = 1024
 
 

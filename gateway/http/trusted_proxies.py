@@ -65,8 +65,8 @@ class TrustedProxies:
     def origin(self, headers: Mapping[str, str], connection: ClientInfo) -> ClientInfo:
         """Return the real client of a request that arrived from a trusted proxy.
 
-        Raise RefusedError if Forwarded is malformed or disagrees with X-Forwarded-For. Many proxies
-        set only one of these headers and pass the other through from the client.
+        Raise InvalidHttpError if Forwarded is malformed or disagrees with X-Forwarded-For. Many
+        proxies set only one of these headers and pass the other through from the client.
         """
         x_forwarded = self._from_x_forwarded(headers, connection.remote)
         forwarded = x_forwarded
@@ -97,7 +97,9 @@ class TrustedProxies:
         )
 
     def _from_forwarded(self, text: str, peer: str) -> _ForwardedValues:
-        """Determine the client from a Forwarded header. Raise RefusedError if it is malformed."""
+        """Determine the client from a Forwarded header. Raise InvalidHttpError if it is
+        malformed.
+        """
         elements = _parse_forwarded(text)
         nodes = [each.get("for", UNKNOWN) for each in elements]
         # The header gives only the protocol or host.
@@ -148,8 +150,8 @@ def _value_at_hop(text: str, hop: int) -> str:
 def _forwarded_host(received: str, forwarded: str, *, secure: bool) -> str:
     """Return the forwarded host if it differs from the Host header, otherwise "".
 
-    A port that is missing from the forwarded host is not a difference. Raise RefusedError if the
-    forwarded host is invalid.
+    A port that is missing from the forwarded host is not a difference. Raise InvalidHttpError if
+    the forwarded host is invalid.
     """
     if not forwarded:
         return ""
@@ -170,7 +172,7 @@ def _split_host(host: str) -> tuple[str, str]:
 
 
 def _parse_forwarded(text: str) -> list[dict[str, str]]:
-    """Parse a Forwarded header into elements with lowercase names. Raise RefusedError if it is
+    """Parse a Forwarded header into elements with lowercase names. Raise InvalidHttpError if it is
     malformed.
     """
     elements: list[dict[str, str]] = [{}]

@@ -69,7 +69,7 @@ class Origin(NamedTuple):
 class Response:
     """An HTTP response that is parsed incrementally. The `on_*` methods are httptools callbacks.
 
-    Interim responses are skipped, except that 100 Continue sets `may_continue`. Set `to_head` for
+    Interim responses are skipped, except that 100 Continue sets `may_continue`. Set `is_head` for
     the response to a HEAD request, which has no body. Body bytes beyond `body_size_bytes_max` are
     discarded, and `is_truncated` is set.
     """
@@ -180,8 +180,8 @@ class Connection(asyncio.Protocol):
     ) -> None:
         """Wait until `condition` returns true.
 
-        Raise one of REQUEST_ERRORS if the connection fails first, including TimeoutError if no byte is
-        sent or received for `stall_seconds`.
+        Raise one of REQUEST_ERRORS if the connection fails first, including TimeoutError if no byte
+        is sent or received for `stall_seconds`.
         """
         while not condition():
             if self._failure is not None:
@@ -336,8 +336,8 @@ async def connect(
     """Open a connection, or raise one of REQUEST_ERRORS.
 
     An HTTPS server is verified with `tls` if it is given. Otherwise it must present the certificate
-    in the file `pinned_certificate`, whatever its host name, or by default one that the system's CAs
-    have signed.
+    in the file `pinned_certificate`, whatever its host name, or by default one that the system's
+    CAs have signed.
     """
     if origin.scheme != "https":
         tls = None

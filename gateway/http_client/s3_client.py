@@ -89,8 +89,8 @@ class S3Client:
         stall_seconds: float = STALL_SECONDS,
         response_size_bytes_max: int = RESPONSE_SIZE_BYTES_MAX,
     ) -> None:
-        """`pinned_certificate` is the file of a pinned server certificate. A successful response larger than
-        `response_size_bytes_max` is an error.
+        """`pinned_certificate` is the file of a pinned server certificate. A successful response
+        larger than `response_size_bytes_max` is an error.
         """
         self._origin = Origin.from_url(url)
         self._credentials = credentials
@@ -111,7 +111,8 @@ class S3Client:
         body: AsyncIterator[Buffer] | bytes = b"",
         size_bytes: int = 0,
     ) -> RemoteResponse:
-        """Sign and send a request, and return the response. Raise RemoteFailed if there is none.
+        """Sign and send a request, and return the response. Raise RemoteRequestError if there is
+        none.
 
         Header names must be lowercase and values Latin-1. Redirects are returned, not followed.
 
@@ -283,7 +284,7 @@ async def _wait_for_continue(connection: Connection, response: Response) -> bool
 
 @contextlib.contextmanager
 def _translate_errors() -> Iterator[None]:
-    """Convert network errors to RemoteFailed. Do not wrap the body's iterator in this."""
+    """Convert network errors to RemoteRequestError. Do not wrap the body's iterator in this."""
     try:
         yield
     except REQUEST_ERRORS as error:

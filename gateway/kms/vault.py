@@ -1,8 +1,8 @@
 """A key service backed by HashiCorp Vault's transit engine.
 
 Data keys are generated locally and sent to `encrypt` with the KMS context as associated data. The
-returned ciphertext ("vault:v1:…") is the wrapped key. It names the master key's version, so Vault can
-rotate keys on its own. Source: Vault's API documentation, "Transit secrets engine".
+returned ciphertext ("vault:v1:…") is the wrapped key. It names the master key's version, so Vault
+can rotate keys on its own. Source: Vault's API documentation, "Transit secrets engine".
 """
 
 import asyncio

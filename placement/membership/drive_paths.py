@@ -70,7 +70,7 @@ async def expected_drives(
     """Return the drive that each of the node's directories is expected to contain.
 
     That is the drive last served from it, unless the drive has left the map or is now served from
-    somewhere else. Raise MetastoreUnavailable, or MembershipRefused for an unreadable record.
+    somewhere else. Raise MetastoreUnavailable, or MembershipError for an unreadable record.
     """
     known = frozenset(drive.drive_id for drive in cluster.drives) if cluster else frozenset()
     stored = await metastore.get_many([served_key(node, path) for path in paths])

@@ -122,7 +122,7 @@ def encode(record: _Record) -> bytes:
 
 
 def decode(kind: type[R], value: bytes) -> R:
-    """Parse a membership record. Raise MembershipRefused if it is malformed or has an unknown
+    """Parse a membership record. Raise MembershipError if it is malformed or has an unknown
     version.
     """
     if not value or value[0] != VERSION:

@@ -76,7 +76,7 @@ class Registrar:
 
     async def start(self, drives: Sequence[DriveRecord]) -> None:
         """Register the node and keep renewing the registration in the background. Raise
-        MembershipRefused or MetastoreUnavailable if the first attempt fails.
+        MembershipError or MetastoreUnavailable if the first attempt fails.
         """
         self.update(drives)
         while self._changed.is_set():  # set again if a round could not write everything

@@ -63,11 +63,13 @@ class LogRecord(msgspec.Struct, array_like=True, frozen=True, gc=False):
     follows: int = 0
     is_short: bool = False
     members: Sequence[int] = ()
-    """Slots of the drives that take part in the log: all but those that are out or draining. Empty in records of
-    earlier versions."""
+    """Slots of the drives that take part in the log: all but those that are out or draining. Empty
+    in records of earlier versions.
+    """
     flushed: dict[int, int] = {}
-    """For each slot, the revision of the last record that its drive had flushed before this record was written. A
-    drive that holds less was restored from a snapshot."""
+    """For each slot, the revision of the last record that its drive had flushed before this record
+    was written. A drive that holds less was restored from a snapshot.
+    """
     run: bytes = b""
     """The id of the run that wrote this record to the drives. See `placement.metastore.lineage`."""
 
@@ -103,7 +105,9 @@ class AttachedShardsLost(PlacementError):
 
 
 class AttachedShards(Protocol):
-    """Shards that are written together with the record of the transaction that makes them visible."""
+    """Shards that are written together with the record of the transaction that makes
+    them visible.
+    """
 
     @property
     def blob(self) -> bytes:

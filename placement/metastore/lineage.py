@@ -35,8 +35,8 @@ BEGINNING = HistoryPosition(0, 0)
 class Run(msgspec.Struct, array_like=True, frozen=True):
     """One start of the storage process.
 
-    `number` grows along a history. `start` is where the previous run ended. `merged` holds the last runs of other
-    histories whose drives an operator took over at this start.
+    `number` grows along a history. `start` is where the previous run ended. `merged` holds the last
+    runs of other histories whose drives an operator took over at this start.
     """
 
     id: bytes
@@ -68,7 +68,9 @@ def decode_lineage(stored: bytes, cluster_id: bytes) -> Lineage:
 
 
 class TermSpan(NamedTuple):
-    """The newest term of a copy's log, and the first and last committed revisions that the copy shows in it."""
+    """The newest term of a copy's log, and the first and last committed revisions that the copy
+    shows in it.
+    """
 
     place: TermId
     first: int
@@ -117,7 +119,9 @@ class HistoryAgreement:
     rejected: tuple[MetadataCopy, ...] = ()
 
     def next_lineage(self, run_id: bytes, start: HistoryPosition, *, merges: bool) -> Lineage:
-        """Return the lineage of a new run. If it `merges`, rejected drives become part of its history."""
+        """Return the lineage of a new run. If it `merges`, rejected drives become part of its
+        history.
+        """
         parent = max(self.accepted, key=lambda copy: copy.age).runs if self.accepted else ()
         others = [copy.runs[-1] for copy in self.rejected if merges and copy.runs]
         number = 1 + max((run.number for run in (*parent[-1:], *others)), default=0)
@@ -182,7 +186,9 @@ def _leads_to(earlier: MetadataCopy, later: MetadataCopy) -> bool:
 
 
 def _term_contradicts(later: MetadataCopy, earlier: MetadataCopy) -> bool:
-    """Return whether a later term continues from a revision that an earlier term had already passed."""
+    """Return whether a later term continues from a revision that an earlier term had already
+    passed.
+    """
     if later.term is None or earlier.term is None:
         return False
     return (
@@ -197,8 +203,8 @@ def reconcile_copies(
 ) -> HistoryAgreement | HistoryDispute:
     """Decide which copies the store continues from, or which choices an operator has.
 
-    A history wins if it has more copies than any other, DIR does not contradict it, and no more drives are missing,
-    rejected or rolled back than the scheme tolerates.
+    A history wins if it has more copies than any other, DIR does not contradict it, and no more
+    drives are missing, rejected or rolled back than the scheme tolerates.
     """
     histories = _group_by_history(copies)
     if not histories:
@@ -265,7 +271,9 @@ def _group_by_history(copies: Sequence[MetadataCopy]) -> list[tuple[MetadataCopy
 
 
 def _are_incompatible(copy: MetadataCopy, member: MetadataCopy, head: MetadataCopy) -> bool:
-    """Return whether two copies cannot both be in the history of `head`, which may have merged them."""
+    """Return whether two copies cannot both be in the history of `head`, which may have merged
+    them.
+    """
     is_settled = member is not head and all(one.runs for one in (copy, member, head))
     return not is_settled and have_forked(copy, member)
 
@@ -277,7 +285,9 @@ def _has_quorum(copies: Sequence[MetadataCopy], redundancy: LogRedundancy) -> bo
 def _rolled_back_drives(
     history: Sequence[MetadataCopy], redundancy: LogRedundancy
 ) -> tuple[MetadataCopy, ...]:
-    """Return the drives that hold less than they once did. A drive that was merely offline is not among them."""
+    """Return the drives that hold less than they once did. A drive that was merely offline is not
+    among them.
+    """
     drives = tuple(copy for copy in history if copy.is_drive)
     # If too many drives are missing, the records that DIR knows of may be on the missing drives.
     if _has_quorum(history, redundancy) and _is_directory_ahead(history):

@@ -61,7 +61,7 @@ def _txn(owner: SqliteOwner, request: Request) -> None:
 
 
 class TxnResponder:
-    """A `Promise` that sends a transaction's result as the response to an RPC request."""
+    """A `TxnPromise` that sends a transaction's result as the response to an RPC request."""
 
     __slots__ = ("_request",)
 

@@ -162,7 +162,7 @@ class RpcClient:
     ) -> "asyncio.Future[Reply]":
         """Send a request and return a future for its reply.
 
-        The future fails with RemoteError, NotSent or AnswerLost, and cancelling it notifies the
+        The future fails with RemoteError, NotSent or ResponseLost, and cancelling it notifies the
         peer. The buffers must not change until it completes. A `background` request may be queued
         behind client requests. An `is_job` request starts at once but does not count as client
         traffic. Raise ValueError if the request exceeds the frame size limit.
@@ -189,8 +189,8 @@ class RpcClient:
     ) -> AsyncGenerator[Reply, None]:
         """Send a request and yield the peer's stream of replies. Closing the iterator cancels it.
 
-        Raise RemoteError, NotSent, or AnswerLost if the connection breaks or the consumer falls too
-        far behind.
+        Raise RemoteError, NotSent, or ResponseLost if the connection breaks or the consumer falls
+        too far behind.
         """
         protocol = self._protocol
         if protocol is None:
@@ -216,7 +216,7 @@ class RpcClient:
                 self._send_cancel(request_id)
 
     async def close(self) -> None:
-        """Close the connection. Pending calls fail with AnswerLost."""
+        """Close the connection. Pending calls fail with ResponseLost."""
         self._closed = True
         if self._reconnecting is not None:
             self._reconnecting.cancel()

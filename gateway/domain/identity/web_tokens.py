@@ -1,8 +1,9 @@
 """Verifies OpenID Connect tokens and checks their claims.
 
 PyJWT parses tokens and keys and verifies signatures. It is imported on first use, because most
-processes never see a token. Only public-key algorithms are accepted, so a token that names "none" or
-an HMAC is always rejected. The rules for claims follow OpenID Connect Core, "ID Token Validation".
+processes never see a token. Only public-key algorithms are accepted, so a token that names "none"
+or an HMAC is always rejected. The rules for claims follow OpenID Connect Core, "ID Token
+Validation".
 """
 
 import json
@@ -84,7 +85,9 @@ class WebToken:
         return (*authorized, *audiences)
 
     def authorizes(self, role_arn: str) -> bool | None:
-        """Return whether the token's roles claim lists the role, or None if it has no such claim."""
+        """Return whether the token's roles claim lists the role, or None if it has no
+        such claim.
+        """
         return role_arn in self._strings(_ROLES_CLAIM) if _ROLES_CLAIM in self.claims else None
 
     def _strings(self, name: str) -> tuple[str, ...]:
@@ -195,7 +198,9 @@ def _time_claim(token: WebToken, name: str, default: float | None = None) -> flo
 
 
 def session_claim(token: WebToken) -> str | None:
-    """Return the name of an AWS claim for session tags or a source identity, if the token has one."""
+    """Return the name of an AWS claim for session tags or a source identity, if the
+    token has one.
+    """
     return next((name for name in token.claims if name.startswith(_SESSION_CLAIMS)), None)
 
 

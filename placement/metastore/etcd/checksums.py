@@ -1,7 +1,7 @@
 """Checksums of the records in etcd, which does not verify what it reads from its own database.
 
-A stored value is `MAGIC`, the CRC-32 of the key and the value (4 bytes, big-endian), then the value.
-Values that earlier releases wrote have no such header and are returned as they are.
+A stored value is `MAGIC`, the CRC-32 of the key and the value (4 bytes, big-endian), then the
+value. Values that earlier releases wrote have no such header and are returned as they are.
 """
 
 from zlib import crc32

@@ -20,7 +20,8 @@ async def read_intact(
 ) -> tuple[RangeResult, ...]:
     """Repeat a read that returned a damaged record, and switch to a member whose copy is intact.
 
-    If no member has an intact copy, the damaged record is returned in a form that no decoder accepts.
+    If no member has an intact copy, the damaged record is returned in a form that no decoder
+    accepts.
     """
     log.error("%s on etcd member %s; trying the other members", mismatch, members.preferred.address)
     damaged = None

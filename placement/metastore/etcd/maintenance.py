@@ -1,7 +1,8 @@
-"""etcd's maintenance API, addressed to individual members: status, alarms, hashes and defragmentation.
+"""etcd's maintenance API, addressed to individual members: status, alarms, hashes and
+defragmentation.
 
-Ordinary requests go to whichever member responds. These go to one chosen member, over separate connections, so that
-a slow defragmentation or a dead member never delays a client's request.
+Ordinary requests go to whichever member responds. These go to one chosen member, over separate
+connections, so that a slow defragmentation or a dead member never delays a client's request.
 """
 
 import asyncio
@@ -77,7 +78,9 @@ class MemberStatus:
     in_use_bytes: int = 0
     """The part of the file that holds data. Defragmentation releases the rest."""
     quota_bytes: int = 0
-    """0 if unknown. New data is rejected before the quota is reached: see `write_limit.headroom_bytes`."""
+    """0 if unknown. New data is rejected before the quota is reached: see
+    `write_limit.headroom_bytes`.
+    """
     alarms: tuple[Alarm, ...] = ()
     """All active alarms of the cluster that this member knows, including those of other members."""
 
@@ -114,10 +117,12 @@ class Maintenance:
         """By address: when the quota was read from the member's metrics, and its value."""
 
     async def statuses(self, timeout_seconds: float = STATUS_TIMEOUT_SECONDS) -> list[MemberStatus]:
-        """Return the status of every member, sorted by name. This needs no quorum and does not raise.
+        """Return the status of every member, sorted by name. This needs no quorum and does not
+        raise.
 
-        The configured endpoints are asked first. Members that none of them leads to are asked at their advertised
-        addresses. If no member responds, the result has one unreachable entry for each configured endpoint.
+        The configured endpoints are asked first. Members that none of them leads to are asked at
+        their advertised addresses. If no member responds, the result has one unreachable entry for
+        each configured endpoint.
         """
         configured = self._configured_addresses()
         probes = await asyncio.gather(*(self._probe(one, timeout_seconds) for one in configured))
@@ -162,7 +167,9 @@ class Maintenance:
         ]
 
     async def disarm(self, alarm: Alarm) -> None:
-        """Clear an alarm. etcd raises it again if its cause remains. Raises MetastoreUnavailable."""
+        """Clear an alarm. etcd raises it again if its cause remains. Raises
+        MetastoreUnavailable.
+        """
         request = pb.AlarmRequest(
             action=pb.AlarmRequest.DEACTIVATE, memberID=alarm.member_id, alarm=alarm.kind.value
         )
@@ -171,7 +178,9 @@ class Maintenance:
     async def hash_kv(
         self, address: str, revision: int, timeout_seconds: float = SCAN_TIMEOUT_SECONDS
     ) -> KeyValueHash:
-        """Return one member's hash at a revision, or at its newest for 0. Learners do not support this. Raises MemberCallFailed."""
+        """Return one member's hash at a revision, or at its newest for 0. Learners do not support
+        this. Raises MemberCallFailed.
+        """
         request = pb.HashKVRequest(revision=revision).SerializeToString()
         raw = await self._scan(address, _HASH_KV, request, timeout_seconds)
         response = pb.HashKVResponse.FromString(raw)
@@ -182,7 +191,8 @@ class Maintenance:
     async def defragment(self, address: str, timeout_seconds: float = SCAN_TIMEOUT_SECONDS) -> None:
         """Rewrite one member's database without its free pages. Raises MemberCallFailed.
 
-        The member serves no requests in the meantime, and needs free disk space for a second copy of its data.
+        The member serves no requests in the meantime, and needs free disk space for a second copy
+        of its data.
         """
         await self._scan(address, _DEFRAGMENT, b"", timeout_seconds)
 
@@ -274,7 +284,9 @@ class Maintenance:
         return await self._send(self._connections[address], path, request, timeout_seconds)
 
     async def _scan(self, address: str, path: str, request: bytes, timeout_seconds: float) -> bytes:
-        """Send a slow request on its own connection: a status request that times out closes the shared one."""
+        """Send a slow request on its own connection: a status request that times out closes the
+        shared one.
+        """
         connection = UnaryGrpcClient(address, self._grpc_tls)
         try:
             for _ in range(_CONNECT_RETRIES):  # a busy member may be slow to accept a connection
@@ -302,7 +314,9 @@ class Maintenance:
             raise MemberCallFailed(address, error) from error
 
     async def _token(self) -> Metadata:
-        """Return the authentication token, if any. Omit `hasleader`, so that a member without a leader responds."""
+        """Return the authentication token, if any. Omit `hasleader`, so that a member without a
+        leader responds.
+        """
         try:
             return tuple(pair for pair in await self._members.metadata() if pair[0] == "token")
         except MetastoreUnavailable:
@@ -316,7 +330,9 @@ class Maintenance:
 
 
 def parse_alarms(errors: Iterable[str]) -> tuple[Alarm, ...]:
-    """Extract the alarms from a status response, which lists them as text: "memberID:7 alarm:NOSPACE"."""
+    """Extract the alarms from a status response, which lists them as text: "memberID:7
+    alarm:NOSPACE".
+    """
     matches = filter(None, map(_ALARM_TEXT.search, errors))
     return tuple(Alarm(AlarmKind(match[2]), int(match[1] or 0)) for match in matches)
 

@@ -212,7 +212,8 @@ class EtcdConnections:
     async def read(self, call: UnaryMethod, request: bytes) -> Any:
         """Send a request that is safe to retry, and return the response.
 
-        Raise MetastoreUnavailable, NotKept, or the error with which etcd rejects the request.
+        Raise MetastoreUnavailable, RevisionUnavailable, or the error with which etcd rejects the
+        request.
         """
         return await self._call(call, request, repeatable=True)
 

@@ -169,8 +169,8 @@ def _operation(operation: Operation, checksums: bool) -> bytes:
 def decode_key_value(kv: Any, strict: bool = False) -> KeyValue:
     """Decode a KeyValue and verify its checksum.
 
-    If the checksum fails, raise ChecksumMismatch if `strict`. Otherwise return the stored bytes behind
-    `MAGIC`, so that every record decoder rejects them.
+    If the checksum fails, raise ChecksumMismatch if `strict`. Otherwise return the stored bytes
+    behind `MAGIC`, so that every record decoder rejects them.
     """
     key, stored = kv.key, kv.value
     try:

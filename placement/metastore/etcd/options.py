@@ -40,7 +40,9 @@ class EtcdOptions:
     writes_in_flight: int = 2
     """Maximum number of transaction batches in flight."""
     data_prefixes: tuple[bytes, ...] = ()
-    """Prefixes of the keys that may not be added when etcd is nearly at its quota (write_limit.py)."""
+    """Prefixes of the keys that may not be added when etcd is nearly at its quota
+    (write_limit.py).
+    """
     maintenance_ignores_hostnames: bool = False
     """Whether maintenance requests accept any certificate signed by the CA, whatever its host
     name.

@@ -161,11 +161,15 @@ class EtcdMetastore:
             return tuple(result.kvs[0] if result.kvs else None for result in results)
 
     async def get_by_majority(self, keys: Sequence[bytes]) -> tuple[bytes | None, ...]:
-        """Return the values of these keys as most members have them. Raises MetastoreUnavailable."""
+        """Return the values of these keys as most members have them. Raises
+        MetastoreUnavailable.
+        """
         return await read_by_majority(self._members, keys)
 
     async def list_without_checksum(self, request: Range) -> tuple[list[KeyValue], bytes | None]:
-        """Return the records of one page that have no checksum, and the page's last key if more follow."""
+        """Return the records of one page that have no checksum, and the page's last key if more
+        follow.
+        """
         page = await self._read(UnaryMethod.RANGE, encode_range(request))
         unchecked = [decode_key_value(kv) for kv in page.kvs if not has_checksum(kv.value)]
         return unchecked, page.kvs[-1].key if page.more else None

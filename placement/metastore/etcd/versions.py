@@ -64,7 +64,8 @@ def minor_of(version: str) -> tuple[int, int]:
 def can_join(version: str, cluster_version: str) -> bool:
     """Return whether a member of this version may run in that cluster.
 
-    etcd rejects a member that is older than its cluster, and supports upgrades by one minor version at a time.
+    etcd rejects a member that is older than its cluster, and supports upgrades by one minor version
+    at a time.
     """
     major, minor = minor_of(cluster_version)
     return minor_of(version) in ((major, minor), (major, minor + 1))

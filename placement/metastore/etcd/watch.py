@@ -130,7 +130,8 @@ async def _require_revision(members: EtcdConnections, options: EtcdOptions, posi
 async def _follow(
     members: EtcdConnections, options: EtcdOptions, changes: WatchRange, position: int
 ) -> Any:
-    """Yield the batches of one watch stream, starting with an empty one. Raise _Lost if it breaks.
+    """Yield the batches of one watch stream, starting with an empty one. Raise _StreamLost if it
+    breaks.
 
     A watch that starts exactly at the revision being compacted may miss that revision's deletes.
     Starting one revision earlier makes etcd reject the watch instead.

@@ -1,8 +1,9 @@
 """Rejects new data shortly before etcd reaches its quota.
 
-At its quota etcd rejects every put and grants no lease. That also stops deletes, which queue their garbage with a
-put, and keeps a restarted node from registering. So clients stop adding data at a lower limit, and the space between
-that limit and the quota is reserved for deletes, leases and bookkeeping.
+At its quota etcd rejects every put and grants no lease. That also stops deletes, which queue their
+garbage with a put, and keeps a restarted node from registering. So clients stop adding data at a
+lower limit, and the space between that limit and the quota is reserved for deletes, leases and
+bookkeeping.
 """
 
 import asyncio
@@ -36,7 +37,8 @@ def write_limit_bytes(quota_bytes: int) -> int:
 
 
 def headroom_bytes(members: Iterable[MemberStatus]) -> int | None:
-    """Return how far the fullest member is below its write limit, or None if no member reports a quota.
+    """Return how far the fullest member is below its write limit, or None if no member reports a
+    quota.
 
     New data is rejected when the result is zero or negative.
     """
@@ -47,7 +49,9 @@ def headroom_bytes(members: Iterable[MemberStatus]) -> int | None:
 
 
 def adds_data(txn: Txn, prefixes: tuple[bytes, ...]) -> bool:
-    """Return whether a transaction puts a key under one of the prefixes without deleting such a key."""
+    """Return whether a transaction puts a key under one of the prefixes without deleting such a
+    key.
+    """
     changes = [change for change in _changes(txn) if change.key.startswith(prefixes)]
     return bool(changes) and all(isinstance(change, Put) for change in changes)
 
@@ -72,7 +76,9 @@ class WriteLimit:
         self._checking: asyncio.Future[None] | None = None
 
     def admit(self, txn: Txn) -> None:
-        """Raise MetastoreFull if the transaction adds data and the limit is reached. This never waits for etcd."""
+        """Raise MetastoreFull if the transaction adds data and the limit is reached. This never
+        waits for etcd.
+        """
         if (
             self._prefixes
             and self._checking is None
