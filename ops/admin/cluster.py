@@ -1,9 +1,7 @@
 """Cluster commands that use the metadata store and nodes directly, with the cluster key."""
 
 import asyncio
-import json
 from collections import Counter
-from typing import Any
 
 from gateway.metadata.errors import MetadataError
 from gateway.metadata.sealing import SealingKey
@@ -11,16 +9,13 @@ from gateway.metadata.store import Metadata
 from ops.config.credentials import Credentials
 from ops.config.process_settings import ClusterSettings
 from ops.errors import OperationFailed
-from ops.keeper.repair.drive_last_seen import NAME as SIGHTINGS
-from ops.store.clients import Clients
 from ops.store.cluster_settings import open_cluster
 from ops.store.map_store import MapStore
 from placement.cluster_map import PARTITIONS_DEFAULT, ClusterMap
 from placement.errors import MetastoreUnavailable
 from placement.map_changes import first_map
-from placement.membership.records import PROGRESS, MembershipError
+from placement.membership.records import MembershipError
 from placement.membership.view import MembershipView
-from placement.metastore.interface import Range, prefix_end
 from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.schemes import Scheme
 
@@ -95,11 +90,3 @@ def _missed(view: MembershipView, drives: int, wait_seconds: float) -> str:
         f"{len(view.drives)} of {max(drives, 1)} drives are registered after {wait_seconds:g} s"
         f" (nodes: {nodes})"
     )
-
-
-async def progress_of(clients: Clients) -> dict[str, dict[str, Any]]:
-    """What the leaders of the keepers' duties last said."""
-    found = await clients.metastore.range(Range(PROGRESS, prefix_end(PROGRESS)))
-    told = {kv.key[len(PROGRESS) :].decode(): json.loads(kv.value) for kv in found.kvs}
-    told.pop(SIGHTINGS, None)
-    return told

@@ -2,11 +2,11 @@
 
 import shlex
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
-from ops.health.document import health_in
+from ops.admin.status import DriveStatus, StatusResponse
 from ops.health.problems import KINDS, Code
 from ops.health.result import Health, Severity
 from ops.health.system_rules import CLOCK_SKEW_SECONDS_MAX
@@ -34,6 +34,13 @@ class Finding(msgspec.Struct, frozen=True):
     runbook: str
 
 
+class DoctorReport(msgspec.Struct, frozen=True):
+    """The doctor's findings, and the Unix time of the machine that made them."""
+
+    findings: list[Finding]
+    now_seconds: float
+
+
 class Disk(msgspec.Struct, frozen=True, kw_only=True):
     """A folder that the store writes to, as its machine sees it."""
 
@@ -46,7 +53,7 @@ class Disk(msgspec.Struct, frozen=True, kw_only=True):
 class Facts(msgspec.Struct, frozen=True, kw_only=True):
     """What was measured. Of clocks how many seconds they are ahead of the one of who measured."""
 
-    status: Mapping[str, Any]
+    status: StatusResponse
     clock_is_kept: bool = True
     """By NTP or the like, on the machine that was asked."""
     clocks: Mapping[str, float] = {}
@@ -83,7 +90,7 @@ def findings_of(facts: Facts) -> list[Finding]:
         "certificates": _certificates,
         "settings": _settings,
     }
-    return health_findings(health_in(facts.status)) + [
+    return health_findings(facts.status.known_health()) + [
         Finding(name, sentence, runbook)
         for name, check in checks.items()
         for sentence, runbook in check(facts)
@@ -125,9 +132,9 @@ def _etcd(facts: Facts) -> Found:
 
 
 def _space(facts: Facts) -> Found:
-    for drive in facts.status["drives"]:
-        if _share(drive) < FREE_SHARE_MIN and drive["state"] == "up":
-            yield f"drive {drive['path']} has {_share(drive):.0%} free", "OstrakaCapacityLow"
+    for drive in facts.status.drives:
+        if _share(drive) < FREE_SHARE_MIN and drive.state == "up":
+            yield f"drive {drive.path} has {_share(drive):.0%} free", "OstrakaCapacityLow"
     for disk in facts.disks:
         if disk.free_share < FREE_SHARE_MIN and not _is_drive(disk, facts):
             yield f"the disk of {disk.path} has {disk.free_share:.0%} free", "OstrakaMetadataFull"
@@ -189,12 +196,12 @@ def _settings(facts: Facts) -> Found:
         yield "other machines are served without TLS: --tls-cert, or a proxy", "behind-a-proxy.md"
 
 
-def _share(drive: Mapping[str, Any]) -> float:
-    return float(drive["free_bytes"] / drive["capacity_bytes"]) if drive["capacity_bytes"] else 1.0
+def _share(drive: DriveStatus) -> float:
+    return drive.free_bytes / drive.capacity_bytes if drive.capacity_bytes else 1.0
 
 
 def _is_drive(disk: Disk, facts: Facts) -> bool:
-    return disk.path in {drive["path"] for drive in facts.status["drives"]}
+    return disk.path in {drive.path for drive in facts.status.drives}
 
 
 def books_of(findings: Iterable[Finding]) -> set[str]:

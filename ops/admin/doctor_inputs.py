@@ -7,11 +7,12 @@ import resource
 import time
 from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import Any, Final
+from typing import Final, NamedTuple
 
 from cryptography import x509
 
 from ops.admin.doctor import Disk, Facts
+from ops.admin.status import StatusResponse
 from ops.config.process_settings import ProcessSettings
 from ops.monitoring.metrics import CommitCounts, DriveCounts
 from ops.runtime.mounts import read_mounts
@@ -29,7 +30,7 @@ _LOOPBACK: Final = ("127.0.0.1", "localhost", "::1")
 
 async def gather_facts(
     settings: ProcessSettings,
-    status: Mapping[str, Any],
+    status: StatusResponse,
     *,
     nodes: Mapping[str, NodeInterface],
     etcd_version: str,
@@ -41,7 +42,11 @@ async def gather_facts(
     told = await asyncio.gather(*(_ask_node(node) for node in nodes.values()))
     answers = dict(zip(nodes, told, strict=True))
     own = [one for one in commits if one.kind == "metadata"]
-    clocks = {name: one["ahead"] for name, one in answers.items() if one and "ahead" in one}
+    clocks = {
+        name: one.clock_offset
+        for name, one in answers.items()
+        if one and one.clock_offset is not None
+    }
     return Facts(
         status=status,
         clock_is_kept=clock_is_kept(),
@@ -53,7 +58,7 @@ async def gather_facts(
         },
         commits=sum(one.commits for one in own),
         commit_seconds=sum(one.seconds for one in own),
-        round_trips={name: one["seconds"] if one else None for name, one in answers.items()},
+        round_trips={name: one.round_trip if one else None for name, one in answers.items()},
         certificates=certificate_days(settings, _now_seconds()),
         regions=regions,
         disks=tuple(_disks(settings)),
@@ -67,20 +72,25 @@ async def gather_facts(
     )
 
 
-async def _ask_node(node: NodeInterface) -> dict[str, Any] | None:
+class _NodeTiming(NamedTuple):
+    """A node's round-trip time, and how far its clock is ahead of ours, both in seconds."""
+
+    round_trip: float
+    clock_offset: float | None
+
+
+async def _ask_node(node: NodeInterface) -> _NodeTiming | None:
     """What it tells of itself, and how fast; None when it does not answer."""
     try:
         async with asyncio.timeout(ANSWER_SECONDS):
-            stats: dict[str, Any] = await node.stats()  # type: ignore[attr-defined]
+            await node.stats()  # type: ignore[attr-defined]  # the first call may have to connect
             began, wall = time.monotonic(), _now_seconds()
             stats = await node.stats()  # type: ignore[attr-defined]
             seconds = time.monotonic() - began
     except (PeerUnavailable, TimeoutError):
         return None
-    told: dict[str, Any] = {"seconds": seconds}
-    if now_ms := stats.get("now_ms"):
-        told["ahead"] = now_ms / 1000 - (wall + seconds / 2)
-    return told
+    now_ms = stats.get("now_ms")
+    return _NodeTiming(seconds, now_ms / 1000 - (wall + seconds / 2) if now_ms else None)
 
 
 def _now_seconds() -> float:

@@ -1,6 +1,6 @@
 """Tells what a store was like over time: its requests, and when its drives will be full."""
 
-from typing import Any
+import msgspec
 
 from gateway.metadata import keys
 from ops.admin.errors import AdminError
@@ -11,6 +11,25 @@ from placement.metastore.interface import Metastore
 from placement.runtime.clock import Clock
 
 
+class RateSeries(msgspec.Struct, frozen=True):
+    """Rates per second for each time slot, oldest first, and the p50 and p99 latency."""
+
+    requests: list[float]
+    failures: list[float]
+    received_bytes: list[float]
+    sent_bytes: list[float]
+    half_seconds: list[float]
+    most_seconds: list[float]
+
+
+class HistoryResponse(msgspec.Struct, frozen=True):
+    """A store's traffic over time, and the estimated time until its drives are full."""
+
+    slot_seconds: int
+    rates: RateSeries
+    full_in_seconds: float | None
+
+
 class History:
     """Reads what gateways and the keeper have noted."""
 
@@ -18,21 +37,14 @@ class History:
         self._metastore = metastore
         self._clock = clock
 
-    async def told(self, span: str) -> dict[str, Any]:
-        """The rates of every slot of an hour, day or month, the oldest first, and in how many seconds the
-        drives will be full, where that can be said. Raises AdminError."""
+    async def read(self, span: str) -> HistoryResponse:
+        """Return the history of the last hour, day or month. Raises AdminError."""
         if span not in SPANS:
-            raise AdminError(
-                400,
-                "InvalidArgument",
-                f"The span is one of {', '.join(SPANS)}.",
-                "invalid_span",
-                span=span,
-            )
+            message = f"The span must be one of {', '.join(SPANS)}."
+            raise AdminError(400, "InvalidArgument", message, "invalid_span", span=span)
         traffic = await read_traffic(self._metastore, SPANS[span])
         (space,) = await self._metastore.get_many([keys.SPACE])
-        return {
-            "slot_seconds": SPANS[span].slot_seconds,
-            "rates": rates_of(SPANS[span], traffic, self._clock.now_ns() / 1e9)._asdict(),
-            "full_in_seconds": full_in_seconds(decode_samples(space)),
-        }
+        rates = RateSeries(*rates_of(SPANS[span], traffic, self._clock.now_ns() / 1e9))
+        return HistoryResponse(
+            SPANS[span].slot_seconds, rates, full_in_seconds(decode_samples(space))
+        )

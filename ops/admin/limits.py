@@ -31,7 +31,7 @@ from gateway.metadata.limit_records import QuotaRecord, StoreSettings, UsageReco
 from gateway.metadata.records import AccountRecord, decode
 from gateway.metadata.settings.quotas import Quotas
 from gateway.metadata.store import Metadata
-from ops.admin.api.bucket_sizes import BucketSizes, bucket_sizes
+from ops.admin.bucket_sizes import BucketSizes, bucket_sizes
 from ops.admin.errors import AdminError, unavailable
 from ops.keeper.buckets.counts import BucketCount
 from ops.keeper.gc.orphan_ledger import retention_hours
@@ -114,7 +114,8 @@ class SettingsView:
 
     default_encryption: str
     bucket_metrics: int
-    orphan_retention_hours: float
+    orphan_retention_hours: float | None = None
+    """Earlier releases do not report this setting."""
 
 
 class Limits:

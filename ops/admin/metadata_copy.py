@@ -1,7 +1,8 @@
 """Gives operators the newest whole copy of the metadata, as it lies on the drives: for `ostraka admin backup`."""
 
-import base64
-from typing import Any, Final
+from typing import Final
+
+import msgspec
 
 from gateway.metadata import keys
 from gateway.metadata.records import RecordError, decode, encode
@@ -9,6 +10,7 @@ from gateway.metadata.snapshots import SnapshotPart
 from gateway.objects.errors import ObjectsError
 from ops.admin.errors import AdminError
 from ops.config.cluster_ports import machine_addresses
+from ops.rebuild.backup_file import BackupPart
 from ops.rebuild.plan import RestorePlan, candidate_plans
 from ops.store.clients import Clients
 from placement.membership.records import MACHINES, MachineRecord
@@ -19,36 +21,53 @@ from placement.metastore.pages import pages_under
 PAGE_KEYS: Final = 256
 
 
+class SnapshotIndex(msgspec.Struct, frozen=True):
+    """The parts of the newest metadata snapshot, and the address of each machine of `up`."""
+
+    cluster_id: str
+    incarnation: int
+    revision: int
+    as_of_ms: int
+    parts: list[BackupPart]
+    machines: dict[str, str] = {}
+
+
+class SnapshotPartData(msgspec.Struct, frozen=True):
+    """The content of one part of a metadata snapshot. JSON carries it as base64."""
+
+    data: bytes
+
+
 class MetadataCopy:
     """Of a running store."""
 
     def __init__(self, clients: Clients) -> None:
         self._clients = clients
 
-    async def parts(self) -> dict[str, Any]:
+    async def parts(self) -> SnapshotIndex:
         """Which parts give it, in their order. Raises AdminError."""
         plan = await self._plan()
         end = plan.end
         machines = await self._clients.metastore.range(Range(MACHINES, prefix_end(MACHINES)))
         records = [decode_membership(MachineRecord, kv.value) for kv in machines.kvs]
-        return {
-            "cluster_id": end.cluster_id.hex(),
-            "incarnation": end.incarnation,
-            "revision": end.last_revision,
-            "as_of_ms": end.as_of_ms,
-            "machines": machine_addresses(records),
-            "parts": [
-                {
-                    "number": part.number,
-                    "part": part.part,
-                    "digest": part.digest.hex(),
-                    "record": encode(part).hex(),
-                }
+        return SnapshotIndex(
+            cluster_id=end.cluster_id.hex(),
+            incarnation=end.incarnation,
+            revision=end.last_revision,
+            as_of_ms=end.as_of_ms,
+            machines=machine_addresses(records),
+            parts=[
+                BackupPart(
+                    number=part.number,
+                    part=part.part,
+                    digest=part.digest.hex(),
+                    record=encode(part).hex(),
+                )
                 for part in plan.parts
             ],
-        }
+        )
 
-    async def part(self, number: int, part: int) -> dict[str, Any]:
+    async def part(self, number: int, part: int) -> SnapshotPartData:
         """The bytes of one. Raises AdminError."""
         (found,) = await self._clients.metastore.get_many([keys.snapshot_part(number, part)])
         if found is None:
@@ -64,7 +83,7 @@ class MetadataCopy:
             raise AdminError(
                 503, "ServiceUnavailable", f"It cannot be read now: {error}.", "snapshot_unreadable"
             ) from error
-        return {"data": base64.b64encode(data).decode()}
+        return SnapshotPartData(data)
 
     async def _plan(self) -> RestorePlan:
         found = []

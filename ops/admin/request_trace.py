@@ -1,14 +1,13 @@
-"""What operators see of a store's requests: asked of all its gateway processes."""
+"""Collects finished requests from a gateway's workers, for `ostraka admin trace` and `top`."""
 
 from collections.abc import Awaitable, Callable
-from dataclasses import asdict
-from typing import Any
 
 import msgspec
 
 from gateway.http.request_watch import (
     WATCH_VERB,
     OperationStats,
+    TracedRequest,
     TraceFilter,
     TracePoll,
     TraceSample,
@@ -16,48 +15,65 @@ from gateway.http.request_watch import (
 from ops.monitoring.metrics import DriveCounts
 
 
-class RequestSights:
-    """`ask` puts a question to every worker and gives the answers of those that answered; `drives` tells
-    what was done on each drive since the store began."""
+class TracedRequests(msgspec.Struct, frozen=True):
+    """Requests in the order in which they finished. `lost` counts those that were dropped."""
+
+    requests: list[TracedRequest]
+    lost: int
+
+
+class RequestTally(msgspec.Struct):
+    """The totals of the requests with one operation on one bucket."""
+
+    operation: str
+    bucket: str
+    requests: int = 0
+    errors: int = 0
+    bytes_in: int = 0
+    bytes_out: int = 0
+    seconds: float = 0.0
+    slowest_seconds: float = 0.0
+
+    def add(self, other: "RequestTally | OperationStats") -> None:
+        self.requests += other.requests
+        self.errors += other.errors
+        self.bytes_in += other.bytes_in
+        self.bytes_out += other.bytes_out
+        self.seconds += other.seconds
+        self.slowest_seconds = max(self.slowest_seconds, other.slowest_seconds)
+
+
+class RequestTallies(msgspec.Struct, frozen=True):
+    """The request totals since the watcher's previous call, and each drive's running totals."""
+
+    tallies: list[RequestTally] = msgspec.field(name="places")
+    drives: tuple[DriveCounts, ...]
+
+
+class RequestTrace:
+    """Reports the requests that have finished since a watcher's previous call."""
 
     def __init__(
         self,
-        ask: Callable[[int, bytes], Awaitable[list[memoryview]]],
-        drives: Callable[[], Awaitable[tuple[DriveCounts, ...]]],
+        call_workers: Callable[[int, bytes], Awaitable[list[memoryview]]],
+        drive_counts: Callable[[], Awaitable[tuple[DriveCounts, ...]]],
     ) -> None:
-        self._ask = ask
-        self._drives = drives
+        self._call_workers = call_workers
+        self._drive_counts = drive_counts
 
-    async def requests(self, watcher: str, wanted: TraceFilter) -> dict[str, Any]:
-        """Those that finished since this watcher's last question, in their order."""
-        sights = await self._sights(TracePoll(watcher, filter=wanted))
-        seen = sorted(
-            (one for sight in sights for one in sight.requests), key=lambda one: one.at_ms
-        )
-        return {
-            "requests": [msgspec.to_builtins(one) for one in seen],
-            "lost": sum(sight.lost for sight in sights),
-        }
+    async def requests(self, watcher: str, selection: TraceFilter) -> TracedRequests:
+        samples = await self._collect(TracePoll(watcher, False, selection))
+        requests = [request for sample in samples for request in sample.requests]
+        requests.sort(key=lambda request: request.at_ms)
+        return TracedRequests(requests, sum(sample.lost for sample in samples))
 
-    async def counts(self, watcher: str) -> dict[str, Any]:
-        """How many, how much and how long since the last question, by operation and bucket."""
-        total: dict[tuple[str, str], OperationStats] = {}
-        for sight in await self._sights(TracePoll(watcher, counts=True)):
-            for operation, bucket, place in sight.stats:
-                known = total.setdefault((operation, bucket), OperationStats())
-                known.requests += place.requests
-                known.errors += place.errors
-                known.bytes_in += place.bytes_in
-                known.bytes_out += place.bytes_out
-                known.seconds += place.seconds
-                known.slowest_seconds = max(known.slowest_seconds, place.slowest_seconds)
-        places = [
-            {"operation": operation, "bucket": bucket}
-            | {field: getattr(place, field) for field in OperationStats.__struct_fields__}
-            for (operation, bucket), place in total.items()
-        ]
-        return {"places": places, "drives": [asdict(drive) for drive in await self._drives()]}
+    async def tallies(self, watcher: str) -> RequestTallies:
+        totals: dict[tuple[str, str], RequestTally] = {}
+        for sample in await self._collect(TracePoll(watcher, True)):
+            for operation, bucket, counts in sample.stats:
+                totals.setdefault((operation, bucket), RequestTally(operation, bucket)).add(counts)
+        return RequestTallies(list(totals.values()), await self._drive_counts())
 
-    async def _sights(self, question: TracePoll) -> list[TraceSample]:
-        answers = await self._ask(WATCH_VERB, msgspec.msgpack.encode(question))
-        return [msgspec.msgpack.decode(answer, type=TraceSample) for answer in answers]
+    async def _collect(self, query: TracePoll) -> list[TraceSample]:
+        responses = await self._call_workers(WATCH_VERB, msgspec.msgpack.encode(query))
+        return [msgspec.msgpack.decode(response, type=TraceSample) for response in responses]

@@ -1,37 +1,28 @@
 """Drives that lie on one disk break together, and have its space only once. Pure."""
 
-from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Sequence
+from typing import Final
 
+from ops.admin.status import DriveStatus, StatusResponse
 from ops.text.language import say
-from storage_node.interface import DriveReport
 
 _GONE: Final = ("missing", "failed")
 _NAMED_MAX: Final = 4
 
 
-def disk_of(report: DriveReport) -> str:
-    """Equal for drives of one disk of one machine; "" when nobody knows."""
-    if not report.device:
-        return ""
-    node, _, _ = report.path.partition(":/")  # NODE:PORT:/FOLDER in a cluster
-    machine = "" if report.path.startswith("/") else node.rpartition(":")[0]
-    return f"{machine}:{report.device}"
-
-
-def space_of(status: Mapping[str, Any]) -> tuple[int, int]:
+def space_of(status: StatusResponse) -> tuple[int, int]:
     """Free bytes, and all, of the disks that the drives in use lie on."""
-    disks = {drive.get("disk") or drive["id"]: drive for drive in _used(status)}.values()
-    return sum(d["free_bytes"] for d in disks), sum(d["capacity_bytes"] for d in disks)
+    disks = {drive.disk or drive.id: drive for drive in _used(status)}.values()
+    return sum(d.free_bytes for d in disks), sum(d.capacity_bytes for d in disks)
 
 
-def shared_disk_warning(status: Mapping[str, Any]) -> str:
+def shared_disk_warning(status: StatusResponse) -> str:
     """What the number of drives hides where some share a disk; or ""."""
     used = _used(status)
     by_disk: dict[str, list[str]] = {}
     for drive in used:
-        if disk := drive.get("disk"):
-            by_disk.setdefault(disk, []).append(drive["path"])
+        if disk := drive.disk:
+            by_disk.setdefault(disk, []).append(drive.path)
     shared = [paths for paths in by_disk.values() if len(paths) > 1]
     if not shared:
         return ""
@@ -41,17 +32,15 @@ def shared_disk_warning(status: Mapping[str, Any]) -> str:
     told = say("warnings.shared_disk", named=_named(worst))
     if len(shared) > 1:
         told = say("warnings.shared_disks", number=len(shared), named=_named(worst))
-    if len(worst) > status["tolerance"]:
+    if len(worst) > status.tolerance:
         told = f"{told} {say('warnings.shared_disk_data_loss')}"
     return told
 
 
-def _used(status: Mapping[str, Any]) -> list[Mapping[str, Any]]:
+def _used(status: StatusResponse) -> list[DriveStatus]:
     """Without those that are gone, are being emptied, or were given up."""
     return [
-        drive
-        for drive in status["drives"]
-        if drive["state"] not in _GONE and drive.get("map_state", "up") == "up"
+        drive for drive in status.drives if drive.state not in _GONE and drive.map_state == "up"
     ]
 
 

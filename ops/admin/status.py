@@ -1,13 +1,16 @@
-"""The status of a store: its health, the observations behind it, and the JSON of `/api/v1/status`."""
+"""The status of a store: its health, the observations behind it, and `/api/v1/status`."""
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
-from ops.admin.shared_disks import disk_of
 from ops.health.inputs import NODE_AWAY, Etcd, HealthInputs
-from ops.health.result import Health
+from ops.health.problems import Code, problem
+from ops.health.result import Health, State, Tolerance
+from ops.keeper.job_status import JobStatuses
 from ops.runtime.process_metrics import MetadataStats
 from placement.cluster_map import DriveState
 from storage_node.interface import LOST, DriveReport
@@ -15,50 +18,112 @@ from storage_node.interface import LOST, DriveReport
 
 @dataclass(frozen=True, slots=True)
 class Status:
-    """`duties` is the progress that the keeper reports, by duty."""
+    """A store's health, together with the observations that it was computed from."""
 
     inputs: HealthInputs
     health: Health
-    duties: dict[str, dict[str, Any]] = field(default_factory=dict)
+    jobs: JobStatuses = field(default_factory=JobStatuses)
     metadata_space: MetadataStats | None = None
 
 
-def status_document(status: Status) -> dict[str, Any]:
-    """Convert the status to JSON. Offline drives show their last known values."""
+class DriveStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """A drive's condition (`state`) and its state in the cluster map (`map_state`).
+
+    An offline drive shows its last known path and shard count. `made_here` marks a directory that
+    `serve --drives` created. Drives with the same non-empty `disk` share a filesystem. `busy` is the
+    average number of reads in progress.
+    """
+
+    path: str
+    id: str
+    state: str
+    map_state: str = "up"
+    capacity_bytes: int
+    free_bytes: int
+    reason: str = ""
+    mended: str = ""
+    shards: int = 0
+    last_seen_seconds: float | None = None
+    made_here: bool = False
+    disk: str = ""
+    busy: float = 0.0
+
+
+class StatusResponse(msgspec.Struct, frozen=True, kw_only=True):
+    """The state of a store, its drives and its background jobs. `epoch` is 0 under `serve`."""
+
+    state: State
+    drives: list[DriveStatus]
+    repairs_pending: int = 0
+    orphan_shards: int = 0
+    tolerance: int
+    epoch: int = 0
+    moving: bool = False
+    jobs: JobStatuses = msgspec.field(default_factory=JobStatuses, name="duties")
+    scheme: str = ""
+    health: Health | UnsetType = UNSET
+
+    @classmethod
+    def from_json(cls, document: Mapping[str, Any]) -> "StatusResponse":
+        return msgspec.convert(document, cls, strict=False)
+
+    def known_health(self) -> Health:
+        """Return `health`, or what follows from the state if an earlier release has omitted it."""
+        if self.health is not UNSET:
+            return self.health
+        return Health(
+            state=self.state,
+            reads_work=self.state is not State.UNAVAILABLE,
+            writes_work=self.state in (State.OK, State.DEGRADED),
+            tolerance=Tolerance(drives=self.tolerance),
+            problems=(problem(Code.OLD_GATEWAY),),
+        )
+
+
+def status_response(status: Status) -> StatusResponse:
     inputs, health, cluster = status.inputs, status.health, status.inputs.map
     states = {drive.drive_id: drive.state for drive in cluster.drives} if cluster else {}
-    return {
-        "state": health.state.value,
-        "drives": [
-            _drive_document(report, states.get(report.drive, DriveState.UP), inputs)
+    return StatusResponse(
+        state=health.state,
+        drives=[
+            _drive_status(report, states.get(report.drive, DriveState.UP), inputs)
             for report in inputs.reports
         ],
-        "repairs_pending": health.repairs_pending,
-        "orphan_shards": int(status.duties.get("sweep", {}).get("orphans", 0)),
-        "tolerance": max(health.tolerance.drives or 0, 0),
+        repairs_pending=health.repairs_pending,
+        orphan_shards=status.jobs.sweep.orphans if status.jobs.sweep else 0,
+        tolerance=max(health.tolerance.drives or 0, 0),
         # Clients recognize `serve` by an epoch of 0.
-        "epoch": cluster.epoch if cluster and isinstance(inputs.metadata, Etcd) else 0,
-        "moving": bool(cluster and cluster.open_epochs),
-        "duties": status.duties,
-        "scheme": health.scheme,
-        "health": msgspec.to_builtins(health),
-    }
+        epoch=cluster.epoch if cluster and isinstance(inputs.metadata, Etcd) else 0,
+        moving=bool(cluster and cluster.open_epochs),
+        jobs=status.jobs,
+        scheme=health.scheme,
+        health=health,
+    )
 
 
-def _drive_document(report: DriveReport, state: DriveState, inputs: HealthInputs) -> dict[str, Any]:
+def _drive_status(report: DriveReport, state: DriveState, inputs: HealthInputs) -> DriveStatus:
     seen = inputs.last_seen.get(report.drive) if report.condition in LOST else None
-    return {
-        "path": seen.path if seen and report.reason == NODE_AWAY else report.path,
-        "id": report.drive.hex(),
-        "state": report.condition.value,
-        "map_state": state.value,
-        "capacity_bytes": report.capacity_bytes,
-        "free_bytes": report.free_bytes,
-        "reason": report.reason,
-        "mended": report.repairs,
-        "shards": seen.shards if seen else report.shards,
-        "last_seen_seconds": seen.at_seconds if seen else None,
-        "made_here": report.path in inputs.self_created_paths,
-        "disk": disk_of(report),
-        "busy": round(report.busy, 2),
-    }
+    return DriveStatus(
+        path=seen.path if seen and report.reason == NODE_AWAY else report.path,
+        id=report.drive.hex(),
+        state=report.condition.value,
+        map_state=state.value,
+        capacity_bytes=report.capacity_bytes,
+        free_bytes=report.free_bytes,
+        reason=report.reason,
+        mended=report.repairs,
+        shards=seen.shards if seen else report.shards,
+        last_seen_seconds=seen.at_seconds if seen else None,
+        made_here=report.path in inputs.self_created_paths,
+        disk=disk_of(report),
+        busy=round(report.busy, 2),
+    )
+
+
+def disk_of(report: DriveReport) -> str:
+    """Equal for drives of one disk of one machine; "" when nobody knows."""
+    if not report.device:
+        return ""
+    node, _, _ = report.path.partition(":/")  # NODE:PORT:/FOLDER in a cluster
+    machine = "" if report.path.startswith("/") else node.rpartition(":")[0]
+    return f"{machine}:{report.device}"

@@ -1,7 +1,6 @@
 """Schemes of storage classes and buckets, as the admin port shows and changes them."""
 
 from collections.abc import Callable
-from typing import Any
 
 import msgspec
 
@@ -19,18 +18,39 @@ from placement.map_changes import MapChangeError, require_scheme_fits, with_clas
 from placement.schemes import Scheme
 
 
+class ClassSchemes(msgspec.Struct, frozen=True):
+    """The default scheme, and the scheme of each storage class that has one."""
+
+    default: str
+    classes: dict[str, str]
+
+
+class BucketScheme(msgspec.Struct, frozen=True):
+    """The scheme of a bucket's new STANDARD objects. `own` is false if it is the default."""
+
+    bucket: str
+    scheme: str
+    own: bool
+
+
+class ValidScheme(msgspec.Struct, frozen=True):
+    """A scheme, in the form K+M, for which the store has enough drives."""
+
+    scheme: str
+
+
 class StorageSchemes:
     """Reads and changes them; gateways follow the cluster map and the buckets by themselves."""
 
     def __init__(self, clients: Clients) -> None:
         self._clients = clients
 
-    async def classes(self) -> dict[str, Any]:
+    async def classes(self) -> ClassSchemes:
         """The default scheme, and those of the storage classes that have one."""
         cluster = await self._map()
         return _shown(cluster)
 
-    async def set_class(self, name: str, scheme: str) -> dict[str, Any]:
+    async def set_class(self, name: str, scheme: str) -> ClassSchemes:
         """Give a storage class a scheme. Raises AdminError."""
         reason = unmappable_reason(name)
         if reason is not None:
@@ -38,7 +58,7 @@ class StorageSchemes:
         wanted = _parsed(scheme)
         return _shown(await self._change(lambda now: with_class(now, name, wanted)))
 
-    async def unset_class(self, name: str) -> dict[str, Any]:
+    async def unset_class(self, name: str) -> ClassSchemes:
         """Take new objects into the class no more. Raises AdminError."""
         if (await self._map()).schemes.for_class(name) is None:
             raise AdminError(
@@ -50,9 +70,9 @@ class StorageSchemes:
             )
         return _shown(await self._change(lambda now: without_class(now, name)))
 
-    async def fitting(self, scheme: str) -> dict[str, Any]:
+    async def fitting(self, scheme: str) -> ValidScheme:
         """The scheme, when there are drives enough for it. Raises AdminError."""
-        return {"scheme": str(await self._fitting(scheme))}
+        return ValidScheme(str(await self._fitting(scheme)))
 
     async def _fitting(self, scheme: str) -> Scheme:
         wanted = _parsed(scheme)
@@ -62,7 +82,7 @@ class StorageSchemes:
             raise AdminError.from_coded(409, "SchemeRefused", error, "scheme_rejected") from error
         return wanted
 
-    async def bucket(self, name: str) -> dict[str, Any]:
+    async def bucket(self, name: str) -> BucketScheme:
         """The scheme of a bucket's STANDARD objects. Raises AdminError."""
         try:
             entry = await self._clients.metadata.buckets.read_unchecked(name)
@@ -70,7 +90,7 @@ class StorageSchemes:
             raise no_such_bucket(name) from error
         return await self._of_bucket(entry)
 
-    async def set_bucket(self, name: str, scheme: str) -> dict[str, Any]:
+    async def set_bucket(self, name: str, scheme: str) -> BucketScheme:
         """Store new STANDARD objects of a bucket under that scheme; "" for the default one. Raises
         AdminError."""
         named: tuple[int, int] | None = None
@@ -91,11 +111,11 @@ class StorageSchemes:
             ) from error
         return await self._of_bucket(entry)
 
-    async def _of_bucket(self, entry: BucketEntry) -> dict[str, Any]:
+    async def _of_bucket(self, entry: BucketEntry) -> BucketScheme:
         own = entry.record.scheme
         default = str((await self._map()).scheme)
         scheme = default if own is None else str(Scheme(*own))
-        return {"bucket": entry.name, "scheme": scheme, "own": own is not None}
+        return BucketScheme(entry.name, scheme, own is not None)
 
     async def _map(self) -> ClusterMap:
         cluster, _ = await MapStore(self._clients.metastore).current()
@@ -122,6 +142,6 @@ def _parsed(text: str) -> Scheme:
         raise AdminError(400, "InvalidInput", f"{error}.", "invalid_scheme", scheme=text) from error
 
 
-def _shown(cluster: ClusterMap) -> dict[str, Any]:
+def _shown(cluster: ClusterMap) -> ClassSchemes:
     classes = {name: str(scheme) for name, scheme in cluster.classes}
-    return {"default": str(cluster.scheme), "classes": classes}
+    return ClassSchemes(str(cluster.scheme), classes)

@@ -16,7 +16,7 @@ from gateway.http_client.s3_client import (
 from gateway.s3.errors import S3Error
 from gateway.s3.signing import SigningCredentials
 from gateway.s3.xml import document, element
-from ops.admin.api.server import REGION as ADMIN_REGION
+from ops.admin.api.auth import REGION as ADMIN_REGION
 from ops.admin.errors import Notice
 from ops.console import responses as answers
 from ops.console.errors import explained, notice_text

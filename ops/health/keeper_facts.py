@@ -1,8 +1,8 @@
 """The part of the keeper's published progress that health depends on."""
 
-from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any
+
+from ops.keeper.job_status import JobStatuses, RepairStatus, SweepStatus
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -35,32 +35,32 @@ class KeeperFacts:
     reclaimed_early_blobs: int = 0
 
 
-def keeper_facts_of(duties: Mapping[str, Mapping[str, Any]]) -> KeeperFacts:
-    """Parse the progress that keepers publish, by duty. Keepers of earlier releases omit some fields."""
-    repair, snapshot = duties.get("repair", {}), duties.get("snapshot", {})
-    sweep = duties.get("sweep", {})
-    counts = (repair.get("stored") or {}).get("by_tolerance", {})
-    blobs = {-1 if left == "lost" else int(left): one["blobs"] for left, one in counts.items()}
+def keeper_facts_of(jobs: JobStatuses) -> KeeperFacts:
+    """Extract from the background jobs' statuses what health depends on."""
+    repair, sweep = jobs.repair or RepairStatus(), jobs.sweep or SweepStatus()
+    counts = repair.stored.by_tolerance if repair.stored else {}
+    blobs = {-1 if left == "lost" else int(left): one.blobs for left, one in counts.items()}
     counted = min((left for left, count in blobs.items() if count), default=None)
-    unreadable = blobs.get(-1, 0) if counts else repair.get("unreadable", 0)
+    unreadable = blobs.get(-1, 0) if counts else repair.unreadable
     return KeeperFacts(
-        is_running=bool(repair),
-        has_scanned=bool(repair.get("epoch")),
-        scanned_epoch=int(repair.get("epoch", 0)),
-        verified_slots=frozenset(repair.get("covered_slots", ())),
-        written_off_slots=frozenset(repair.get("written_off_slots", ())),
-        repairs_pending=int(repair.get("pending", 1))
-        + int(duties.get("re-encoding", {}).get("pending", 0)),
-        scan_objects_left=int(repair.get("left") or 0),
-        scan_eta_seconds=float(repair.get("eta_seconds") or 0),
-        misplaced_shards=int(repair.get("misplaced_shards") or 0),
-        scanned_tolerance=repair.get("tolerance"),
-        counted_tolerance=counted if counts else repair.get("tolerance"),
-        unreadable_blobs=max(unreadable, repair.get("unrepairable", 0)),
-        damaged_records=int(repair.get("damaged_records", {}).get("count", 0)),
-        damaged_shards=int(duties.get("scrub", {}).get("damaged", 0)),
-        is_deletion_held=bool(snapshot.get("behind") or snapshot.get("unconfirmed")),
-        halted_orphans=int(sweep.get("halted_orphans", 0)),
-        set_aside_blobs=int(sweep.get("set_aside_blobs", 0)),
-        reclaimed_early_blobs=int(sweep.get("reclaimed_early_blobs", 0)),
+        is_running=jobs.repair is not None,
+        has_scanned=bool(repair.epoch),
+        scanned_epoch=repair.epoch,
+        verified_slots=frozenset(repair.covered_slots),
+        written_off_slots=frozenset(repair.written_off_slots),
+        repairs_pending=repair.pending + (jobs.reencoding.pending if jobs.reencoding else 0),
+        scan_objects_left=int(repair.left or 0),
+        scan_eta_seconds=repair.eta_seconds or 0.0,
+        misplaced_shards=repair.misplaced_shards or 0,
+        scanned_tolerance=repair.tolerance,
+        counted_tolerance=counted if counts else repair.tolerance,
+        unreadable_blobs=max(unreadable, repair.unrepairable),
+        damaged_records=repair.damaged_records.count,
+        damaged_shards=jobs.scrub.damaged if jobs.scrub else 0,
+        is_deletion_held=bool(
+            jobs.snapshot and (jobs.snapshot.behind or jobs.snapshot.unconfirmed)
+        ),
+        halted_orphans=sweep.halted_orphans,
+        set_aside_blobs=sweep.set_aside_blobs,
+        reclaimed_early_blobs=sweep.reclaimed_early_blobs,
     )

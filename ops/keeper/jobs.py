@@ -1,7 +1,10 @@
 """The background duties of a keeper, for one machine and for clusters."""
 
-from collections.abc import Awaitable, Callable, Sequence
-from typing import Any
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import asdict
+from typing import Any, TypeVar
+
+import msgspec
 
 from ops.config.process_settings import NO_ENCRYPTION, EncryptionSettings
 from ops.keeper.buckets.accounting import PUBLISH_SECONDS, BucketAccounting
@@ -12,6 +15,25 @@ from ops.keeper.gc.ended_uploads import EndedUploads
 from ops.keeper.gc.garbage import GarbageCollector
 from ops.keeper.gc.sweep import POLL_SECONDS as SWEEP_POLL_SECONDS
 from ops.keeper.gc.sweep import Sweep
+from ops.keeper.job_status import (
+    AccountingStatus,
+    DamagedRecordsStatus,
+    DeparturesStatus,
+    GarbageStatus,
+    JobStatus,
+    JobStatuses,
+    LifecycleStatus,
+    MovesStatus,
+    NotificationsStatus,
+    RatedStatus,
+    RedundancyCount,
+    ReencodingStatus,
+    RepairStatus,
+    ReplicationStatus,
+    ScrubStatus,
+    SnapshotStatus,
+    SweepStatus,
+)
 from ops.keeper.metadata_snapshots import SnapshotWriter
 from ops.keeper.notifications.delivery import EventDelivery
 from ops.keeper.notifications.event_targets import EventTargets
@@ -35,6 +57,7 @@ from placement.membership.leadership import NO_TERM
 from placement.metastore.interface import Compare
 from placement.runtime.cpu_pressure import CpuPressure, no_cpu_pressure
 
+_Status = TypeVar("_Status", bound=RatedStatus)
 ONLY_TERM = 1
 """Where there is no other keeper."""
 
@@ -120,7 +143,11 @@ class Duties:
                 d.drive_id for d in clients.topology.map.drives if d.state is not DriveState.OUT
             ),
         )
-        self._headways = ProgressEstimates(clients.clock)
+        self.failures: dict[str, JobStatus] = {}
+        """The runner records each job's failures here."""
+        self.departures_status: Callable[[], DeparturesStatus | None] = lambda: None
+        """Set by a cluster's keeper, which alone runs that job."""
+        self._estimates = ProgressEstimates(clients.clock)
 
     def view(self) -> PlacementView:
         """The present map, and the drives that take writes. One whose index is being made anew is
@@ -136,67 +163,109 @@ class Duties:
         topology = self._clients.topology
         return frozenset(d.drive_id for d in topology.map.drives) - topology.offline
 
-    def snapshot_told(self) -> dict[str, float]:
-        """What the snapshot duty tells, whether a rebuild waits to be confirmed, and whether the
-        metadata is older than the drives remember."""
-        return {
-            **self.snapshot.told(),
-            "unconfirmed": float(self.guard.is_held),
-            "behind": float(self.guard.is_behind),
-        }
-
-    def headway(self) -> dict[str, dict[str, Any]]:
-        """How fast each duty gets on and when it will be done; of repair also what is stored by
-        remaining tolerance (`ToleranceCounts.told`) and what lies elsewhere than the map says."""
-        repair, scrub, sweep = self.repair.progress, self.scrub.progress, self.sweep.progress
-        reencode = self.reencode.progress
-        told = self._headways.told(
-            {
-                "repair": Work("objects", repair.walked, repair.unwalked),
-                "moves": Work("bytes", repair.moved_bytes),
-                "garbage": Work("entries", self.garbage.deleted, self.garbage.pending),
-                "re-encoding": Work("objects", reencode.done, reencode.pending),
-                "sweep": Work("shards", sweep.scanned, sweep.left),
-                "scrub": Work("bytes", scrub.bytes, eta_seconds=self.scrub.eta_seconds),
-                "snapshot": Work("parts", self.snapshot.parts_written),
-                "lifecycle": Work("records", self.lifecycle.progress.acted_on),
-                "inventories": Work("records", self.inventories.listed),
-                "replication": Work("versions", self.replications.sent, self.replications.waiting),
-                "notifications": Work(
-                    "events", self.notifications.delivered, self.notifications.waiting
-                ),
-            }
+    def statuses(self) -> JobStatuses:
+        """Return the progress and the failures of every job."""
+        repair, sweep, reencode = self._repair_status(), self.sweep.progress, self.reencode.progress
+        garbage, replications, notifications = self.garbage, self.replications, self.notifications
+        scrubbed = Work("bytes", self.scrub.progress.bytes, eta_seconds=self.scrub.eta_seconds)
+        moves = self._status(MovesStatus, Work("bytes", repair.moved_bytes), self.moves.told())
+        if moves.per_second and repair.left:  # shards are moved as the scan reaches them
+            moves.part, moves.eta_seconds = repair.part, repair.eta_seconds
+        statuses = JobStatuses(
+            repair=repair,
+            moves=moves,
+            garbage=self._status(
+                GarbageStatus,
+                Work("entries", garbage.deleted, garbage.pending),
+                {"pending": garbage.pending, "read_bytes": garbage.read_bytes},
+            ),
+            reencoding=self._status(
+                ReencodingStatus, Work("objects", reencode.done, reencode.pending), asdict(reencode)
+            ),
+            sweep=SweepStatus(
+                **self._rate(SweepStatus, Work("shards", sweep.scanned, sweep.left)),
+                passes=sweep.passes,
+                orphans=sweep.orphans,
+                removed=sweep.removed,
+                corrected=sweep.corrected,
+                disputed=list(sweep.disputed),
+                set_aside_blobs=sweep.set_aside_blobs,
+                set_aside_bytes=sweep.set_aside_bytes,
+                halted_orphans=sweep.halted_orphans,
+                reclaimed_early_blobs=sweep.reclaimed_early_blobs,
+            ),
+            scrub=self._status(ScrubStatus, scrubbed, self.scrub.told()),
+            snapshot=self._status(
+                SnapshotStatus,
+                Work("parts", self.snapshot.parts_written),
+                self.snapshot.told()
+                | {"unconfirmed": float(self.guard.is_held), "behind": float(self.guard.is_behind)},
+            ),
+            lifecycle=self._status(
+                LifecycleStatus,
+                Work("records", self.lifecycle.progress.acted_on),
+                asdict(self.lifecycle.progress),
+            ),
+            inventories=self._status(RatedStatus, Work("records", self.inventories.listed), {}),
+            replication=self._status(
+                ReplicationStatus,
+                Work("versions", replications.sent, replications.waiting),
+                replications.told(),
+            ),
+            notifications=self._status(
+                NotificationsStatus,
+                Work("events", notifications.delivered, notifications.waiting),
+                notifications.told(),
+            ),
+            accounting=AccountingStatus(**asdict(self.accounting.progress)),
+            departures=self.departures_status(),
         )
-        if told["moves"]["per_second"] and told["repair"]["left"]:  # it moves what it comes across
-            told["moves"] |= {name: told["repair"][name] for name in ("part", "eta_seconds")}
-        told["moves"] |= self.moves.told()
-        told["garbage"]["read_bytes"] = self.garbage.read_bytes
-        told["notifications"] |= self.notifications.told()
-        told["replication"] |= self.replications.told()
-        told["repair"]["stored"] = self.repair.redundancy.told(self.readable())
-        told["repair"]["damaged_records"] = self.repair.damaged_records.told()
-        told["repair"]["rebuilt_shards"] = repair.rebuilt
-        told["sweep"] |= {
-            "passes": sweep.passes,
-            "corrected": sweep.corrected,
-            "disputed": list(sweep.disputed),
-            "set_aside_blobs": sweep.set_aside_blobs,
-            "set_aside_bytes": sweep.set_aside_bytes,
-            "halted_orphans": sweep.halted_orphans,
-            "reclaimed_early_blobs": sweep.reclaimed_early_blobs,
-        }
-        told["repair"]["misplaced_shards"] = repair.misplaced if repair.epoch else None
-        told["repair"] |= {
-            "epoch": repair.epoch,
-            "tolerance": repair.tolerance,
-            "pending": repair.pending_with(self.view().live),
-            "unrepairable": len(self.repair.unrepairable),
-            "covered_slots": self._slots_of(repair.covered),
-            "written_off_slots": self._slots_of(self.repair.written_off),
-        }
-        told["re-encoding"]["pending"] = reencode.pending
-        told["sweep"]["orphans"] = sweep.orphans
-        return told
+        for job, failures in self.failures.items():
+            statuses.add_failures(job, failures)
+        return statuses
+
+    def _repair_status(self) -> RepairStatus:
+        scan, topology = self.repair.progress, self._clients.topology
+        return RepairStatus(
+            **self._rate(RepairStatus, Work("objects", scan.walked, scan.unwalked)),
+            epoch=scan.epoch,
+            tolerance=scan.tolerance,
+            pending=scan.pending_with(self.view().live),
+            unrepairable=len(self.repair.unrepairable),
+            covered_slots=self._slots_of(scan.covered),
+            written_off_slots=self._slots_of(self.repair.written_off),
+            stored=msgspec.convert(
+                self.repair.redundancy.told(self.readable()), RedundancyCount | None
+            ),
+            damaged_records=msgspec.convert(
+                self.repair.damaged_records.told(), DamagedRecordsStatus
+            ),
+            rebuilt_shards=scan.rebuilt,
+            misplaced_shards=scan.misplaced if scan.epoch else None,
+            due=scan.due,
+            unseen=len(scan.unseen),
+            away=len(topology.map.drives) - len(topology.writable),
+            missing=scan.missing,
+            reported=scan.reported,
+            rebuilt=scan.rebuilt,
+            unreadable=scan.unreadable,
+            unlisted=scan.unlisted,
+            misplaced=scan.misplaced,
+            moved=scan.moved,
+            moved_bytes=scan.moved_bytes,
+            examined=scan.examined,
+            walked=scan.walked,
+            expected=scan.expected,
+            known=scan.known,
+        )
+
+    def _rate(self, model: type[RatedStatus], work: Work) -> dict[str, Any]:
+        """Return the rate fields of the job that reports with `model`."""
+        return msgspec.structs.asdict(self._estimates.estimate(model.__name__, work))
+
+    def _status(self, model: type[_Status], work: Work, counters: Mapping[str, object]) -> _Status:
+        """Combine a job's rate with its own counters, which use the field names of JSON."""
+        return msgspec.convert({**self._rate(model, work), **counters}, model, strict=False)
 
     def _slots_of(self, drives: frozenset[DriveId]) -> list[int]:
         return sorted(d.slot for d in self._clients.topology.map.drives if d.drive_id in drives)
@@ -279,4 +348,4 @@ class Duties:
 
     def keeper(self) -> Keeper:
         """The keeper of one machine."""
-        return Keeper(self.duties(), self._clients.clock)
+        return Keeper(self.duties(), self._clients.clock, self.failures)

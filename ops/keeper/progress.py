@@ -4,10 +4,9 @@ Asked for from time to time, by whoever shows it; between two askings nothing is
 """
 
 import math
-from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any
 
+from ops.keeper.job_status import RatedStatus
 from placement.runtime.clock import Clock
 
 SMOOTHING_SECONDS = 30.0
@@ -42,7 +41,7 @@ class _Pace:
         self.most_left = max(self.most_left, left)
         return round(1 - left / self.most_left, 3)
 
-    def told(self, now: float, done: float) -> float:
+    def sample(self, now: float, done: float) -> float:
         """The smoothed rate."""
         seconds = now - self.at
         if done < self.done:  # counted anew
@@ -55,32 +54,25 @@ class _Pace:
 
 
 class ProgressEstimates:
-    """Of all duties of a process."""
+    """Tracks the rate of each background job in this process."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._paces: dict[str, _Pace] = {}
 
-    def told(self, works: Mapping[str, Work]) -> dict[str, dict[str, Any]]:
-        """For each duty its unit, how many of them it does a second, how many are left (None where
-        that is not known), the part that is done of what there was to do, and the seconds until it is done
-        at this pace (None likewise)."""
-        return {name: self._told(name, work) for name, work in works.items()}
-
-    def _told(self, name: str, work: Work) -> dict[str, Any]:
+    def estimate(self, name: str, work: Work) -> RatedStatus:
+        """Sample a job's counters, and return its rate and the time until it finishes."""
         now = self._clock.monotonic()
-        pace = self._paces.get(name)
-        if pace is None:
-            pace = self._paces[name] = _Pace(now, work.done)
-        rate = pace.told(now, work.done)
+        pace = self._paces.setdefault(name, _Pace(now, work.done))
+        rate = pace.sample(now, work.done)
         eta = work.eta_seconds
-        return {
-            "unit": work.unit,
-            "per_second": round(rate, 3),
-            "left": work.left,
-            "part": pace.part(work.left),
-            "eta_seconds": _eta_seconds(work.left, rate) if eta is None else round(eta, 1),
-        }
+        return RatedStatus(
+            unit=work.unit,
+            per_second=round(rate, 3),
+            left=work.left,
+            part=pace.part(work.left),
+            eta_seconds=_eta_seconds(work.left, rate) if eta is None else round(eta, 1),
+        )
 
 
 def _eta_seconds(left: float | None, per_second: float) -> float | None:

@@ -3,8 +3,9 @@
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
+from ops.keeper.job_status import JobStatus
 from placement.errors import MetastoreUnavailable, PeerUnavailable
 from placement.runtime.clock import Clock
 from placement.runtime.supervised_tasks import is_being_cancelled
@@ -13,6 +14,7 @@ REST_FACTOR = 0.5
 """After a piece of work a duty rests half as long as the work took, so that clients go first."""
 FAILURE_PAUSE_SECONDS = 2.0
 
+ERROR_LENGTH_MAX = 300
 log = logging.getLogger("ostraka.keeper")
 
 
@@ -26,13 +28,16 @@ class Duty:
     every_seconds: float
     first_after_seconds: float = 0.0
     drop: Callable[[], Awaitable[None]] | None = None
-    failures: int = field(default=0)
 
 
 class Keeper:
     """Owns one task a duty."""
 
-    def __init__(self, duties: list[Duty], clock: Clock) -> None:
+    def __init__(
+        self, duties: list[Duty], clock: Clock, failures: dict[str, JobStatus] | None = None
+    ) -> None:
+        """Record the failures of each job in `failures`, under the job's name."""
+        self._failures = {} if failures is None else failures
         self._duties = duties
         self._clock = clock
 
@@ -49,7 +54,7 @@ class Keeper:
             try:
                 more = await duty.work()
             except (MetastoreUnavailable, PeerUnavailable) as error:
-                duty.failures += 1
+                self._record_failure(duty.name, error)
                 log.warning("%s: %s", duty.name, error)
                 await self._clock.sleep(FAILURE_PAUSE_SECONDS)
                 continue
@@ -57,9 +62,14 @@ class Keeper:
                 if isinstance(error, asyncio.CancelledError) and is_being_cancelled():
                     raise
                 # A bug in one duty must not stop the others; it is shown and tried again.
-                duty.failures += 1
+                self._record_failure(duty.name, error)
                 log.exception("%s failed", duty.name)
                 await self._clock.sleep(FAILURE_PAUSE_SECONDS)
                 continue
             took = self._clock.monotonic() - begun
             await self._clock.sleep(max(took * REST_FACTOR, 0.0 if more else duty.every_seconds))
+
+    def _record_failure(self, job: str, error: BaseException) -> None:
+        count = self._failures.get(job, JobStatus()).failures + 1
+        text = f"{type(error).__name__}: {error}"[:ERROR_LENGTH_MAX]
+        self._failures[job] = JobStatus(count, text, self._clock.now_ms() / 1000)

@@ -2,7 +2,6 @@
 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any
 
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.core import (
@@ -19,6 +18,19 @@ from ops.canary.metrics import canary_families
 from ops.canary.result import CanaryResult
 from ops.health.metrics import health_families
 from ops.health.result import Health
+from ops.keeper.job_status import (
+    DeliveryCounts,
+    GarbageStatus,
+    JobStatuses,
+    LifecycleStatus,
+    RatedStatus,
+    RedundancyCount,
+    RepairStatus,
+    ReplicationCounts,
+    ScrubStatus,
+    SnapshotStatus,
+    SweepStatus,
+)
 from ops.monitoring.metadata_headroom import OBJECT_SIZE_BYTES, objects_left
 from ops.runtime.process_metrics import MetadataStats, ProcessCounts
 from storage_node.interface import DriveCondition, DriveReport
@@ -71,17 +83,7 @@ class StoreCounts:
     processes: tuple[ProcessCounts, ...] = ()
     repairs_pending: int = 0
     repairs_done: int = 0
-    orphan_shards: int = 0
-    garbage_pending: int = 0
-    lifecycle: dict[str, int] = field(default_factory=dict)
-    """What the keeper's duty of that name counted, by its field."""
-    scrub: dict[str, float] = field(default_factory=dict)
-    """As that duty tells (`Scrub.told`)."""
-    snapshot: dict[str, float] = field(default_factory=dict)
-    """As that duty tells (`Snapshot.told`), and whether a rebuild waits to be confirmed. Empty while
-    no keeper tells: then its gauges are left out, for an age of 0 would be a lie."""
-    duties: dict[str, dict[str, Any]] = field(default_factory=dict)
-    """How each of the keeper's duties gets on (`ops.keeper.progress`), and what else it tells."""
+    jobs: JobStatuses = field(default_factory=JobStatuses)
     buckets: tuple[BucketHeld, ...] = ()
     """The largest ones, as many as the store's settings say."""
     health: Health | None = None
@@ -135,6 +137,9 @@ class _Once(Collector):
 
 
 def _families(counts: StoreCounts) -> Iterator[Metric]:
+    jobs = counts.jobs
+    sweep, garbage = jobs.sweep or SweepStatus(), jobs.garbage or GarbageStatus()
+    expiry = jobs.lifecycle or LifecycleStatus()
     yield from _request_families(counts.requests)
     yield from _drive_families(counts.drives)
     if counts.node:
@@ -147,22 +152,22 @@ def _families(counts: StoreCounts) -> Iterator[Metric]:
     yield _gauge(
         "ostraka_orphan_shards",
         "Suspected orphans that the sweep has neither set aside nor deleted yet.",
-        counts.orphan_shards,
+        sweep.orphans,
     )
     yield _gauge(
         "ostraka_set_aside_bytes",
         "Space on the drives taken by orphans that wait for the end of their retention time.",
-        counts.duties.get("sweep", {}).get("set_aside_bytes", 0),
+        sweep.set_aside_bytes,
     )
     yield _gauge(
         "ostraka_garbage_pending",
         "Deleted or replaced blobs whose space is not free yet.",
-        counts.garbage_pending,
+        garbage.pending,
     )
     yield _gauge(
         "ostraka_garbage_read_bytes",
         "Size of replaced or deleted objects that are kept because a download still reads them.",
-        counts.duties.get("garbage", {}).get("read_bytes", 0),
+        garbage.read_bytes,
     )
     yield _gauge(
         "ostraka_garbage_slowed_from",
@@ -176,22 +181,22 @@ def _families(counts: StoreCounts) -> Iterator[Metric]:
         labels=["outcome"],
     )
     for outcome in LIFECYCLE_OUTCOMES:
-        lifecycle.add_metric([outcome], counts.lifecycle.get(outcome, 0))
+        lifecycle.add_metric([outcome], getattr(expiry, outcome))
     yield lifecycle
     moved = CounterMetricFamily(
         "ostraka_lifecycle_transitioned_bytes",
         "Bytes of the objects that lifecycle rules moved, since the keeper started.",
     )
-    moved.add_metric([], counts.lifecycle.get("transitioned_bytes", 0))
+    moved.add_metric([], expiry.transitioned_bytes)
     yield moved
-    yield from _scrub_families(counts.scrub)
-    yield from _event_families(counts.duties.get("notifications", {}).get("destinations", {}))
-    yield from _replication_families(counts.duties.get("replication", {}).get("replicated", ()))
-    yield from _duty_families(counts.duties)
-    yield from _stored_families(counts.duties.get("repair", {}).get("stored"))
+    yield from _scrub_families(jobs.scrub or ScrubStatus())
+    yield from _event_families(jobs.notifications.destinations if jobs.notifications else {})
+    yield from _replication_families(jobs.replication.replicated if jobs.replication else ())
+    yield from _rate_families(jobs)
+    yield from _stored_families(jobs.repair.stored if jobs.repair else None)
     yield from _map_families(counts)
     yield from _bucket_families(counts.buckets)
-    yield from _snapshot_families(counts.snapshot)
+    yield from _snapshot_families(jobs.snapshot)
     if counts.health is not None:
         yield from health_families(counts.health)
     yield from canary_families(counts.canary)
@@ -308,7 +313,7 @@ def _bucket_families(buckets: tuple[BucketHeld, ...]) -> Iterator[Metric]:
     yield from (objects, size, objects_max, size_max)
 
 
-def _scrub_families(scrub: dict[str, float]) -> Iterator[Metric]:
+def _scrub_families(scrub: ScrubStatus) -> Iterator[Metric]:
     counters = (
         ("bytes", "bytes", "Bytes of shards that the scrub verified"),
         ("shards", "shards", "Shards that the scrub verified"),
@@ -318,16 +323,16 @@ def _scrub_families(scrub: dict[str, float]) -> Iterator[Metric]:
         ("different_blobs", "different", "Blobs that decoded to other bytes than were stored"),
     )
     for name, field_name, meaning in counters:
-        told = scrub.get(field_name, 0)
-        yield _counter(f"ostraka_scrub_{name}", f"{meaning}, since the keeper started.", told)
+        value = getattr(scrub, field_name)
+        yield _counter(f"ostraka_scrub_{name}", f"{meaning}, since the keeper started.", value)
     yield _gauge(
         "ostraka_scrub_oldest_age_seconds",
         "Time since the scrub verified the partitions that it verified longest ago.",
-        scrub.get("oldest_age_seconds", 0.0),
+        scrub.oldest_age_seconds,
     )
 
 
-def _event_families(destinations: Mapping[str, Mapping[str, int]]) -> Iterator[Metric]:
+def _event_families(destinations: Mapping[str, DeliveryCounts]) -> Iterator[Metric]:
     """As the keeper's duty tells of each destination."""
     labels = ["destination"]
     waiting = GaugeMetricFamily(
@@ -348,14 +353,14 @@ def _event_families(destinations: Mapping[str, Mapping[str, int]]) -> Iterator[M
             ("dropped", "Events dropped: too old, too many, or their destination was deleted"),
         )
     ]
-    for destination, told in sorted(destinations.items()):
-        waiting.add_metric([destination], told["waiting"])
+    for destination, entry in sorted(destinations.items()):
+        waiting.add_metric([destination], entry.waiting)
         for name, family in counters:
-            family.add_metric([destination], told[name])
+            family.add_metric([destination], getattr(entry, name))
     yield from (waiting, *(family for _, family in counters))
 
 
-def _replication_families(replicated: Iterable[Mapping[str, Any]]) -> Iterator[Metric]:
+def _replication_families(replicated: Iterable[ReplicationCounts]) -> Iterator[Metric]:
     """As the keeper's duty tells of each destination of a bucket that is replicated."""
     labels = ["bucket", "destination"]
     gauges = {
@@ -373,13 +378,13 @@ def _replication_families(replicated: Iterable[Mapping[str, Any]]) -> Iterator[M
     }
     for name, meaning in counters.items():
         families[name] = CounterMetricFamily(f"ostraka_replication_{name}", meaning, labels=labels)
-    for told in sorted(replicated, key=lambda each: [each[label] for label in labels]):
+    for entry in sorted(replicated, key=lambda each: (each.bucket, each.destination)):
         for name, family in families.items():
-            family.add_metric([told[label] for label in labels], told[name])
+            family.add_metric([entry.bucket, entry.destination], getattr(entry, name))
     yield from families.values()
 
 
-def _duty_families(duties: Mapping[str, Mapping[str, Any]]) -> Iterator[Metric]:
+def _rate_families(jobs: JobStatuses) -> Iterator[Metric]:
     labels = ["duty", "unit"]
     rate = GaugeMetricFamily(
         "ostraka_background_rate",
@@ -394,18 +399,18 @@ def _duty_families(duties: Mapping[str, Mapping[str, Any]]) -> Iterator[Metric]:
         "Time until the duty is done at its present rate; 0 when nothing is left, absent if unknown.",
         labels=["duty"],
     )
-    for name, told in sorted(duties.items()):
-        if "per_second" not in told:
+    for name, entry in sorted(jobs.items(), key=lambda item: item[0]):
+        if not isinstance(entry, RatedStatus) or not entry.unit:
             continue
-        rate.add_metric([name, told["unit"]], told["per_second"])
-        if told["left"] is not None:
-            left.add_metric([name, told["unit"]], told["left"])
-        if told["eta_seconds"] is not None:
-            eta.add_metric([name], told["eta_seconds"])
+        rate.add_metric([name, entry.unit], entry.per_second)
+        if entry.left is not None:
+            left.add_metric([name, entry.unit], entry.left)
+        if entry.eta_seconds is not None:
+            eta.add_metric([name], entry.eta_seconds)
     yield from (rate, left, eta)
 
 
-def _stored_families(stored: Mapping[str, Any] | None) -> Iterator[Metric]:
+def _stored_families(stored: RedundancyCount | None) -> Iterator[Metric]:
     """As the census tells; without series while no inventory has counted, for 0 would be a lie."""
     blobs = GaugeMetricFamily(
         "ostraka_stored_blobs",
@@ -430,11 +435,11 @@ def _stored_families(stored: Mapping[str, Any] | None) -> Iterator[Metric]:
         " drives are away: there are too many different sets of drives.",
     )
     if stored is not None:
-        for tolerance, held in stored["by_tolerance"].items():
-            blobs.add_metric([tolerance], held["blobs"])
-            size.add_metric([tolerance], held["bytes"])
-        began.add_metric([], stored["began_at_seconds"])
-        coarse.add_metric([], stored["coarse"])
+        for tolerance, held in stored.by_tolerance.items():
+            blobs.add_metric([tolerance], held.blobs)
+            size.add_metric([tolerance], held.bytes)
+        began.add_metric([], stored.began_at_seconds)
+        coarse.add_metric([], stored.coarse)
     yield from (blobs, size, began, coarse)
 
 
@@ -449,17 +454,18 @@ def _map_families(counts: StoreCounts) -> Iterator[Metric]:
         "ostraka_misplaced_shards",
         "Shards that are not where the newest cluster map wants them, by the last inventory.",
     )
-    if (told := counts.duties.get("repair", {}).get("misplaced_shards")) is not None:
-        misplaced.add_metric([], told)
+    repair = counts.jobs.repair or RepairStatus()
+    if repair.misplaced_shards is not None:
+        misplaced.add_metric([], repair.misplaced_shards)
     yield misplaced
     yield _gauge(
         "ostraka_metadata_records_damaged",
         "Metadata records that cannot be decoded, and that nothing on the drives could mend.",
-        counts.duties.get("repair", {}).get("damaged_records", {}).get("count", 0),
+        repair.damaged_records.count,
     )
 
 
-def _snapshot_families(snapshot: dict[str, float]) -> Iterator[Metric]:
+def _snapshot_families(snapshot: SnapshotStatus | None) -> Iterator[Metric]:
     gauges = (
         ("snapshot_age_seconds", "age_seconds", "Age of the copy of the metadata on the drives."),
         (
@@ -476,12 +482,13 @@ def _snapshot_families(snapshot: dict[str, float]) -> Iterator[Metric]:
             "1 while the metadata is older than the drives remember and nothing is deleted, else 0.",
         ),
     )
+    # Without a keeper's report the gauges are omitted, because an age of 0 would be wrong.
     for name, field_name, meaning in gauges if snapshot else ():
-        yield _gauge(f"ostraka_{name}", meaning, snapshot.get(field_name, 0.0))
+        yield _gauge(f"ostraka_{name}", meaning, getattr(snapshot, field_name))
     yield _counter(
         "ostraka_snapshot_parts",
         "Parts of snapshots written since the keeper started.",
-        snapshot.get("parts", 0.0),
+        snapshot.parts if snapshot else 0.0,
     )
 
 

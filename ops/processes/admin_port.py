@@ -3,11 +3,12 @@
 import socket
 
 from gateway.http.audit_log import AuditLog
-from ops.admin.api.app import Backend, admin_app
-from ops.admin.api.server import AdminPort, authorizer
+from ops.admin.api.app import admin_app
+from ops.admin.api.routing import Gate
+from ops.admin.api.server import AdminPort
+from ops.admin.backend.backend import AdminBackend
 from ops.config.process_settings import ProcessSettings
 from ops.processes.audit import open_audit_log, reopen_on_sighup
-from ops.store.clients import Clients
 
 
 class AdminApiPort(AdminPort):
@@ -16,25 +17,23 @@ class AdminApiPort(AdminPort):
     Health checks work from the start. Signed requests get 503 until `admit` is called.
     """
 
-    def __init__(
-        self, settings: ProcessSettings, listener: socket.socket, backend: Backend
-    ) -> None:
+    def __init__(self, settings: ProcessSettings, listener: socket.socket) -> None:
         self._settings = settings
-        self._clients: Clients | None = None
+        self.gate = Gate()
         self._audit_log: AuditLog | None = None
         super().__init__(
             listener,
-            admin_app(backend, authorizer(lambda: self._clients), lambda: self._audit_log),
+            admin_app(self.gate, lambda: self._audit_log),
             settings.tls_cert,
             settings.tls_key,
             settings.trusted_proxies,
         )
 
-    def admit(self, clients: Clients) -> None:
+    def admit(self, backend: AdminBackend) -> None:
         """Open the audit log, then accept signed requests. SIGHUP reopens the log."""
-        self._audit_log = open_audit_log(self._settings, clients)
+        self._audit_log = open_audit_log(self._settings, backend.clients)
         reopen_on_sighup(self._audit_log)
-        self._clients = clients
+        self.gate.backend = backend
 
     async def stop(self) -> None:
         """Finish the open requests, then flush and close the audit log."""

@@ -5,7 +5,8 @@ import signal
 import socket
 from collections.abc import Callable
 
-from ops.admin.api.cluster_backend import ClusterBackend, WaitingBackend
+from ops.admin.backend.backend import AdminBackend
+from ops.admin.backend.cluster import ClusterDeployment
 from ops.canary.canary import Canary
 from ops.config.process_settings import ProcessSettings
 from ops.processes.admin_port import AdminApiPort
@@ -23,26 +24,26 @@ async def run_gateway_admin(
     The port responds at once. It reports "not ready" until the cluster is reachable.
     """
     watch = ProcessWatch("admin").start()
-    waiting = WaitingBackend()
+    port = AdminApiPort(settings, socket.socket(fileno=settings.admin_fd))
     # SIGUSR1 makes the readiness check fail, so load balancers stop routing before workers drain.
-    asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, waiting.leave)
-    port = AdminApiPort(settings, socket.socket(fileno=settings.admin_fd), waiting)
+    asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, port.gate.leave)
     await port.start()
     ready()
     clients: Clients | None = None
     canary: Canary | None = None
-    backend: ClusterBackend | None = None
+    backend: AdminBackend | None = None
     connecting = asyncio.create_task(connect(settings, buffers=BUFFERS))
     stopped = asyncio.create_task(stop.wait())
     try:
         await asyncio.wait({connecting, stopped}, return_when=asyncio.FIRST_COMPLETED)
         if connecting.done():
             clients = connecting.result()
-            port.admit(clients)
             canary = Canary(clients, settings.encryption)
             canary.start()
-            waiting.backend = backend = ClusterBackend(settings, clients, watch)
-            backend.canary_result = canary.result
+            backend = AdminBackend(
+                settings, clients, ClusterDeployment(clients), watch, canary.result
+            )
+            port.admit(backend)
             backend.traffic_log.start()
             await port.serve_until(stop)
     finally:

@@ -5,7 +5,8 @@ import contextlib
 import socket
 from collections.abc import Callable
 
-from ops.admin.api.serve_backend import AdminBackend
+from ops.admin.backend.backend import AdminBackend
+from ops.admin.backend.serve import ServeDeployment
 from ops.canary.canary import Canary
 from ops.config.process_settings import ProcessSettings
 from ops.keeper.jobs import Duties
@@ -33,12 +34,13 @@ async def run_keeper(
     duties = Duties(clients, encryption=settings.encryption, cpu_pressure=RunQueueDelay())
     canary = Canary(clients, settings.encryption)
     watch = ProcessWatch("keeper").start()
-    backend = AdminBackend(settings, clients, duties, watch)
+    backend = AdminBackend(
+        settings, clients, ServeDeployment(settings, clients, duties), watch, canary.result
+    )
     backend.traffic_log.start()
-    port = AdminApiPort(settings, socket.socket(fileno=settings.admin_fd), backend)
-    port.admit(clients)
+    port = AdminApiPort(settings, socket.socket(fileno=settings.admin_fd))
+    port.admit(backend)
     canary.start()
-    backend.canary_result = canary.result
     working = asyncio.create_task(duties.keeper().run())
     try:
         await port.start()

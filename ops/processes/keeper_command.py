@@ -2,16 +2,15 @@
 
 import asyncio
 import contextlib
-import json
 import logging
 import socket
 from collections.abc import Awaitable, Callable
-from dataclasses import asdict, dataclass
-from typing import Any
+from dataclasses import dataclass
 
 import msgspec
 
-from ops.admin.api.cluster_backend import ClusterBackend, WaitingBackend
+from ops.admin.backend.backend import AdminBackend
+from ops.admin.backend.cluster import ClusterDeployment
 from ops.canary.canary import Canary
 from ops.config.errors import ConfigError
 from ops.config.port_options import S3Options
@@ -23,6 +22,7 @@ from ops.config.process_settings import (
     process_settings,
 )
 from ops.keeper.gc.history_compaction import HistoryCompaction
+from ops.keeper.job_status import DeparturesStatus
 from ops.keeper.jobs import Duties
 from ops.keeper.metadata_snapshots import FINISH_SECONDS
 from ops.keeper.repair.absent_drives import OfflineDrives
@@ -47,6 +47,12 @@ LED_WITH = {"moves": REPAIR, "census": REPAIR}
 """Maps each job without a leader of its own to the job whose leader runs it. Moves and the
 redundancy count both rely on the results of the same keeper's repair job.
 """
+PUBLISHED_WITH = (
+    LED_WITH
+    | {"last-seen": "sightings"}
+    | dict.fromkeys(("history", "progress", "drive watch"), REPAIR)
+)
+"""The lease that a keeper must hold to publish a job's status, if it is not the job's own."""
 log = logging.getLogger("ostraka.keeper")
 
 
@@ -115,6 +121,9 @@ class LedDuties:
             encryption=encryption,
             cpu_pressure=cpu_pressure,
         )
+        self.duties.departures_status = lambda: msgspec.convert(
+            self.departures.told(), DeparturesStatus
+        )
         self.history = HistoryCompaction(clients.metastore, clients.clock)
 
     def keeper(self) -> Keeper:
@@ -130,7 +139,11 @@ class LedDuties:
         # Every keeper records when drives were last seen, in case the leader fails together with
         # them.
         watching = Duty("drive watch", self.duties.sightings.poll, every_seconds=SIGHTING_SECONDS)
-        return Keeper([*led, history, departures, publishing, watching], self._clients.clock)
+        return Keeper(
+            [*led, history, departures, publishing, watching],
+            self._clients.clock,
+            self.duties.failures,
+        )
 
     def _led(self, duty: Duty) -> Duty:
         work, name = duty.work, LED_WITH.get(duty.name, duty.name)
@@ -207,36 +220,9 @@ class LedDuties:
         await self.departures.work(decides=leads)
 
     async def _publish(self) -> None:
-        for name, value in self.progress().items():
-            if LED_WITH.get(name, name) in self._leadership.held:
-                await self._leadership.publish(name, json.dumps(value).encode())
-
-    def progress(self) -> dict[str, dict[str, Any]]:
-        """Return the progress of each job, by job name."""
-        repair = self.duties.repair.progress
-        told = asdict(repair)
-        topology = self._clients.topology
-        del told["covered"]
-        told["unseen"] = len(repair.unseen)
-        told["away"] = len(topology.map.drives) - len(topology.writable)
-        duties: dict[str, dict[str, Any]] = {
-            "repair": told,
-            "garbage": {"pending": self.duties.garbage.pending},
-            "sweep": {
-                "orphans": self.duties.sweep.progress.orphans,
-                "removed": self.duties.sweep.progress.removed,
-                "passes": self.duties.sweep.progress.passes,
-            },
-            "scrub": self.duties.scrub.told(),
-            "snapshot": self.duties.snapshot_told(),
-            "accounting": asdict(self.duties.accounting.progress),
-            "lifecycle": asdict(self.duties.lifecycle.progress),
-            "re-encoding": asdict(self.duties.reencode.progress),
-            "departures": self.departures.told(),
-        }
-        for name, headway in self.duties.headway().items():
-            duties[name] = duties.get(name, {}) | headway
-        return duties
+        for name, status in self.duties.statuses().items():
+            if PUBLISHED_WITH.get(name, name) in self._leadership.held:
+                await self._leadership.publish(name, msgspec.json.encode(status))
 
 
 async def run_cluster_keeper(
@@ -245,10 +231,9 @@ async def run_cluster_keeper(
     """Run a cluster's keeper until `stop` is set. Raises Refused."""
     set_role("keeper", default_level=logging.INFO)
     watch = ProcessWatch("keeper").start()
-    waiting = WaitingBackend()
     settings = options.settings
     assert settings.cluster is not None
-    port = AdminApiPort(settings, options.listener, waiting)
+    port = AdminApiPort(settings, options.listener)
     await port.start()
     clients: Clients | None = None
     canary: Canary | None = None
@@ -257,7 +242,6 @@ async def run_cluster_keeper(
     duties: LedDuties | None = None
     try:
         clients = await connect_cluster(settings.cluster, "keeper", buffers=BUFFERS)
-        port.admit(clients)
         canary = Canary(clients, settings.encryption)
         canary.start()
         name = f"{socket.gethostname()}:{options.listener.getsockname()[1]}"
@@ -266,8 +250,9 @@ async def run_cluster_keeper(
         duties = LedDuties(
             clients, leadership, options.grace_seconds, settings.encryption, RunQueueDelay()
         )
-        waiting.backend = backend = ClusterBackend(settings, clients, watch)
-        backend.canary_result = canary.result
+        port.admit(
+            AdminBackend(settings, clients, ClusterDeployment(clients), watch, canary.result)
+        )
         working = asyncio.create_task(duties.keeper().run())
         ready()
         print_status(f"ready keeper {name}")

@@ -9,6 +9,17 @@ from prometheus_client.parser import text_string_to_metric_families
 from gateway.metrics import RequestCounts
 from ops.canary.result import CanaryResult, StepResult
 from ops.health.result import Health, Severity, State, Tolerance
+from ops.keeper.job_status import (
+    BlobAmount,
+    DeliveryCounts,
+    JobStatuses,
+    NotificationsStatus,
+    RedundancyCount,
+    RepairStatus,
+    ReplicationCounts,
+    ReplicationStatus,
+    SnapshotStatus,
+)
 from ops.monitoring.metrics import BucketHeld, CommitCounts, DriveCounts, StoreCounts, render
 from ops.runtime.process_metrics import MetadataStats, ProcessCounts
 from placement.ids import DriveId
@@ -133,37 +144,16 @@ def _sample_counts() -> StoreCounts:
             writes_work=True,
             tolerance=Tolerance(drives=2),
         ),
-        snapshot={"age_seconds": 1.0},
-        duties={
-            "repair": {
-                "unit": "objects",
-                "per_second": 1.0,
-                "left": 1,
-                "eta_seconds": 1.0,
-                "misplaced_shards": 0,
-                "stored": {
-                    "began_at_seconds": 1.0,
-                    "coarse": 0,
-                    "by_tolerance": {"lost": {"blobs": 0, "bytes": 0}},
-                },
-            },
-            "notifications": {
-                "destinations": {
-                    "hook": {"waiting": 0, "delivered": 1, "failed": 0, "dropped": 0},
-                },
-            },
-            "replication": {
-                "replicated": [
-                    {
-                        "bucket": "b",
-                        "destination": "s/b",
-                        "waiting": 0,
-                        "refused": 0,
-                        "sent": 1,
-                        "sent_bytes": 1,
-                        "failed": 0,
-                    },
-                ],
-            },
-        },
+        jobs=JobStatuses(
+            snapshot=SnapshotStatus(),
+            repair=RepairStatus(
+                unit="objects",
+                left=1,
+                eta_seconds=1.0,
+                misplaced_shards=0,
+                stored=RedundancyCount(by_tolerance={"lost": BlobAmount()}),
+            ),
+            notifications=NotificationsStatus(destinations={"hook": DeliveryCounts()}),
+            replication=ReplicationStatus(replicated=[ReplicationCounts("b", "s/b")]),
+        ),
     )

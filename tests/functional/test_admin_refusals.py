@@ -31,7 +31,7 @@ def test_whoever_is_no_admin_port_is_told_so(store: StoreProcess) -> None:
 
 @pytest.mark.parametrize("name", ["", "a%2Fb"])
 def test_what_cannot_be_a_name_is_not_deleted_in_words(store: StoreProcess, name: str) -> None:
-    with pytest.raises(Refusal, match="nothing there has that name"):
+    with pytest.raises(Refusal, match="nothing with that name exists"):
         call(store.admin_url, store.directory, "DELETE", f"/api/v1/accounts/{name}")
 
 

@@ -102,7 +102,7 @@ def test_exactly_what_cannot_be_read_is_listed_until_a_drive_comes_back(
     assert store.admin("object", "lost") == {
         "objects": [], "examined": every, "lost": 0, "silent": [],
     }  # fmt: skip
-    assert told(store).strip().endswith(f"{every} objects and versions looked at, 0 lost")
+    assert told(store).strip().endswith(f"{every} objects and versions checked, 0 lost")
     for number in GONE:
         (store.directory / f"drive{number}").rename(store.directory / f"away{number}")
     wait_up(store, 3)
@@ -134,8 +134,8 @@ def test_exactly_what_cannot_be_read_is_listed_until_a_drive_comes_back(
     assert {key for _, key, _ in names(ours)} == {f"large/{n}" for n in range(5)}
     assert "NoSuchBucket" in store.refused("object", "lost", "nowhere")
     for_people = told(store, "pots", "--prefix", "large/")
-    assert "pots/large/0, version null, 195.3 KiB, 3 of 4 shards needed are left" in for_people
-    assert "5 objects and versions looked at, 5 lost" in for_people
+    assert "pots/large/0, version null, 195 KiB, 3 of 4 required shards are left" in for_people
+    assert "5 objects and versions checked, 5 lost" in for_people
     assert "\x07" not in told(store, "sherds")
     assert store.admin("object", "lost", "sherds", "--prefix", "a/versioned ")["examined"] == 6
 
@@ -165,7 +165,7 @@ def test_what_is_lost_for_good_stays_listed_until_it_is_deleted(own_store: Store
     listed = store.admin("object", "lost")
     assert names(listed) == names(before)
     assert all(each["drives"] == [] for each in listed["objects"])
-    assert "no drive that is away would hold the others" in told(store)
+    assert "no offline drive holds the missing shards" in told(store)
     for bucket, key, version in names(listed):
         s3.delete_object(Bucket=bucket, Key=key, VersionId=version)
     assert store.admin("object", "lost")["objects"] == []

@@ -256,9 +256,9 @@ def test_buckets_are_shown_with_what_they_hold(
     assert listed[limited]["quota"] == {"max_bytes": 100 * KIB, "max_objects": 10}
     assert list(listed) == sorted(listed)
     words = told(store, "bucket", "list")
-    assert all(word in words for word in (unlimited, limited, "100.0 KiB, 10 objects", "7 B"))
+    assert all(word in words for word in (unlimited, limited, "100 KiB, 10 objects", "7 B"))
     words = told(store, "bucket", "show", limited)
-    assert "quota       100.0 KiB, 10 objects" in words
+    assert "quota       100 KiB, 10 objects" in words
     assert "objects     1, 7 B" in words
     assert "quota       none" in told(store, "bucket", "show", unlimited)
     assert "quota    none" in told(store, "account", "quota", "show", "root")

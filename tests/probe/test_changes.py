@@ -14,11 +14,12 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
-from ops.admin import cluster as cluster_admin
 from ops.admin.drives.views import cluster_reports
 from ops.admin.object_locate import ObjectShards
+from ops.keeper.job_status import RepairStatus, read_job_statuses
 from ops.store.clients import Clients as ClusterClients
 from tests.functional.test_cluster import (
     BUCKET,
@@ -103,7 +104,8 @@ def moved_bytes(cluster: LocalCluster) -> int:
     slow: what counts is what it tells when it has looked at all shards under the newest map."""
 
     async def work(clients: ClusterClients) -> dict[str, Any]:
-        return (await cluster_admin.progress_of(clients))["repair"]
+        repair = (await read_job_statuses(clients.metastore)).repair
+        return msgspec.structs.asdict(repair or RepairStatus())
 
     def is_whole() -> bool:
         told.update(asyncio.run(inside(cluster, work)))

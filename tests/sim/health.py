@@ -6,7 +6,6 @@ shards that are really on the drives.
 """
 
 import asyncio
-import json
 from typing import TYPE_CHECKING
 
 from gateway.metadata.records import BlobRef
@@ -16,11 +15,9 @@ from ops.health import assess
 from ops.health.inputs import Etcd, HealthInputs
 from ops.health.keeper_facts import keeper_facts_of
 from ops.health.result import Health, State
-from ops.keeper.repair.drive_last_seen import KEY as SIGHTINGS
+from ops.keeper.job_status import read_job_statuses
 from ops.store.clients import Clients
 from placement.errors import MetastoreUnavailable
-from placement.membership.records import PROGRESS
-from placement.metastore.interface import Range, prefix_end
 from storage_node.formats.segment_record import shard_key
 from storage_node.interface import LOST
 from tests.sim.client import Answer, Connection
@@ -123,24 +120,19 @@ class HealthWatch:
 
 
 async def _observe(clients: Clients, canary: Canary) -> HealthInputs:
-    """Collect what `ClusterBackend` collects, except for etcd's members, clocks and versions."""
+    """Collect what `ClusterDeployment` collects, except for etcd's members, clocks and versions."""
     assert clients.member is not None
     try:
-        published = await clients.metastore.range(Range(PROGRESS, prefix_end(PROGRESS)))
+        jobs = await read_job_statuses(clients.metastore)
     except MetastoreUnavailable:
         return HealthInputs(metadata=Etcd(responds=False), canary=canary.result())
-    duties = {
-        kv.key[len(PROGRESS) :].decode(): json.loads(kv.value)
-        for kv in published.kvs
-        if kv.key != SIGHTINGS
-    }
     reports = await cluster_reports(clients)
     return HealthInputs(
         metadata=Etcd(),
         map=clients.topology.map,
         earlier_maps=clients.topology.earlier_maps,
         reports=reports,
-        keeper=keeper_facts_of(duties),
+        keeper=keeper_facts_of(jobs),
         registered_nodes=frozenset(clients.member.view.nodes),
         canary=canary.result(),
     )

@@ -21,8 +21,8 @@ from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 from typer.testing import CliRunner
 
+from ops.admin.status import StatusResponse
 from ops.cli.admin.main import admin
-from ops.health.document import health_in
 from ops.health.result import Health, State
 from tests.support.aws_session import SESSION
 from tests.support.health_claims import Evidence, false_claims
@@ -252,3 +252,7 @@ def check_health(store: StoreProcess | LocalCluster) -> Health:
     if isinstance(store, LocalCluster):
         return HealthOracle.of_cluster(store).check()
     return HealthOracle.of_store(store).check()
+
+
+def health_in(document: dict[str, Any]) -> Health:
+    return StatusResponse.from_json(document).known_health()

@@ -2,10 +2,8 @@
 
 import asyncio
 import contextlib
-import hashlib
-import hmac
 import socket
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Generator, Sequence
 from typing import cast
 
 import uvicorn
@@ -16,17 +14,7 @@ from gateway.http.connection_acceptor import ConnectionAcceptor
 from gateway.http.proxy_protocol import NO_HEADER, ProxyHeader
 from gateway.http.server import StoppableServer, enable_certificate_reload
 from gateway.http.trusted_proxies import TrustedProxies
-from gateway.s3.addressing import parse_query
-from gateway.s3.authentication import parse_claim
-from gateway.s3.errors import S3Error
-from gateway.s3.message import S3Request
-from gateway.s3.payload import BytesBody
-from ops.admin.api.app import AdminApplication, Authorize
-from ops.admin.errors import AdminError
-from ops.store.clients import Clients
-
-REGION = "us-east-1"
-"""Region of the admin port's signatures, whatever the store's own is."""
+from ops.admin.api.app import AdminApplication
 
 
 class _Server(StoppableServer):
@@ -124,62 +112,3 @@ class AdminPort:
         """Answer what is open, then end."""
         self._server.stop()
         await self.serving
-
-
-def authorizer(clients_of: Callable[[], Clients | None]) -> Authorize:
-    """Root's signature, checked against the accounts; nobody is let in before there are clients."""
-
-    async def authorize(
-        method: str, raw_path: bytes, raw_query: bytes, headers: dict[str, str], body: bytes
-    ) -> None:
-        request = S3Request(
-            method=method,
-            bucket=None,
-            key=None,
-            query=_arguments(raw_query),
-            headers=headers,
-            raw_path=raw_path,
-            raw_query=raw_query,
-            body=BytesBody(body),  # type: ignore[arg-type]
-            request_id="",
-        )
-        clients = clients_of()
-        if clients is None:
-            raise AdminError(
-                503, "ServiceUnavailable", "The cluster cannot be reached yet.", "not_connected"
-            )
-        try:
-            claim = parse_claim(request, region=REGION)
-            if claim is None or "authorization" not in headers:  # URLs may leave the body unsigned
-                raise AdminError(403, "AccessDenied", "The request must be signed.", "unsigned")
-            identity = await clients.metadata.identity(claim.access_key)
-            if identity is None:
-                raise AdminError(
-                    403, "InvalidAccessKeyId", "The access key is not known.", "unknown_access_key"
-                )
-            verified = claim.verify(identity.secret, clients.clock.now_ns() / 1e9)
-        except S3Error as error:
-            raise AdminError(403, error.code.code, error.message, "invalid_signature") from error
-        if not identity.principal.is_root:
-            raise AdminError(403, "AccessDenied", "Only root may administer the store.", "not_root")
-        _check_body(verified.content_sha256, body)
-
-    return authorize
-
-
-def _arguments(raw_query: bytes) -> dict[str, str]:
-    try:
-        return parse_query(raw_query)
-    except S3Error as error:
-        raise AdminError(400, error.code.code, error.message, "invalid_query") from error
-
-
-def _check_body(announced: str, body: bytes) -> None:
-    computed = hashlib.sha256(body).hexdigest()
-    if not hmac.compare_digest(announced.lower().encode(), computed.encode()):
-        raise AdminError(
-            403,
-            "XAmzContentSHA256Mismatch",
-            "The body is not the one signed.",
-            "body_hash_mismatch",
-        )

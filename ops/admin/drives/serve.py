@@ -6,9 +6,9 @@ and the storage process then updates the cluster map to match.
 
 import asyncio
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
@@ -22,6 +22,7 @@ from ops.admin.drives.service import DriveService
 from ops.admin.drives.shares import with_another_drive
 from ops.admin.drives.views import DriveView, find_drives
 from ops.errors import OperationFailed
+from ops.keeper.job_status import JobStatuses
 from ops.store.clients import Clients
 from ops.store.directory import StoreDirectory, load_directory, write_marker
 from ops.store.drive_list import with_drive, without_drives
@@ -39,9 +40,7 @@ FOLLOW_SECONDS: Final = 60.0
 class ServeDriveService(DriveService):
     """Lists and changes the drives of a single-machine store."""
 
-    def __init__(
-        self, clients: Clients, directory: str, jobs: Callable[[], dict[str, dict[str, Any]]]
-    ) -> None:
+    def __init__(self, clients: Clients, directory: str, jobs: Callable[[], JobStatuses]) -> None:
         super().__init__(clients)
         self._directory = Path(directory)
         self._job_statuses = jobs
@@ -73,7 +72,7 @@ class ServeDriveService(DriveService):
             for report in reports
         ]
 
-    async def _jobs(self) -> Mapping[str, Mapping[str, Any]]:
+    async def _jobs(self) -> JobStatuses:
         return self._job_statuses()
 
     async def _change(

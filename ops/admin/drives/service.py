@@ -5,12 +5,11 @@ The admin API calls this service, and so does a command that connects to a clust
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from ops.admin.cluster import progress_of
 from ops.admin.drives import edits
 from ops.admin.drives.adoption import AdoptionRefused
 from ops.admin.drives.models import ChangeResult, DriveChange, DriveList, SchemeWidths
@@ -29,6 +28,7 @@ from ops.admin.errors import AdminError, Notice, notice
 from ops.health.assess import assess
 from ops.health.inputs import Etcd, HealthInputs, LocalMetadata
 from ops.health.keeper_facts import keeper_facts_of
+from ops.keeper.job_status import JobStatuses, read_job_statuses
 from ops.store.clients import Clients
 from ops.store.drive_reports import USABLE_CONDITIONS
 from ops.store.map_store import MapStore
@@ -150,9 +150,9 @@ class DriveService:
                     lambda newest: edit(newest, drives, records)
                 )
         except MapChangeError as error:
-            waits_for = (await self._jobs()).get("moves", {}).get("waits_for")
-            if current.open_epochs and waits_for:
-                raise edits.with_blocking_drives(error, drives, waits_for) from None
+            moves = (await self._jobs()).moves
+            if current.open_epochs and moves and moves.waits_for:
+                raise edits.with_blocking_drives(error, drives, moves.waits_for) from None
             raise
         return plan
 
@@ -223,7 +223,7 @@ class DriveService:
         return replace(result, result=movement_notice(result))
 
     async def _tolerance(self, drives: Sequence[DriveView]) -> int:
-        jobs: Mapping[str, Mapping[str, Any]] = {}
+        jobs = JobStatuses()
         with contextlib.suppress(MetastoreUnavailable):  # the change may have been made already
             jobs = await self._jobs()
         inputs = HealthInputs(
@@ -250,8 +250,8 @@ class DriveService:
     async def _drives(self) -> list[DriveView]:
         return await cluster_drives(self._clients)
 
-    async def _jobs(self) -> Mapping[str, Mapping[str, Any]]:
-        return await progress_of(self._clients)
+    async def _jobs(self) -> JobStatuses:
+        return await read_job_statuses(self._clients.metastore)
 
     async def _adopt(self, dead: DriveView, *, no_mount: bool) -> None:
         """Have the dead drive's node check the empty drive at the same path, and use it."""

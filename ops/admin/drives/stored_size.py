@@ -7,11 +7,11 @@ drive's index a random sample.
 
 import asyncio
 import logging
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Sequence
 
 from ops.admin.drives.views import DriveView
 from ops.config.process_settings import NODE
+from ops.keeper.job_status import JobStatuses
 from ops.store.clients import Clients
 from ops.store.drive_reports import USABLE_CONDITIONS
 from placement.cluster_map import DriveState
@@ -29,7 +29,7 @@ log = logging.getLogger("ostraka.admin")
 
 
 async def estimate_stored_bytes(
-    clients: Clients, drives: Sequence[DriveView], progress: Mapping[str, Mapping[str, Any]]
+    clients: Clients, drives: Sequence[DriveView], progress: JobStatuses
 ) -> int | None:
     """Return the bytes that all shards take, or None if no drive could be sampled."""
     served = [
@@ -77,10 +77,10 @@ async def _sample(clients: Clients, drive: DriveView, position: float) -> Sequen
         return ()
 
 
-def stored_bytes_of(scheme: Scheme, progress: Mapping[str, Mapping[str, Any]]) -> int | None:
+def stored_bytes_of(scheme: Scheme, progress: JobStatuses) -> int | None:
     """What the shards of all objects take, by the keeper's newest count; None before the first."""
-    stored = progress.get("repair", {}).get("stored")
+    stored = progress.repair and progress.repair.stored
     if not stored:
         return None
-    plain = sum(int(amount["bytes"]) for amount in stored["by_tolerance"].values())
+    plain = sum(amount.bytes for amount in stored.by_tolerance.values())
     return plain * scheme.width // scheme.k

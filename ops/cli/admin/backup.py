@@ -1,21 +1,20 @@
 """`ostraka admin backup`: metadata and keys of a store in one file, and back."""
 
-import base64
 import json
 import tempfile
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing
-from datetime import UTC, datetime
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated
 
-import msgspec
 import typer
 
-from ops.cli.admin.client import URL_DEFAULT, find_admin_port
+from ops.admin.metadata_copy import SnapshotPartData
+from ops.cli.admin.client import find_admin_port
 from ops.cli.admin.cluster_gateway import find_gateway
 from ops.cli.admin.direct import run, settings_of
-from ops.cli.admin.options import Ask, Dir, Json, Url, with_query
+from ops.cli.admin.options import AdminOptions, Json, command, with_query
+from ops.cli.admin.output import time_text
 from ops.cli.cluster import exit_with_error
 from ops.cli.cluster_options import ClusterOptions
 from ops.cli.option_groups import with_option_groups
@@ -47,58 +46,53 @@ KeyFile = Annotated[
 ]
 
 
-def register(admin: typer.Typer, ask: Ask) -> None:
-    """Add the commands."""
-    admin.add_typer(backup_app, name="backup")
+@command(backup_app, "create")
+def create(
+    options: AdminOptions,
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="A new file.")],
+    cluster_key_file: KeyFile = None,
+) -> None:
+    """Copy metadata and keys of a running store, and try to restore them. The metadata is at most half a
+    minute old. Keep the file as safe as the keys: it opens everything."""
+    if file.exists():
+        raise exit_with_error(f"{file} exists already: name a new file", status=1)
+    if not file.absolute().parent.is_dir():
+        raise exit_with_error(
+            f"there is no folder {file.absolute().parent}: create it first", status=1
+        )
+    try:
+        store = find_admin_port(options.url, options.directory).store
+        secrets = _secrets_of(store, cluster_key_file, options.directory)
+    except (ConfigError, OSError) as error:
+        raise exit_with_error(error) from None
+    about = options.request(BackupManifest, "GET", "/api/v1/metadata-copy")
 
-    @backup_app.command()
-    def create(
-        file: Annotated[Path, typer.Argument(metavar="FILE", help="A new file.")],
-        cluster_key_file: KeyFile = None,
-        url: Url = URL_DEFAULT,
-        directory: Dir = None,
-        as_json: Json = False,
-    ) -> None:
-        """Copy metadata and keys of a running store, and try to restore them. The metadata is at most half a
-        minute old. Keep the file as safe as the keys: it opens everything."""
-        if file.exists():
-            raise exit_with_error(f"{file} exists already: name a new file", status=1)
-        if not file.absolute().parent.is_dir():
-            raise exit_with_error(
-                f"there is no folder {file.absolute().parent}: create it first", status=1
-            )
-        try:
-            store = find_admin_port(url, directory).store
-            secrets = _secrets_of(store, cluster_key_file, directory)
-        except (ConfigError, OSError) as error:
-            raise exit_with_error(error) from None
-        about = msgspec.convert(ask(url, directory, "GET", "/api/v1/metadata-copy"), BackupManifest)
+    def parts() -> Iterator[bytes]:
+        for part in about.parts:
+            named = {"number": str(part.number), "part": str(part.part)}
+            path = with_query("/api/v1/metadata-copy-part", named)
+            yield options.request(SnapshotPartData, "GET", path).data
 
-        def parts() -> Iterator[bytes]:
-            for part in about.parts:
-                named = {"number": str(part.number), "part": str(part.part)}
-                path = with_query("/api/v1/metadata-copy-part", named)
-                yield base64.b64decode(ask(url, directory, "GET", path)["data"])
+    try:
+        written = write_tried(file, about, parts(), secrets)
+    except (OperationFailed, MetastoreUnavailable, OSError) as error:
+        raise exit_with_error(error, status=1) from None
+    _show(file, about, written, as_json=options.as_json)
 
-        try:
-            written = write_tried(file, about, parts(), secrets)
-        except (OperationFailed, MetastoreUnavailable, OSError) as error:
-            raise exit_with_error(error, status=1) from None
-        _show(file, about, written, as_json=as_json)
 
-    @backup_app.command()
-    def check(
-        file: Annotated[Path, typer.Argument(metavar="FILE")],
-        as_json: Json = False,
-    ) -> None:
-        """Try to restore a backup, beside it, and remove what that gave."""
-        try:
-            written = _try(file)
-            backup = BackupFile(file)
-            backup.close()
-        except (OperationFailed, MetastoreUnavailable, OSError) as error:
-            raise exit_with_error(error, status=1) from None
-        _show(file, backup.manifest, written, as_json=as_json)
+@backup_app.command()
+def check(
+    file: Annotated[Path, typer.Argument(metavar="FILE")],
+    as_json: Json = False,
+) -> None:
+    """Try to restore a backup, beside it, and remove what that gave."""
+    try:
+        written = _try(file)
+        backup = BackupFile(file)
+        backup.close()
+    except (OperationFailed, MetastoreUnavailable, OSError) as error:
+        raise exit_with_error(error, status=1) from None
+    _show(file, backup.manifest, written, as_json=as_json)
 
 
 @backup_app.command()
@@ -119,7 +113,7 @@ def restore(
     try:
         if directory is None:
             written = _restore_cluster(file, cluster)
-            document: dict[str, Any] = {"keys": written}
+            document: dict[str, object] = {"keys": written}
             lines = [f"{written} keys are back: start the nodes, then gateways and keepers"]
         else:
             document, lines = _restore_directory(file, directory.absolute())
@@ -134,7 +128,7 @@ def restore(
     typer.echo(json.dumps(document) if as_json else "\n".join(lines))
 
 
-def _restore_directory(file: Path, directory: Path) -> tuple[dict[str, Any], list[str]]:
+def _restore_directory(file: Path, directory: Path) -> tuple[dict[str, object], list[str]]:
     """Restore, and describe the result as JSON and as lines of text."""
     from ops.cli.admin.backup_restore import restore_directory
 
@@ -155,7 +149,7 @@ def _restore_directory(file: Path, directory: Path) -> tuple[dict[str, Any], lis
         )
     else:
         lines.append(f"{result.metadata_keys} keys are back in {directory}: start {start}")
-    document = {
+    document: dict[str, object] = {
         "keys": result.metadata_keys or 0,
         "cluster_key_restored": result.is_key_restored,
         "former_cluster_key": result.former_key and str(result.former_key),
@@ -215,17 +209,18 @@ def _try(file: Path) -> int:
 
 
 def _show(file: Path, about: BackupManifest, written: int, *, as_json: bool) -> None:
-    shown: dict[str, Any] = {
+    size = file.stat().st_size
+    shown = {
         "file": str(file),
         "as_of_ms": about.as_of_ms,
         "keys": written,
-        "size_bytes": file.stat().st_size,
+        "size_bytes": size,
     }
     if as_json:
         typer.echo(json.dumps(shown))
         return
-    when = datetime.fromtimestamp(about.as_of_ms / 1000, UTC).isoformat(timespec="seconds")
+    when = time_text(about.as_of_ms)
     typer.echo(
-        f"{file}: metadata as of {when} and its keys, {size_text(shown['size_bytes'])}; a trial restored"
+        f"{file}: metadata as of {when} and its keys, {size_text(size)}; a trial restored"
         f" {written:,} keys"
     )

@@ -129,11 +129,11 @@ def call(
     if status == 404 and path == _BACKUP_PATH and b'"detail"' in content:
         raise Refusal(f"{url} {_NO_BACKUPS}")
     if status >= 300:
-        raise Refusal(_words_of(status, content))
+        raise Refusal(_error_text(status, content))
     try:
         return json.loads(content) if content else None
     except ValueError:  # a proxy's page, or another program's
-        raise Refusal(_words_of(status, content)) from None
+        raise Refusal(_error_text(status, content)) from None
 
 
 def _answer(admin: AdminAddress, timeout_seconds: float, *request: Any) -> tuple[int, bytes]:
@@ -189,21 +189,22 @@ def _why_refused(admin: AdminAddress) -> str:
     return f"{admin.url} cannot be reached: nothing listens there, --url names the admin port"
 
 
-def _words_of(status: int, content: bytes) -> str:
+def _error_text(status: int, content: bytes) -> str:
+    """Return the message for a response that is an error, or is not from an admin port."""
     if content.startswith(b"<"):
         return f"no admin port answers there: --url names another port ({status})"
     try:
-        answer = json.loads(content)
+        response = json.loads(content)
     except ValueError:
-        answer = {}
-    match answer:
-        case {"code": code, "message": message}:
-            return f"{code}: {message}"
-        case {"detail": [*faults]}:  # of FastAPI, which tells the values too: they may be secrets
+        response = {}
+    match response:
+        case {"detail": [*faults]}:  # omit the rejected values, which may be secrets
             return "; ".join(f"{fault['loc'][-1]}: {fault['msg']}" for fault in faults)
+        case {"code": code, "message": message} if "detail" not in response:
+            return f"{code}: {message}"
     if status in (307, 404):
-        return "nothing there has that name"
-    return f"the admin port answered {status}"
+        return "nothing with that name exists"
+    return f"the admin port responded with status {status}"
 
 
 def signature_timestamp() -> str:

@@ -3,7 +3,7 @@
 import json
 import os
 from pathlib import Path
-from typing import Annotated, Any, cast
+from typing import Annotated, NamedTuple, cast
 
 import msgspec
 import typer
@@ -14,9 +14,8 @@ from ops.admin.drives.plans import map_warnings
 from ops.admin.drives.views import DriveView, cluster_drives
 from ops.cli.admin.direct import run, settings_of
 from ops.cli.admin.drives import Drives, DryRun, change_drives, print_result, run_service
-from ops.cli.admin.drives import app as drive_app
 from ops.cli.admin.options import AdminOptions, Json, command
-from ops.cli.admin.output import print_table
+from ops.cli.admin.output import print_json, print_table
 from ops.cli.cluster import exit_with_error
 from ops.cli.cluster_options import ClusterOptions
 from ops.cli.option_groups import with_option_groups
@@ -31,24 +30,13 @@ from placement.map_changes import (
     balance,
     with_scheme,
 )
+from placement.membership.records import NodeRecord
 from placement.runtime.clock import SystemRandomness
 from placement.schemes import Scheme
 
 node_app = typer.Typer(help="The nodes of a cluster.", no_args_is_help=True)
 map_app = typer.Typer(help="The cluster map.", no_args_is_help=True)
 scheme_app = typer.Typer(help="The scheme of new objects.", no_args_is_help=True)
-object_app = typer.Typer(help="Where objects are.", no_args_is_help=True)
-
-
-def register(admin: typer.Typer) -> None:
-    """Add these commands to `ostraka admin`."""
-    admin.command("init")(init)
-    admin.command("key")(key)
-    admin.add_typer(drive_app, name="drive")
-    admin.add_typer(node_app, name="node")
-    admin.add_typer(map_app, name="map")
-    admin.add_typer(scheme_app, name="scheme")
-    admin.add_typer(object_app, name="object")
 
 
 def key(file: Path) -> None:
@@ -62,7 +50,6 @@ def key(file: Path) -> None:
     typer.echo(f"wrote {file}: copy it to every host of the cluster, and keep it safe")
 
 
-@with_option_groups
 def init(
     cluster: ClusterOptions,
     scheme: Annotated[
@@ -152,35 +139,39 @@ def list_nodes(
     """List nodes: registered ones, and those that the map still expects."""
     settings = settings_of(cluster)
 
-    async def work() -> list[dict[str, Any]]:
+    async def work() -> list[NodeRow]:
         async with cluster_session(settings) as clients:
             drives = await cluster_drives(clients)
             assert clients.member is not None
             nodes = clients.member.view.nodes
             names = sorted({*nodes, *(drive.node for drive in drives)})
-            return [_node_shown(name, nodes.get(name), drives) for name in names]
+            return [_node_row(name, nodes.get(name), drives) for name in names]
 
-    shown = run(work)
+    rows = run(work)
     if as_json:
-        typer.echo(json.dumps(shown))
-        return
-    print_table(
-        ("node", "address", "host", "zone", "state", "drives"), (node.values() for node in shown)
-    )
+        print_json([row._asdict() for row in rows])
+    else:
+        print_table(NodeRow._fields, rows)
 
 
-def _node_shown(name: str, record: Any, drives: list[DriveView]) -> dict[str, Any]:
+class NodeRow(NamedTuple):
+    """One line of `node list`. `state` is live, silent (no response) or away (not registered)."""
+
+    node: str
+    address: str
+    host: str
+    zone: str
+    state: str
+    drives: int
+
+
+def _node_row(name: str, record: NodeRecord | None, drives: list[DriveView]) -> NodeRow:
     own = [drive for drive in drives if drive.node == name]
-    silent = own and all(drive.condition in ("away", "silent") for drive in own)
-    state = "away" if record is None else "silent" if silent else "live"
-    return {
-        "node": name,
-        "address": record.address if record else "",
-        "host": record.host if record else own[0].host,
-        "zone": record.zone if record else own[0].zone,
-        "state": state,
-        "drives": len(own),
-    }
+    if record is None:
+        return NodeRow(name, "", own[0].host, own[0].zone, "away", len(own))
+    is_silent = own and all(drive.condition in ("away", "silent") for drive in own)
+    state = "silent" if is_silent else "live"
+    return NodeRow(name, record.address, record.host, record.zone, state, len(own))
 
 
 @map_app.command("show")
@@ -290,7 +281,7 @@ def set_scheme(
     except ValueError as error:
         raise exit_with_error(error) from None
 
-    def edit(now: ClusterMap, *_: Any) -> ClusterMap:
+    def edit(now: ClusterMap, *_: object) -> ClusterMap:
         if wanted.m < now.scheme.m:
             typer.echo(
                 f"warning: new objects survive the loss of {wanted.m} drives, not of {now.scheme.m}"
@@ -301,4 +292,29 @@ def set_scheme(
 
     print_result(
         run_service(cluster, lambda service: service.edit_map(edit, dry_run=False)), as_json=as_json
+    )
+
+
+metadata_app = typer.Typer(help="The records of a cluster in etcd.", no_args_is_help=True)
+
+
+@metadata_app.command("add-checksums")
+@with_option_groups
+def add_checksums(cluster: ClusterOptions, as_json: Json = False) -> None:
+    """Add checksums to the records of an upgraded cluster.
+
+    Upgrade every gateway, node and keeper first: earlier releases cannot read these records.
+    """
+    from ops.admin import record_checksums
+
+    settings = settings_of(cluster)
+
+    def report(rewritten: int) -> None:
+        typer.echo(f"{rewritten} records so far", err=True)
+
+    rewritten = run(lambda: record_checksums.upgrade_cluster(settings, report))
+    typer.echo(
+        json.dumps({"rewritten": rewritten})
+        if as_json
+        else f"checksums are on; added them to {rewritten} existing records"
     )

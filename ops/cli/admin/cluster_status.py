@@ -3,11 +3,12 @@
 import asyncio
 import os
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
-from ops.admin.api.cluster_backend import ClusterBackend
+from ops.admin.backend.backend import AdminBackend
+from ops.admin.backend.cluster import ClusterDeployment
 from ops.admin.observations import etcd_of
-from ops.admin.status import Status, status_document
+from ops.admin.status import Status, StatusResponse, status_response
 from ops.canary.canary import Canary
 from ops.cli.admin.client import URL_DEFAULT
 from ops.cli.admin.cluster_gateway import cluster_meant
@@ -42,22 +43,22 @@ def local_cluster(url: str, directory: Path | None) -> ClusterSettings | None:
     return gateway.settings if gateway else None
 
 
-def read_status(settings: ClusterSettings) -> dict[str, Any]:
+def read_status(settings: ClusterSettings) -> StatusResponse:
     """Return the same document as `/api/v1/status`. Exits if etcd rejects the credentials or has no cluster."""
 
-    async def work() -> dict[str, Any]:
+    async def work() -> StatusResponse:
         if outage := await _outage(settings):
-            return status_document(outage)
+            return status_response(outage)
         async with cluster_session(settings) as clients:
             own = ProcessSettings(role="admin", cluster_key=settings.cluster_key, cluster=settings)
-            backend = ClusterBackend(own, clients, ProcessWatch("admin"))
             canary = Canary(clients)
-            backend.canary_result = canary.result
+            deployment = ClusterDeployment(clients)
+            backend = AdminBackend(own, clients, deployment, ProcessWatch("admin"), canary.result)
             try:
                 await canary.run_once()
             finally:
                 await canary.close()
-            return status_document(await backend.status())
+            return status_response(await backend.status())
 
     return run(work)
 

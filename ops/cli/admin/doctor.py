@@ -1,51 +1,44 @@
 """`ostraka admin doctor`: looks at everything that is known to cost people a night."""
 
-import json
 from collections.abc import Sequence
 
-import msgspec
 import typer
 
-from ops.admin.doctor import CHECKS, book_path, health_findings
-from ops.cli.admin.client import URL_DEFAULT
+from ops.admin.doctor import CHECKS, DoctorReport, Finding, book_path, health_findings
 from ops.cli.admin.cluster_status import local_cluster, read_outage
-from ops.cli.admin.options import Ask, Dir, Json, Url
-from ops.cli.admin.output import plain
+from ops.cli.admin.options import AdminOptions
+from ops.cli.admin.output import plain, print_json
 from placement.runtime.clock import SystemClock
 
 CLOCK_SECONDS_MAX = 2.0
 
 
-def register(admin: typer.Typer, ask: Ask) -> None:
-    """Add the command."""
-
-    @admin.command()
-    def doctor(url: Url = URL_DEFAULT, directory: Dir = None, as_json: Json = False) -> None:
-        """Check drives, clocks, etcd, space, flush times, network, certificates, versions and settings, and
-        name the page that says what to do. Exits with 1 when something was found."""
-        settings = local_cluster(url, directory)
-        if settings is not None and (outage := read_outage(settings)):
-            # No other check can run: root's credentials are in etcd.
-            _print(msgspec.to_builtins(health_findings(outage.health)), ["etcd"], as_json=as_json)
-            raise typer.Exit(1)
-        answer = ask(url, directory, "GET", "/api/v1/doctor")
-        findings = answer["findings"]
-        ahead = answer["now_seconds"] - SystemClock().now_ns() / 1e9
-        if abs(ahead) > CLOCK_SECONDS_MAX:
-            sentence = f"this machine's clock and the store's are {abs(ahead):.0f} s apart"
-            findings.append({"check": "clocks", "sentence": sentence, "runbook": "sizing.md"})
-        _print(findings, CHECKS, as_json=as_json)
-        if findings:
-            raise typer.Exit(1)
+def doctor(options: AdminOptions) -> None:
+    """Check drives, clocks, etcd, space, flush times, network, certificates, versions and settings, and
+    name the page that says what to do. Exits with 1 when something was found."""
+    settings = local_cluster(options.url, options.directory)
+    if settings is not None and (outage := read_outage(settings)):
+        # No other check can run: root's credentials are in etcd.
+        _print(health_findings(outage.health), ["etcd"], as_json=options.as_json)
+        raise typer.Exit(1)
+    report = options.request(DoctorReport, "GET", "/api/v1/doctor")
+    findings = report.findings
+    ahead = report.now_seconds - SystemClock().now_ns() / 1e9
+    if abs(ahead) > CLOCK_SECONDS_MAX:
+        sentence = f"this machine's clock and the store's are {abs(ahead):.0f} s apart"
+        findings.append(Finding("clocks", sentence, "sizing.md"))
+    _print(findings, CHECKS, as_json=options.as_json)
+    if findings:
+        raise typer.Exit(1)
 
 
-def _print(findings: list[dict[str, str]], checks: Sequence[str], *, as_json: bool) -> None:
+def _print(findings: list[Finding], checks: Sequence[str], *, as_json: bool) -> None:
     if as_json:
-        typer.echo(json.dumps(findings))
+        print_json(findings)
         return
-    for check in dict.fromkeys((*checks, *(finding["check"] for finding in findings))):
-        found = [finding for finding in findings if finding["check"] == check]
+    for check in dict.fromkeys((*checks, *(finding.check for finding in findings))):
+        found = [finding for finding in findings if finding.check == check]
         typer.echo(f"{check}: {'look at this' if found else 'fine'}")
         for finding in found:
-            typer.echo(plain(f"  {finding['sentence']}"))
-            typer.echo(f"    see {book_path(finding['runbook'])}")
+            typer.echo(plain(f"  {finding.sentence}"))
+            typer.echo(f"    see {book_path(finding.runbook)}")

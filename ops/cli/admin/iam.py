@@ -1,380 +1,286 @@
-"""`ostraka admin user|access-key|group|role|policy`: IAM for operators, in any account.
+"""`ostraka admin user`, `access-key`, `group`, `role` and `policy`: IAM in any account.
 
-Whoever has an account's own key uses `aws iam`; these are for who has the store's root key.
+These commands need the store's root key. With an account's own key, use `aws iam` instead.
 """
 
 import json
-from collections.abc import Callable
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Any, Final
 from urllib.parse import unquote
 
 import typer
 
-from ops.cli.admin.client import URL_DEFAULT
-from ops.cli.admin.options import Ask, Dir, Json, Url, text_of
-from ops.cli.admin.output import plain, print_items
+from ops.cli.admin.options import AdminOptions, command, text_of
+from ops.cli.admin.output import plain, print_items, print_json
 from ops.cli.cluster import exit_with_error
 
-Account = Annotated[str, typer.Option(help="Name or id of the account.")]
-User = Annotated[str, typer.Option(help="Name of a user.")]
-Until = Annotated[str, typer.Option(help="When it ends, like 2027-01-31T18:00:00Z.")]
-ROOT: Final = "root"
-_PAGE: Final = "1000"
-
-
-class Iam:
-    """Speaks IAM to the admin port."""
-
-    def __init__(self, ask: Ask) -> None:
-        self._ask = ask
-
-    def call(
-        self, url: str, directory: Path | None, account: str, action: str, **parameters: str
-    ) -> dict[str, Any]:
-        """One action; the members of its result."""
-        given = {name: value for name, value in parameters.items() if value}
-        document = {"account": account, "action": action, "parameters": given}
-        answer: dict[str, Any] = self._ask(url, directory, "POST", "/api/v1/iam", document)
-        return answer
-
-    def all(
-        self, url: str, directory: Path | None, account: str, action: str, member: str, **given: str
-    ) -> list[dict[str, Any]]:
-        """All pages of a list."""
-        found: list[dict[str, Any]] = []
-        marker = ""
-        while True:
-            page = self.call(
-                url, directory, account, action, MaxItems=_PAGE, Marker=marker, **given
-            )
-            found += page[member]
-            if not page["IsTruncated"]:
-                return found
-            marker = page["Marker"]
-
-
-def register(admin: typer.Typer, ask: Ask) -> None:
-    """Add these commands to `ostraka admin`."""
-    iam = Iam(ask)
-    for name, about, commands in (
-        ("user", "Users of an account.", _users),
-        ("access-key", "Access keys of users.", _access_keys),
-        ("group", "Groups of users.", _groups),
-        ("role", "Roles that others may play for a time.", _roles),
-        ("policy", "Managed policies, and to whom they are attached.", _policies),
-    ):
-        app = typer.Typer(help=about, no_args_is_help=True)
-        commands(app, iam)
-        admin.add_typer(app, name=name)
-
-
-def _show(items: list[dict[str, Any]], fields: tuple[str, ...], as_json: bool) -> None:
-    print_items(items, {field: field for field in fields}, as_json=as_json)
-
-
-def _done(what: str, as_json: bool) -> None:
-    typer.echo(json.dumps({"done": what}) if as_json else what)
-
-
+IamDocument = dict[str, Any]
+"""A result of IAM's query API, or an entity in it, with AWS's member names."""
+User = Annotated[str, typer.Option(help="Name of the user.")]
+_PAGE_ITEMS: Final = "1000"
 _USER: Final = ("UserName", "Path", "UserId", "Arn")
 _GROUP: Final = ("GroupName", "Path", "GroupId", "Arn")
 _ROLE: Final = ("RoleName", "Path", "RoleId", "Arn")
 _POLICY: Final = ("PolicyName", "Arn", "AttachmentCount")
 _KEY: Final = ("UserName", "AccessKeyId", "Status")
-_KEY_IF_ANY: Final = ("SecretAccessKey", "ExpirationDate")
+_KEY_OPTIONAL: Final = ("SecretAccessKey", "ExpirationDate")
+
+user_app = typer.Typer(help="Manage an account's users.", no_args_is_help=True)
+access_key_app = typer.Typer(help="Manage users' access keys.", no_args_is_help=True)
+group_app = typer.Typer(help="Manage groups of users.", no_args_is_help=True)
+role_app = typer.Typer(
+    help="Manage roles, which grant temporary credentials.", no_args_is_help=True
+)
+policy_app = typer.Typer(help="Create, attach and detach managed policies.", no_args_is_help=True)
 
 
-def _show_keys(keys: list[dict[str, Any]], as_json: bool) -> None:
-    more = (field for field in _KEY_IF_ANY if any(field in key for key in keys))
-    _show(keys, (*_KEY, *more), as_json)
+@dataclass(frozen=True, slots=True, kw_only=True)
+class IamOptions(AdminOptions):
+    """The options of an IAM command, and the requests and output that depend on them."""
+
+    account: Annotated[str, typer.Option(help="Name or id of the account.")] = "root"
+
+    def call(self, action: str, **parameters: str) -> IamDocument:
+        """Run an IAM action, leaving out empty parameters, and return its result."""
+        values = {name: value for name, value in parameters.items() if value}
+        body = {"account": self.account, "action": action, "parameters": values}
+        return self.request(IamDocument, "POST", "/api/v1/iam", body)
+
+    def list_all(self, action: str, member: str, **parameters: str) -> list[IamDocument]:
+        """Run a paginated IAM action, and return the list `member` of all pages."""
+        items: list[IamDocument] = []
+        marker = ""
+        while True:
+            page = self.call(action, MaxItems=_PAGE_ITEMS, Marker=marker, **parameters)
+            items += page[member]
+            if not page["IsTruncated"]:
+                return items
+            marker = page["Marker"]
+
+    def policies_of(self, kind: str, name: str) -> IamDocument:
+        """Return the ARNs of a user's, group's or role's managed policies, and its inline ones' names."""
+        entity = {f"{kind}Name": name}
+        attached = self.list_all(f"ListAttached{kind}Policies", "AttachedPolicies", **entity)
+        inline = self.list_all(f"List{kind}Policies", "PolicyNames", **entity)
+        return {"AttachedPolicies": [each["PolicyArn"] for each in attached], "OwnPolicies": inline}
+
+    def print_list(self, items: list[IamDocument], fields: tuple[str, ...]) -> None:
+        print_items(items, {field: field for field in fields}, as_json=self.as_json)
+
+    def print_keys(self, keys: list[IamDocument]) -> None:
+        optional = (field for field in _KEY_OPTIONAL if any(field in key for key in keys))
+        self.print_list(keys, (*_KEY, *optional))
+
+    def print_entity(self, entity: IamDocument) -> None:
+        if self.as_json:
+            print_json(entity)
+            return
+        for name, value in entity.items():
+            text = json.dumps(value) if isinstance(value, dict | list) else str(value)
+            typer.echo(f"{name:<24}  {plain(text)}")
+
+    def print_done(self, message: str) -> None:
+        typer.echo(json.dumps({"done": message}) if self.as_json else message)
 
 
-def _users(app: typer.Typer, iam: Iam) -> None:
-    @app.command("create")
-    def create(
-        name: str, path: str = "/", account: Account = ROOT, url: Url = URL_DEFAULT,
-        directory: Dir = None, as_json: Json = False,
-    ) -> None:  # fmt: skip
-        """Create a user, who may do nothing until a policy allows it."""
-        made = iam.call(url, directory, account, "CreateUser", UserName=name, Path=path)
-        _show([made["User"]], _USER, as_json)
-
-    @app.command("list")
-    def show(
-        account: Account = ROOT, url: Url = URL_DEFAULT, directory: Dir = None,
-        as_json: Json = False,
-    ) -> None:  # fmt: skip
-        """List an account's users."""
-        _show(iam.all(url, directory, account, "ListUsers", "Users"), _USER, as_json)
-
-    @app.command("delete")
-    def delete(
-        name: str, account: Account = ROOT, url: Url = URL_DEFAULT, directory: Dir = None,
-        as_json: Json = False,
-    ) -> None:  # fmt: skip
-        """Delete a user that has no keys, policies and groups."""
-        iam.call(url, directory, account, "DeleteUser", UserName=name)
-        _done(f"deleted {name}", as_json)
-
-    @app.command("show")
-    def show_one(
-        name: str, account: Account = ROOT, url: Url = URL_DEFAULT, directory: Dir = None,
-        as_json: Json = False,
-    ) -> None:  # fmt: skip
-        """Show a user with its keys, groups and policies."""
-        found = iam.call(url, directory, account, "GetUser", UserName=name)["User"]
-        of = {"UserName": name}
-        keys = iam.all(url, directory, account, "ListAccessKeys", "AccessKeyMetadata", **of)
-        groups = iam.all(url, directory, account, "ListGroupsForUser", "Groups", **of)
-        found["AccessKeys"] = {key["AccessKeyId"]: key["Status"] for key in keys}
-        if expiring := [key for key in keys if "ExpirationDate" in key]:
-            found["ExpirationDates"] = {k["AccessKeyId"]: k["ExpirationDate"] for k in expiring}
-        found["Groups"] = [group["GroupName"] for group in groups]
-        _tell(found | _policies_of(iam, url, directory, account, "User", name), as_json)
+@command(user_app, "create")
+def create_user(iam: IamOptions, name: str, path: str = "/") -> None:
+    """Create a user. A new user has no permissions until a policy grants some."""
+    iam.print_list([iam.call("CreateUser", UserName=name, Path=path)["User"]], _USER)
 
 
-def _policies_of(
-    iam: Iam, url: str, directory: Path | None, account: str, kind: str, name: str
-) -> dict[str, Any]:
-    """The policies of a user, group or role: the managed ones by ARN, its own by name."""
-    of = {f"{kind}Name": name}
-    attached = iam.all(
-        url, directory, account, f"ListAttached{kind}Policies", "AttachedPolicies", **of
-    )
-    own = iam.all(url, directory, account, f"List{kind}Policies", "PolicyNames", **of)
-    return {"AttachedPolicies": [each["PolicyArn"] for each in attached], "OwnPolicies": own}
+@command(user_app, "list")
+def list_users(iam: IamOptions) -> None:
+    """List an account's users."""
+    iam.print_list(iam.list_all("ListUsers", "Users"), _USER)
 
 
-def _tell(found: dict[str, Any], as_json: bool) -> None:
-    """One thing with all that is known of it."""
-    if as_json:
-        typer.echo(json.dumps(found))
-        return
-    for name, value in found.items():
-        words = json.dumps(value) if isinstance(value, dict | list) else str(value)
-        typer.echo(f"{name:<24}  {plain(words)}")
+@command(user_app, "delete")
+def delete_user(iam: IamOptions, name: str) -> None:
+    """Delete a user that has no keys, policies or groups."""
+    iam.call("DeleteUser", UserName=name)
+    iam.print_done(f"deleted {name}")
 
 
-def _access_keys(app: typer.Typer, iam: Iam) -> None:
-    @app.command("create")
-    def create(
-        user: User, account: Account = ROOT, until: Until = "", url: Url = URL_DEFAULT,
-        directory: Dir = None, as_json: Json = False,
-    ) -> None:  # fmt: skip
-        """Create another key for a user. The secret is shown once."""
-        made = iam.call(
-            url, directory, account, "CreateAccessKey", UserName=user, ExpirationDate=until
-        )
-        _show_keys([made["AccessKey"]], as_json)
-
-    @app.command("list")
-    def show(
-        user: User, account: Account = ROOT, url: Url = URL_DEFAULT, directory: Dir = None,
-        as_json: Json = False,
-    ) -> None:  # fmt: skip
-        """List a user's access keys."""
-        found = iam.all(
-            url, directory, account, "ListAccessKeys", "AccessKeyMetadata", UserName=user
-        )
-        _show_keys(found, as_json)
-
-    @app.command("delete")
-    def delete(
-        access_key: str, user: User, account: Account = ROOT, url: Url = URL_DEFAULT,
-        directory: Dir = None, as_json: Json = False,
-    ) -> None:  # fmt: skip
-        """Delete an access key. Its requests are refused at once."""
-        iam.call(url, directory, account, "DeleteAccessKey", UserName=user, AccessKeyId=access_key)
-        _done(f"deleted {access_key}", as_json)
-
-    for name, status, about in (
-        ("enable", "Active", "Enable a disabled access key."),
-        ("disable", "Inactive", "Disable an access key without deleting it."),
-    ):
-        app.command(name, help=about)(_with_status(iam, name, status))
+@command(user_app, "show")
+def show_user(iam: IamOptions, name: str) -> None:
+    """Show a user with its keys, groups and policies."""
+    user = iam.call("GetUser", UserName=name)["User"]
+    keys = iam.list_all("ListAccessKeys", "AccessKeyMetadata", UserName=name)
+    groups = iam.list_all("ListGroupsForUser", "Groups", UserName=name)
+    user["AccessKeys"] = {key["AccessKeyId"]: key["Status"] for key in keys}
+    if expiring := [key for key in keys if "ExpirationDate" in key]:
+        user["ExpirationDates"] = {key["AccessKeyId"]: key["ExpirationDate"] for key in expiring}
+    user["Groups"] = [group["GroupName"] for group in groups]
+    iam.print_entity(user | iam.policies_of("User", name))
 
 
-def _with_status(iam: Iam, verb: str, status: str) -> Callable[..., None]:
-    def change(
-        access_key: str, user: User, account: Account = ROOT, url: Url = URL_DEFAULT,
-        directory: Dir = None, as_json: Json = False,
-    ) -> None:  # fmt: skip
-        iam.call(
-            url, directory, account, "UpdateAccessKey",
-            UserName=user, AccessKeyId=access_key, Status=status,
-        )  # fmt: skip
-        _done(f"{verb}d {access_key}", as_json)
-
-    return change
+@command(access_key_app, "create")
+def create_access_key(
+    iam: IamOptions,
+    user: User,
+    until: Annotated[str, typer.Option(help="Expiry time, like 2027-01-31T18:00:00Z.")] = "",
+) -> None:
+    """Create an access key for a user. The secret is shown once."""
+    iam.print_keys([iam.call("CreateAccessKey", UserName=user, ExpirationDate=until)["AccessKey"]])
 
 
-def _groups(app: typer.Typer, iam: Iam) -> None:
-    @app.command("show")
-    def show_one(
-        group: str, account: Account = ROOT, url: Url = URL_DEFAULT, directory: Dir = None,
-        as_json: Json = False,
-    ) -> None:  # fmt: skip
-        """Show a group with its members and policies."""
-        found = iam.call(url, directory, account, "GetGroup", GroupName=group)["Group"]
-        members = iam.all(url, directory, account, "GetGroup", "Users", GroupName=group)
-        found["Users"] = [user["UserName"] for user in members]
-        _tell(found | _policies_of(iam, url, directory, account, "Group", group), as_json)
-
-    @app.command("list")
-    def show(
-        account: Account = ROOT, url: Url = URL_DEFAULT, directory: Dir = None,
-        as_json: Json = False,
-    ) -> None:  # fmt: skip
-        """List an account's groups."""
-        _show(iam.all(url, directory, account, "ListGroups", "Groups"), _GROUP, as_json)
-
-    for name, action, about in (
-        ("create", "CreateGroup", "Create a group."),
-        ("delete", "DeleteGroup", "Delete a group that has no members and no policies."),
-    ):
-        app.command(name, help=about)(_of_group(iam, action))
-    for name, action, about in (
-        ("add", "AddUserToGroup", "Add a user to a group."),
-        ("remove", "RemoveUserFromGroup", "Remove a user from a group."),
-    ):
-        app.command(name, help=about)(_of_member(iam, action))
+@command(access_key_app, "list")
+def list_access_keys(iam: IamOptions, user: User) -> None:
+    """List a user's access keys."""
+    iam.print_keys(iam.list_all("ListAccessKeys", "AccessKeyMetadata", UserName=user))
 
 
-def _of_group(iam: Iam, action: str) -> Callable[..., None]:
-    def change(
-        group: str, account: Account = ROOT, url: Url = URL_DEFAULT, directory: Dir = None,
-        as_json: Json = False,
-    ) -> None:  # fmt: skip
-        iam.call(url, directory, account, action, GroupName=group)
-        _done(f"{action} {group}", as_json)
-
-    return change
+@command(access_key_app, "delete")
+def delete_access_key(iam: IamOptions, access_key: str, user: User) -> None:
+    """Delete an access key. Requests signed with it are rejected at once."""
+    iam.call("DeleteAccessKey", UserName=user, AccessKeyId=access_key)
+    iam.print_done(f"deleted {access_key}")
 
 
-def _of_member(iam: Iam, action: str) -> Callable[..., None]:
-    def change(
-        group: str, user: User, account: Account = ROOT, url: Url = URL_DEFAULT,
-        directory: Dir = None, as_json: Json = False,
-    ) -> None:  # fmt: skip
-        iam.call(url, directory, account, action, GroupName=group, UserName=user)
-        _done(f"{action} {group} {user}", as_json)
-
-    return change
+@command(access_key_app, "enable")
+def enable_access_key(iam: IamOptions, access_key: str, user: User) -> None:
+    """Enable a disabled access key."""
+    iam.call("UpdateAccessKey", UserName=user, AccessKeyId=access_key, Status="Active")
+    iam.print_done(f"enabled {access_key}")
 
 
-def _roles(app: typer.Typer, iam: Iam) -> None:
-    @app.command("create")
-    def create(
-        name: str, trust: Annotated[Path, typer.Argument(help="The JSON of who may play it.")],
-        account: Account = ROOT, url: Url = URL_DEFAULT, directory: Dir = None,
-        as_json: Json = False,
-    ) -> None:  # fmt: skip
-        """Create a role. It may do nothing until a policy allows it."""
-        made = iam.call(
-            url, directory, account, "CreateRole",
-            RoleName=name, AssumeRolePolicyDocument=text_of(trust),
-        )  # fmt: skip
-        _show([made["Role"]], _ROLE, as_json)
-
-    @app.command("list")
-    def show(
-        account: Account = ROOT, url: Url = URL_DEFAULT, directory: Dir = None,
-        as_json: Json = False,
-    ) -> None:  # fmt: skip
-        """List an account's roles."""
-        _show(iam.all(url, directory, account, "ListRoles", "Roles"), _ROLE, as_json)
-
-    @app.command("show")
-    def show_one(
-        name: str, account: Account = ROOT, url: Url = URL_DEFAULT, directory: Dir = None,
-        as_json: Json = False,
-    ) -> None:  # fmt: skip
-        """Show a role with its trust policy and its policies."""
-        found = iam.call(url, directory, account, "GetRole", RoleName=name)["Role"]
-        found["AssumeRolePolicyDocument"] = _document(found["AssumeRolePolicyDocument"])
-        _tell(found | _policies_of(iam, url, directory, account, "Role", name), as_json)
-
-    @app.command("delete")
-    def delete(
-        name: str, account: Account = ROOT, url: Url = URL_DEFAULT, directory: Dir = None,
-        as_json: Json = False,
-    ) -> None:  # fmt: skip
-        """Delete a role that has no policies. Its sessions end at once."""
-        iam.call(url, directory, account, "DeleteRole", RoleName=name)
-        _done(f"deleted {name}", as_json)
+@command(access_key_app, "disable")
+def disable_access_key(iam: IamOptions, access_key: str, user: User) -> None:
+    """Disable an access key without deleting it."""
+    iam.call("UpdateAccessKey", UserName=user, AccessKeyId=access_key, Status="Inactive")
+    iam.print_done(f"disabled {access_key}")
 
 
-def _document(encoded: str) -> Any:
-    """A policy as IAM answers it: JSON, percent-encoded."""
-    return json.loads(unquote(encoded))
+@command(group_app, "show")
+def show_group(iam: IamOptions, group: str) -> None:
+    """Show a group with its members and policies."""
+    entity = iam.call("GetGroup", GroupName=group)["Group"]
+    members = iam.list_all("GetGroup", "Users", GroupName=group)
+    entity["Users"] = [user["UserName"] for user in members]
+    iam.print_entity(entity | iam.policies_of("Group", group))
 
 
-def _policies(app: typer.Typer, iam: Iam) -> None:
-    @app.command("show")
-    def show_one(
-        arn: str, account: Account = ROOT, url: Url = URL_DEFAULT, directory: Dir = None,
-        as_json: Json = False,
-    ) -> None:  # fmt: skip
-        """Show a managed policy with its document."""
-        found = iam.call(url, directory, account, "GetPolicy", PolicyArn=arn)["Policy"]
-        version = found["DefaultVersionId"]
-        told = iam.call(
-            url, directory, account, "GetPolicyVersion", PolicyArn=arn, VersionId=version
-        )
-        found["Document"] = _document(told["PolicyVersion"]["Document"])
-        _tell(found, as_json)
-
-    @app.command("create")
-    def create(
-        name: str, file: Annotated[Path, typer.Argument(help="The JSON document.")],
-        account: Account = ROOT, url: Url = URL_DEFAULT, directory: Dir = None,
-        as_json: Json = False,
-    ) -> None:  # fmt: skip
-        """Create a managed policy."""
-        made = iam.call(
-            url, directory, account, "CreatePolicy", PolicyName=name, PolicyDocument=text_of(file)
-        )
-        _show([made["Policy"]], _POLICY, as_json)
-
-    @app.command("list")
-    def show(
-        account: Account = ROOT, url: Url = URL_DEFAULT, directory: Dir = None,
-        as_json: Json = False,
-    ) -> None:  # fmt: skip
-        """List managed policies: the account's, and those that come with the store."""
-        _show(iam.all(url, directory, account, "ListPolicies", "Policies"), _POLICY, as_json)
-
-    @app.command("delete")
-    def delete(
-        arn: str, account: Account = ROOT, url: Url = URL_DEFAULT, directory: Dir = None,
-        as_json: Json = False,
-    ) -> None:  # fmt: skip
-        """Delete a managed policy that is not attached."""
-        iam.call(url, directory, account, "DeletePolicy", PolicyArn=arn)
-        _done(f"deleted {arn}", as_json)
-
-    for name, about in (
-        ("attach", "Attach a managed policy to a user, group or role."),
-        ("detach", "Detach a managed policy."),
-    ):
-        app.command(name, help=about)(_attachment(iam, name.capitalize()))
+@command(group_app, "list")
+def list_groups(iam: IamOptions) -> None:
+    """List an account's groups."""
+    iam.print_list(iam.list_all("ListGroups", "Groups"), _GROUP)
 
 
-def _attachment(iam: Iam, verb: str) -> Callable[..., None]:
-    def attach(
-        arn: str, user: str = "", group: str = "", role: str = "", account: Account = ROOT,
-        url: Url = URL_DEFAULT, directory: Dir = None, as_json: Json = False,
-    ) -> None:  # fmt: skip
-        given = {"User": user, "Group": group, "Role": role}
-        named = {kind: name for kind, name in given.items() if name}
-        if len(named) != 1:
-            raise exit_with_error("give one of --user, --group and --role")
-        ((kind, name),) = named.items()
-        iam.call(
-            url, directory, account, f"{verb}{kind}Policy",
-            **{f"{kind}Name": name, "PolicyArn": arn},
-        )  # fmt: skip
-        _done(f"{verb.lower()}ed {arn}", as_json)
+@command(group_app, "create")
+def create_group(iam: IamOptions, group: str) -> None:
+    """Create a group."""
+    iam.call("CreateGroup", GroupName=group)
+    iam.print_done(f"CreateGroup {group}")
 
-    return attach
+
+@command(group_app, "delete")
+def delete_group(iam: IamOptions, group: str) -> None:
+    """Delete a group that has no members and no policies."""
+    iam.call("DeleteGroup", GroupName=group)
+    iam.print_done(f"DeleteGroup {group}")
+
+
+@command(group_app, "add")
+def add_member(iam: IamOptions, group: str, user: User) -> None:
+    """Add a user to a group."""
+    iam.call("AddUserToGroup", GroupName=group, UserName=user)
+    iam.print_done(f"AddUserToGroup {group} {user}")
+
+
+@command(group_app, "remove")
+def remove_member(iam: IamOptions, group: str, user: User) -> None:
+    """Remove a user from a group."""
+    iam.call("RemoveUserFromGroup", GroupName=group, UserName=user)
+    iam.print_done(f"RemoveUserFromGroup {group} {user}")
+
+
+@command(role_app, "create")
+def create_role(
+    iam: IamOptions,
+    name: str,
+    trust: Annotated[Path, typer.Argument(help="JSON file with the role's trust policy.")],
+) -> None:
+    """Create a role. A new role has no permissions until a policy grants some."""
+    result = iam.call("CreateRole", RoleName=name, AssumeRolePolicyDocument=text_of(trust))
+    iam.print_list([result["Role"]], _ROLE)
+
+
+@command(role_app, "list")
+def list_roles(iam: IamOptions) -> None:
+    """List an account's roles."""
+    iam.print_list(iam.list_all("ListRoles", "Roles"), _ROLE)
+
+
+@command(role_app, "show")
+def show_role(iam: IamOptions, name: str) -> None:
+    """Show a role with its trust policy and its policies."""
+    role = iam.call("GetRole", RoleName=name)["Role"]
+    role["AssumeRolePolicyDocument"] = json.loads(unquote(role["AssumeRolePolicyDocument"]))
+    iam.print_entity(role | iam.policies_of("Role", name))
+
+
+@command(role_app, "delete")
+def delete_role(iam: IamOptions, name: str) -> None:
+    """Delete a role that has no policies. Its sessions end at once."""
+    iam.call("DeleteRole", RoleName=name)
+    iam.print_done(f"deleted {name}")
+
+
+@command(policy_app, "show")
+def show_policy(iam: IamOptions, arn: str) -> None:
+    """Show a managed policy with its document."""
+    policy = iam.call("GetPolicy", PolicyArn=arn)["Policy"]
+    result = iam.call("GetPolicyVersion", PolicyArn=arn, VersionId=policy["DefaultVersionId"])
+    policy["Document"] = json.loads(unquote(result["PolicyVersion"]["Document"]))
+    iam.print_entity(policy)
+
+
+@command(policy_app, "create")
+def create_policy(
+    iam: IamOptions,
+    name: str,
+    file: Annotated[Path, typer.Argument(help="JSON file with the policy document.")],
+) -> None:
+    """Create a managed policy."""
+    result = iam.call("CreatePolicy", PolicyName=name, PolicyDocument=text_of(file))
+    iam.print_list([result["Policy"]], _POLICY)
+
+
+@command(policy_app, "list")
+def list_policies(iam: IamOptions) -> None:
+    """List an account's managed policies and the built-in ones."""
+    iam.print_list(iam.list_all("ListPolicies", "Policies"), _POLICY)
+
+
+@command(policy_app, "delete")
+def delete_policy(iam: IamOptions, arn: str) -> None:
+    """Delete a managed policy that is not attached."""
+    iam.call("DeletePolicy", PolicyArn=arn)
+    iam.print_done(f"deleted {arn}")
+
+
+@command(policy_app, "attach")
+def attach_policy(
+    iam: IamOptions, arn: str, user: str = "", group: str = "", role: str = ""
+) -> None:
+    """Attach a managed policy to a user, group or role."""
+    _change_attachment(iam, "Attach", arn, User=user, Group=group, Role=role)
+
+
+@command(policy_app, "detach")
+def detach_policy(
+    iam: IamOptions, arn: str, user: str = "", group: str = "", role: str = ""
+) -> None:
+    """Detach a managed policy from a user, group or role."""
+    _change_attachment(iam, "Detach", arn, User=user, Group=group, Role=role)
+
+
+def _change_attachment(iam: IamOptions, verb: str, arn: str, **entities: str) -> None:
+    named = [(kind, name) for kind, name in entities.items() if name]
+    if len(named) != 1:
+        raise exit_with_error("give one of --user, --group and --role")
+    ((kind, name),) = named
+    iam.call(f"{verb}{kind}Policy", **{f"{kind}Name": name, "PolicyArn": arn})
+    iam.print_done(f"{verb.lower()}ed {arn}")

@@ -1,24 +1,30 @@
-"""`ostraka admin bucket`, `quota` and `settings`."""
+"""`ostraka admin bucket`, the `quota` commands and `ostraka admin settings`."""
 
-import json
-from collections.abc import Callable
-from datetime import UTC, datetime
-from pathlib import Path
-from typing import Annotated, Any
-from urllib.parse import quote as quoted
+from collections.abc import Callable, Iterator
+from typing import Annotated, Any, Final, TypeVar
 
 import typer
 from typer.core import TyperGroup
 
-from ops.cli.admin.client import URL_DEFAULT
-from ops.cli.admin.options import Ask, Dir, Json, Url
-from ops.cli.admin.output import print_table
+from ops.admin.limits import AccountView, BucketPage, BucketView, Held, Limit, SettingsView
+from ops.cli.admin.options import AdminOptions, command, with_name, with_query
+from ops.cli.admin.output import print_json, print_table, time_text
 from ops.cli.cluster import exit_with_error
 from ops.text.units import parse_size, size_text
+
+_BUCKETS: Final = "/api/v1/buckets"
+_SETTINGS: Final = "/api/v1/settings"
+T = TypeVar("T")
+
+bucket_app = typer.Typer(
+    help="Show buckets, and set their quotas and schemes.", no_args_is_help=True
+)
+settings_app = typer.Typer(help="Show and change store-wide settings.", no_args_is_help=True)
 
 MaxBytes = Annotated[
     str | None, typer.Option(metavar="SIZE", help="Bytes, as 10GiB or 500MB. Default: no limit.")
 ]
+
 MaxObjects = Annotated[int | None, typer.Option(help="Objects and versions. Default: no limit.")]
 
 
@@ -33,203 +39,172 @@ class SetByDefault(TyperGroup):
         return super().resolve_command(ctx, args)
 
 
-def register(admin: typer.Typer, bucket: typer.Typer, account: typer.Typer, ask: Ask) -> None:
-    """Add these commands to `ostraka admin`, its `bucket` and its `account`."""
-    _buckets(bucket, ask)
-    bucket.add_typer(
-        _quota(ask, "/api/v1/buckets", "BUCKET", "a bucket", _show_bucket), name="quota"
-    )
-    account.add_typer(
-        _quota(
-            ask, "/api/v1/accounts", "NAME", "all buckets of an account together", _show_account
-        ),
-        name="quota",
-    )
-    settings = typer.Typer(help="What holds for the whole store.", no_args_is_help=True)
-    _settings(settings, ask)
-    admin.add_typer(settings, name="settings")
-
-
-def _buckets(app: typer.Typer, ask: Ask) -> None:
-    @app.command("list")
-    def show_all(url: Url = URL_DEFAULT, directory: Dir = None, as_json: Json = False) -> None:
-        """List buckets, with usage where the keeper counts it."""
-        found: list[dict[str, Any]] = []
-        more, after = True, ""
-        while more:
-            page = ask(url, directory, "GET", f"/api/v1/buckets?after={quoted(after, safe='')}")
-            found += page["buckets"]
-            more, after = page["more"], found[-1]["name"] if found else ""
-        if as_json:
-            typer.echo(json.dumps(found))
-            return
-        print_table(
-            ("bucket", "account", "versioning", "objects", "size", "quota"),
+@command(bucket_app, "list")
+def list_buckets(options: AdminOptions) -> None:
+    """List buckets, with their usage if the keeper tracks it."""
+    buckets: list[BucketView] = []
+    more = True
+    while more:
+        path = with_query(_BUCKETS, {"after": buckets[-1].name if buckets else ""})
+        page = options.request(BucketPage, "GET", path)
+        buckets += page.buckets
+        more = page.more
+    if options.as_json:
+        print_json(buckets)
+        return
+    print_table(
+        ("bucket", "account", "versioning", "objects", "size", "quota"),
+        (
             (
-                (
-                    *(each["name"], each["owner"], each["versioning"]),
-                    *_held(each["held"]),
-                    _limit(each["quota"]),
-                )
-                for each in found
-            ),
+                each.name,
+                each.owner,
+                each.versioning,
+                *_usage_cells(each.held),
+                _quota_text(each.quota),
+            )
+            for each in buckets
+        ),
+    )
+
+
+@command(bucket_app, "show")
+def show_bucket(options: AdminOptions, bucket: str) -> None:
+    """Show a bucket's settings and usage."""
+    _print(options, options.request(BucketView, "GET", with_name(_BUCKETS, bucket)), _bucket_lines)
+
+
+@command(settings_app, "show")
+def show_settings(options: AdminOptions) -> None:
+    """Show the store-wide settings."""
+    _print(options, options.request(SettingsView, "GET", _SETTINGS), _settings_lines)
+
+
+@command(settings_app, "set")
+def change_settings(
+    options: AdminOptions,
+    default_encryption: Annotated[
+        str | None,
+        typer.Option(
+            help="Encryption for buckets without their own rule: AES256 (SSE-S3) or none."
+        ),
+    ] = None,
+    bucket_metrics: Annotated[
+        int | None,
+        typer.Option(help="Number of buckets, largest first, that get their own metrics."),
+    ] = None,
+    orphan_retention_hours: Annotated[
+        float | None,
+        typer.Option(help="Hours to keep shards that no record refers to. Initially 72."),
+    ] = None,
+) -> None:
+    """Change store-wide settings. Gateways apply them at once."""
+    values = {
+        "default_encryption": default_encryption,
+        "bucket_metrics": bucket_metrics,
+        "orphan_retention_hours": orphan_retention_hours,
+    }
+    body = {name: value for name, value in values.items() if value is not None}
+    if not body:
+        raise exit_with_error(
+            "give --default-encryption, --bucket-metrics or --orphan-retention-hours"
         )
-
-    @app.command("show")
-    def show_one(
-        bucket: str, url: Url = URL_DEFAULT, directory: Dir = None, as_json: Json = False
-    ) -> None:
-        """Show a bucket and what it holds."""
-        path = f"/api/v1/buckets/{quoted(bucket, safe='')}"
-        _show_bucket(ask(url, directory, "GET", path), as_json)
+    _print(options, options.request(SettingsView, "PUT", _SETTINGS, body), _settings_lines)
 
 
-def _show_bucket(bucket: dict[str, Any], as_json: bool) -> None:
-    if as_json:
-        typer.echo(json.dumps(bucket))
+def _print(options: AdminOptions, response: T, lines: Callable[[T], Iterator[str]]) -> None:
+    if options.as_json:
+        print_json(response)
+    else:
+        typer.echo("\n".join(lines(response)))
+
+
+def _bucket_lines(bucket: BucketView) -> Iterator[str]:
+    yield f"bucket {bucket.name} of account {bucket.owner}, created {time_text(bucket.created_ms)}"
+    yield f"  region      {bucket.region}"
+    yield f"  versioning  {bucket.versioning or 'off'}"
+    yield f"  quota       {_quota_text(bucket.quota) or 'none'}"
+    if (usage := bucket.held) is None:
         return
-    made = datetime.fromtimestamp(bucket["created_ms"] / 1000, UTC).isoformat(timespec="seconds")
-    typer.echo(f"bucket {bucket['name']} of account {bucket['owner']}, made {made}")
-    typer.echo(f"  region      {bucket['region']}")
-    typer.echo(f"  versioning  {bucket['versioning'] or 'off'}")
-    typer.echo(f"  quota       {_limit(bucket['quota']) or 'none'}")
-    held = bucket["held"]
-    if held is None:
-        return
-    if held["source"] == "at least":
-        typer.echo("  it holds at least (there is too much to be counted now):")
-    for what, number, size in (
-        ("objects", "objects", "size_bytes"),
-        ("versions", "noncurrent", "noncurrent_bytes"),
-        ("parts", "parts", "parts_bytes"),
-    ):
-        typer.echo(f"  {what:<10}  {held[number]}, {size_text(held[size], binary=True)}")
+    if usage.source == "at least":
+        yield "  the bucket is too large to count now; it holds at least:"
+    yield f"  objects     {usage.objects}, {size_text(usage.size_bytes, binary=True)}"
+    yield f"  versions    {usage.noncurrent}, {size_text(usage.noncurrent_bytes, binary=True)}"
+    yield f"  parts       {usage.parts}, {size_text(usage.parts_bytes, binary=True)}"
 
 
-def _show_account(account: dict[str, Any], as_json: bool) -> None:
-    if as_json:
-        typer.echo(json.dumps(account))
-        return
-    typer.echo(f"account {account['name']} ({account['account_id']})")
-    typer.echo(f"  quota    {_limit(account['quota']) or 'none'}")
-    if account["quota"] is not None:
-        typer.echo(f"  objects  {account['objects']}")
-        typer.echo(f"  size     {size_text(account['size_bytes'], binary=True)}")
+def _account_lines(account: AccountView) -> Iterator[str]:
+    yield f"account {account.name} ({account.account_id})"
+    yield f"  quota    {_quota_text(account.quota) or 'none'}"
+    if account.quota is not None:
+        yield f"  objects  {account.objects}"
+        yield f"  size     {size_text(account.size_bytes, binary=True)}"
 
 
-def _held(held: dict[str, Any] | None) -> tuple[str, str]:
-    if held is None:
+def _settings_lines(settings: SettingsView) -> Iterator[str]:
+    yield f"default encryption  {settings.default_encryption}"
+    yield f"bucket metrics      {settings.bucket_metrics or 'none'}"
+    if settings.orphan_retention_hours is not None:
+        yield f"orphan retention    {settings.orphan_retention_hours:g} hours"
+
+
+def _usage_cells(usage: Held | None) -> tuple[str, str]:
+    if usage is None:
         return "", ""
-    size = held["size_bytes"] + held["noncurrent_bytes"] + held["parts_bytes"]
-    return str(held["objects"] + held["noncurrent"]), size_text(size, binary=True)
+    size = usage.size_bytes + usage.noncurrent_bytes + usage.parts_bytes
+    return str(usage.objects + usage.noncurrent), size_text(size, binary=True)
 
 
-def _limit(quota: dict[str, Any] | None) -> str:
-    if quota is None:
-        return ""
-    words = []
-    if quota["max_bytes"] is not None:
-        words.append(size_text(quota["max_bytes"], binary=True))
-    if quota["max_objects"] is not None:
-        words.append(f"{quota['max_objects']} objects")
-    return ", ".join(words)
+def _quota_text(quota: Limit | None) -> str:
+    limits = []
+    if quota is not None and quota.max_bytes is not None:
+        limits.append(size_text(quota.max_bytes, binary=True))
+    if quota is not None and quota.max_objects is not None:
+        limits.append(f"{quota.max_objects} objects")
+    return ", ".join(limits)
 
 
-def _quota(
-    ask: Ask, root: str, metavar: str, of: str, show: Callable[[dict[str, Any], bool], None]
+def _quota_app(
+    collection: str, metavar: str, subject: str, model: type[T], lines: Callable[[T], Iterator[str]]
 ) -> typer.Typer:
-    """The commands of one kind of quota."""
-    app = typer.Typer(cls=SetByDefault, help=f"How much {of} may hold.", no_args_is_help=True)
+    """Return the `quota` commands for buckets or for accounts."""
+    app = typer.Typer(cls=SetByDefault, help=f"Limit the size of {subject}.", no_args_is_help=True)
     Name = Annotated[str, typer.Argument(metavar=metavar)]  # noqa: N806 - a type
 
-    def run(
-        url: str, directory: Path | None, method: str, name: str, document: dict[str, Any] | None
-    ) -> Any:
-        path = f"{root}/{quoted(name, safe='')}/quota"
-        return ask(url, directory, method, path, document)
+    def send(options: AdminOptions, method: str, name: str, quota: Limit | None = None) -> None:
+        path = f"{with_name(collection, name)}/quota"
+        _print(options, options.request(model, method, path, quota), lines)
 
-    @app.command("set", help=f"Set the quota of {of}. A limit that is not given is removed.")
+    @command(app, "set", help=f"Set the quota of {subject}. A limit that is not given is removed.")
     def set_quota(
+        options: AdminOptions,
         name: Name,
         max_bytes: MaxBytes = None,
         max_objects: MaxObjects = None,
-        url: Url = URL_DEFAULT,
-        directory: Dir = None,
-        as_json: Json = False,
     ) -> None:
         if max_bytes is None and max_objects is None:
             raise exit_with_error(
-                "give --max-bytes, --max-objects or both; `clear` takes a quota away"
+                "give --max-bytes, --max-objects or both; to remove a quota, use `clear`"
             )
         try:
             size_bytes = None if max_bytes is None else parse_size(max_bytes)
         except ValueError as error:
             raise exit_with_error(error) from None
         if max_objects is not None and max_objects < 0:
-            raise exit_with_error("--max-objects is a number from 0 on")
-        document = {"max_bytes": size_bytes, "max_objects": max_objects}
-        show(run(url, directory, "PUT", name, document), as_json)
+            raise exit_with_error("--max-objects must not be negative")
+        send(options, "PUT", name, Limit(size_bytes, max_objects))
 
-    @app.command("show", help=f"Show quota and usage of {of}.")
-    def show_quota(
-        name: Name, url: Url = URL_DEFAULT, directory: Dir = None, as_json: Json = False
-    ) -> None:
-        show(run(url, directory, "GET", name, None), as_json)
+    @command(app, "show", help=f"Show the quota and usage of {subject}.")
+    def show_quota(options: AdminOptions, name: Name) -> None:
+        send(options, "GET", name)
 
-    @app.command("clear", help="Remove the quota.")
-    def clear_quota(
-        name: Name, url: Url = URL_DEFAULT, directory: Dir = None, as_json: Json = False
-    ) -> None:
-        show(run(url, directory, "DELETE", name, None), as_json)
+    @command(app, "clear", help="Remove the quota.")
+    def clear_quota(options: AdminOptions, name: Name) -> None:
+        send(options, "DELETE", name)
 
     return app
 
 
-def _settings(app: typer.Typer, ask: Ask) -> None:
-    path = "/api/v1/settings"
-
-    @app.command("show")
-    def show(url: Url = URL_DEFAULT, directory: Dir = None, as_json: Json = False) -> None:
-        """Show the settings of the whole store."""
-        _show_settings(ask(url, directory, "GET", path), as_json)
-
-    @app.command("set")
-    def change(
-        default_encryption: Annotated[
-            str | None,
-            typer.Option(help="AES256: SSE-S3 for buckets without a rule of their own. Or none."),
-        ] = None,
-        bucket_metrics: Annotated[
-            int | None,
-            typer.Option(help="Show the N largest buckets in metrics. 0: none."),
-        ] = None,
-        orphan_retention_hours: Annotated[
-            float | None,
-            typer.Option(help="Hours to keep shards that no record refers to. Initially 72."),
-        ] = None,
-        url: Url = URL_DEFAULT,
-        directory: Dir = None,
-        as_json: Json = False,
-    ) -> None:
-        """Change settings of the whole store. Gateways follow at once."""
-        given = {
-            "default_encryption": default_encryption,
-            "bucket_metrics": bucket_metrics,
-            "orphan_retention_hours": orphan_retention_hours,
-        }
-        document = {name: value for name, value in given.items() if value is not None}
-        if not document:
-            raise exit_with_error(
-                "give --default-encryption, --bucket-metrics or --orphan-retention-hours"
-            )
-        _show_settings(ask(url, directory, "PUT", path, document), as_json)
-
-
-def _show_settings(settings: dict[str, Any], as_json: bool) -> None:
-    if as_json:
-        typer.echo(json.dumps(settings))
-        return
-    typer.echo(f"default encryption  {settings['default_encryption']}")
-    typer.echo(f"bucket metrics      {settings['bucket_metrics'] or 'none'}")
-    if (hours := settings.get("orphan_retention_hours")) is not None:
-        typer.echo(f"orphan retention    {hours:g} hours")
+bucket_quota_app = _quota_app(_BUCKETS, "BUCKET", "a bucket", BucketView, _bucket_lines)
+account_quota_app = _quota_app(
+    "/api/v1/accounts", "NAME", "all buckets of an account together", AccountView, _account_lines
+)

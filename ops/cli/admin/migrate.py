@@ -17,11 +17,6 @@ from ops.machine.directory import MachineDirectory
 from ops.store.directory import MigrationStage
 
 
-def register(admin: typer.Typer) -> None:
-    """Add the command to `ostraka admin`."""
-    admin.command("migrate")(migrate)
-
-
 def migrate(
     directory: Annotated[
         Path, typer.Argument(metavar="DIR", help="The folder of `serve`, which does not run.")

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated, Any, Protocol, TypeVar
+from typing import Annotated, Any, TypeVar
 from urllib.parse import quote, urlencode
 
 import msgspec
@@ -41,23 +41,6 @@ def text_of(file: Path) -> str:
 def with_query(path: str, parameters: Mapping[str, str]) -> str:
     """The path of a request with parameters, encoded as its signature demands: a space is %20."""
     return f"{path}?{urlencode(parameters, quote_via=quote)}"
-
-
-class Ask(Protocol):
-    """How commands ask the admin port: a signed request; ends the command when it is refused."""
-
-    def __call__(
-        self,
-        url: str,
-        directory: Path | None,
-        method: str,
-        path: str,
-        document: dict[str, Any] | None = None,
-        *,
-        timeout_seconds: float = TIMEOUT_SECONDS,
-    ) -> Any:
-        """The decoded answer."""
-        ...
 
 
 T = TypeVar("T")
@@ -110,3 +93,8 @@ def command(
 ) -> Callable[[Callable[..., None]], Callable[..., None]]:
     """Return a decorator that registers a command and expands its groups of options."""
     return lambda function: app.command(name, **settings)(with_option_groups(function))
+
+
+def with_name(collection: str, name: str) -> str:
+    """Return the path of a named resource in a collection, with the name percent-encoded."""
+    return f"{collection}/{quote(name, safe='')}"

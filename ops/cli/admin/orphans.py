@@ -16,11 +16,6 @@ orphans_app = typer.Typer(
 )
 
 
-def register(admin: typer.Typer) -> None:
-    """Add these commands to `ostraka admin`."""
-    admin.add_typer(orphans_app, name="orphans")
-
-
 @orphans_app.command("list")
 @with_option_groups
 def list_orphans(cluster: ClusterOptions, directory: Running = None, as_json: Json = False) -> None:

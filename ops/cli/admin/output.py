@@ -2,7 +2,8 @@
 
 import json
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, Final
+from datetime import UTC, datetime
+from typing import Final
 
 import msgspec
 import typer
@@ -23,18 +24,17 @@ def print_table(headings: Iterable[str], rows: Iterable[Iterable[object]]) -> No
 
 
 def print_items(
-    items: Sequence[Mapping[str, Any]],
-    columns: Mapping[str, str],
-    *,
-    as_json: bool,
-    single: bool = False,
+    items: Sequence[object], columns: Mapping[str, str], *, as_json: bool, single: bool = False
 ) -> None:
-    """A table, whose `columns` are headings and the fields below them; or JSON with all fields, of a
-    `single` item without a list around it."""
+    """Print models or dictionaries as a table, or with all their fields as JSON.
+
+    `columns` maps each heading to a field. With `single`, the JSON is one object instead of a list.
+    """
     if as_json:
-        typer.echo(json.dumps(items[0] if single else items))
+        print_json(items[0] if single else items)
         return
-    print_table(columns, ([item.get(field) or "" for field in columns.values()] for item in items))
+    rows = msgspec.to_builtins(items)
+    print_table(columns, ([row.get(field) or "" for field in columns.values()] for row in rows))
 
 
 def print_deleted(name: str, *, as_json: bool) -> None:
@@ -54,3 +54,8 @@ def plain(text: str) -> str:
 def print_json(value: object) -> None:
     """Print a model, or plain data, as one line of JSON."""
     typer.echo(json.dumps(msgspec.to_builtins(value)))
+
+
+def time_text(unix_ms: float) -> str:
+    """Format a time in ISO 8601, in UTC and to the second."""
+    return datetime.fromtimestamp(unix_ms / 1000, UTC).isoformat(timespec="seconds")

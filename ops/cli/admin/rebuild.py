@@ -6,7 +6,6 @@ import shlex
 import time
 from collections.abc import Collection
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -14,7 +13,7 @@ import typer
 
 from ops.cli.admin.direct import run, settings_of
 from ops.cli.admin.options import Json
-from ops.cli.admin.output import plain
+from ops.cli.admin.output import plain, time_text
 from ops.cli.cluster import exit_with_error
 from ops.cli.cluster_options import ClusterOptions
 from ops.cli.option_groups import with_option_groups
@@ -33,11 +32,6 @@ Running = Annotated[
         " cluster is meant.",
     ),
 ]
-
-
-def register(admin: typer.Typer) -> None:
-    """Add these commands to `ostraka admin`."""
-    admin.add_typer(rebuild_app, name="rebuild")
 
 
 def find_store(
@@ -126,7 +120,7 @@ def _show(restored: dict[str, int], *, as_json: bool) -> None:
     if as_json:
         typer.echo(json.dumps(restored))
         return
-    when = datetime.fromtimestamp(restored["as_of_ms"] / 1000, UTC).isoformat(timespec="seconds")
+    when = time_text(restored["as_of_ms"])
     typer.echo(
         f"metadata as of {when}: snapshot {restored['snapshot']}, {restored['parts']} parts,"
         f" {restored['keys']} writes; incarnation {restored['incarnation']}"
@@ -219,7 +213,7 @@ def _say(item: dict[str, Any], *, as_json: bool) -> None:
     if as_json:
         typer.echo(json.dumps(item))
         return
-    when = datetime.fromtimestamp(item["created_ms"] / 1000, UTC).isoformat(timespec="seconds")
+    when = time_text(item["created_ms"])
     bucket = item["bucket"] or f"(bucket {item['bucket_id']})"
     part = f" part {item['part']}" if "part" in item else ""
     state = "" if item["readable"] else ", too few shards"

@@ -11,15 +11,13 @@ from typing import Annotated, Final
 from urllib.parse import urlsplit
 
 import typer
-from botocore.auth import S3SigV4QueryAuth
-from botocore.awsrequest import AWSRequest
-from botocore.credentials import Credentials as SigningCredentials
 from rich.console import Console
 from rich.table import Table
 
 from gateway.http_client.client import USER_AGENT
-from ops.cli.admin.client import URL_DEFAULT, AdminAddress, connect, find_admin_port
-from ops.cli.admin.options import Dir, Json, Url
+from gateway.s3.signing import SigningCredentials, presign_target
+from ops.cli.admin.client import AdminAddress, connect, find_admin_port, signature_timestamp
+from ops.cli.admin.options import AdminOptions
 from ops.cli.cluster import exit_with_error
 from ops.config.errors import ConfigError
 from ops.config.gateway import check_base_url
@@ -57,16 +55,19 @@ class S3Client:
         self._endpoint = endpoint.rstrip("/")
         parts = urlsplit(endpoint)
         self._connection = connect(parts.netloc, parts.scheme, place.tls_cert, TIMEOUT_SECONDS)
-        keys = SigningCredentials(place.credentials.access_key, str(place.credentials.secret_key))
-        self._signer = S3SigV4QueryAuth(keys, "s3", region, expires=3600)
+        self._host = parts.netloc
+        keys = place.credentials
+        self._credentials = SigningCredentials(keys.access_key, str(keys.secret_key), region)
 
-    def ask(self, method: str, path: str, body: bytes = b"") -> None:
+    def request(self, method: str, path: str, body: bytes = b"") -> None:
         """Raises SpeedtestFailed."""
-        request = AWSRequest(method, f"{self._endpoint}{path}")
-        self._signer.add_auth(request)
+        target = presign_target(
+            self._credentials, method, path, self._host, signature_timestamp(), 3600
+        )
         try:
-            target = request.url.removeprefix(self._endpoint)
-            self._connection.request(method, target, body, {"User-Agent": USER_AGENT})
+            self._connection.request(
+                method, target, body, {"Host": self._host, "User-Agent": USER_AGENT}
+            )
             answer = self._connection.getresponse()
             content = answer.read()
         except (OSError, HTTPException) as error:
@@ -96,7 +97,7 @@ def measure(
         while (now := time.monotonic()) < began + seconds and not stopped.is_set():
             key = f"/{bucket}/{number}-{turn % KEYS_EACH}"
             try:
-                client.ask(operation, key, body if operation == "PUT" else b"")
+                client.request(operation, key, body if operation == "PUT" else b"")
             except SpeedtestFailed as error:
                 failures.append(error)
                 stopped.set()
@@ -133,7 +134,7 @@ def speedtest(
     bucket, body = f"speedtest-{randomness.token(6).hex()}", randomness.token(size_bytes)
     clients = [make()]
     levels: list[Level] = []
-    clients[0].ask("PUT", f"/{bucket}")
+    clients[0].request("PUT", f"/{bucket}")
     try:
         for operation in ("PUT", "GET"):
             best, count, stored = 0.0, 1, 0
@@ -152,8 +153,8 @@ def speedtest(
         cleaner = make()
         for number in range(len(clients)):
             for turn in range(KEYS_EACH):
-                cleaner.ask("DELETE", f"/{bucket}/{number}-{turn}")
-        cleaner.ask("DELETE", f"/{bucket}")
+                cleaner.request("DELETE", f"/{bucket}/{number}-{turn}")
+        cleaner.request("DELETE", f"/{bucket}")
         for client in (*clients, cleaner):
             client.close()
     return levels
@@ -163,58 +164,52 @@ def _store(clients: Sequence[S3Client], bucket: str, body: bytes, numbers: Itera
     """Every object that these clients will read: a short step may not have written them all."""
     for number in numbers:
         for turn in range(KEYS_EACH):
-            clients[number].ask("PUT", f"/{bucket}/{number}-{turn}", body)
+            clients[number].request("PUT", f"/{bucket}/{number}-{turn}", body)
 
 
-def register(admin: typer.Typer) -> None:
-    """Add the command."""
-
-    @admin.command("speedtest")
-    def run(
-        size: Annotated[int, typer.Option(help="Bytes of an object.")] = 4 << 20,
-        seconds: Annotated[float, typer.Option(help="How long each step takes.")] = 3.0,
-        clients: Annotated[int, typer.Option(help="At most so many at a time.")] = 64,
-        endpoint: Annotated[
-            str, typer.Option(metavar="URL", help="The S3 port. Default: that of this machine.")
-        ] = "",
-        region: Annotated[str, typer.Option(help="Region that the store signs for.")] = "",
-        url: Url = URL_DEFAULT,
-        directory: Dir = None,
-        as_json: Json = False,
-    ) -> None:
-        """Measure PUT and GET with more and more clients, in a bucket that is deleted afterwards. The clients
-        run in this command: started on the store's machine, they take some of its time."""
-        try:
-            if not 1 <= size <= SIZE_BYTES_MAX or not 1 <= clients <= 256 or not 0 < seconds <= 60:
-                raise ConfigError(
-                    f"--size is up to {SIZE_BYTES_MAX} bytes, --clients up to 256, --seconds up to 60"
-                )
-            check_base_url("--endpoint", endpoint)
-            place = find_admin_port(url, directory)
-        except ConfigError as error:
-            raise exit_with_error(error) from None
-        where = endpoint or place.s3_url or "http://127.0.0.1:9000"
-        signed_for = region or place.region
-        try:
-            levels = speedtest(
-                lambda: S3Client(place, where, signed_for),
-                size_bytes=size,
-                seconds=seconds,
-                clients_max=clients,
+def run_speedtest(
+    options: AdminOptions,
+    size: Annotated[int, typer.Option(help="Bytes of an object.")] = 4 << 20,
+    seconds: Annotated[float, typer.Option(help="How long each step takes.")] = 3.0,
+    clients: Annotated[int, typer.Option(help="At most so many at a time.")] = 64,
+    endpoint: Annotated[
+        str, typer.Option(metavar="URL", help="The S3 port. Default: that of this machine.")
+    ] = "",
+    region: Annotated[str, typer.Option(help="Region that the store signs for.")] = "",
+) -> None:
+    """Measure PUT and GET with more and more clients, in a bucket that is deleted afterwards. The clients
+    run in this command: started on the store's machine, they take some of its time."""
+    try:
+        if not 1 <= size <= SIZE_BYTES_MAX or not 1 <= clients <= 256 or not 0 < seconds <= 60:
+            raise ConfigError(
+                f"--size is up to {SIZE_BYTES_MAX} bytes, --clients up to 256, --seconds up to 60"
             )
-        except SpeedtestFailed as error:
-            raise exit_with_error(error, status=1) from None
-        if as_json:
-            typer.echo(json.dumps([asdict(level) for level in levels]))
-            return
-        table = Table("operation", "clients", "requests/s", "throughput", "median", "slowest")
-        for level in levels:
-            table.add_row(
-                level.operation,
-                str(level.clients),
-                f"{level.requests_per_second:,.1f}",
-                f"{size_text(level.bytes_per_second)}/s",
-                f"{level.median_ms:,.1f} ms",
-                f"{level.slowest_ms:,.1f} ms",
-            )
-        Console().print(table)
+        check_base_url("--endpoint", endpoint)
+        place = find_admin_port(options.url, options.directory)
+    except ConfigError as error:
+        raise exit_with_error(error) from None
+    where = endpoint or place.s3_url or "http://127.0.0.1:9000"
+    signed_for = region or place.region
+    try:
+        levels = speedtest(
+            lambda: S3Client(place, where, signed_for),
+            size_bytes=size,
+            seconds=seconds,
+            clients_max=clients,
+        )
+    except SpeedtestFailed as error:
+        raise exit_with_error(error, status=1) from None
+    if options.as_json:
+        typer.echo(json.dumps([asdict(level) for level in levels]))
+        return
+    table = Table("operation", "clients", "requests/s", "throughput", "median", "slowest")
+    for level in levels:
+        table.add_row(
+            level.operation,
+            str(level.clients),
+            f"{level.requests_per_second:,.1f}",
+            f"{size_text(level.bytes_per_second)}/s",
+            f"{level.median_ms:,.1f} ms",
+            f"{level.slowest_ms:,.1f} ms",
+        )
+    Console().print(table)

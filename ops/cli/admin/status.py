@@ -1,28 +1,37 @@
-"""`ostraka admin status`: how a store is, in a sentence, and the facts below it."""
+"""`ostraka admin status`: a store's health in one sentence, then its problems, jobs and drives."""
 
-import json
 import shlex
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated
 
 import msgspec
 import typer
+from msgspec import UNSET
 from rich.console import Console
 from rich.markup import escape
 from rich.table import Column, Table
 
 from ops.admin.shared_disks import shared_disk_warning
+from ops.admin.status import DriveStatus, StatusResponse
 from ops.cli.admin.client import URL_DEFAULT
 from ops.cli.admin.cluster_status import local_cluster, read_status
-from ops.cli.admin.options import Ask, Dir, Json, Url
-from ops.cli.admin.output import plain
+from ops.cli.admin.options import AdminOptions
+from ops.cli.admin.output import plain, print_json
 from ops.config.environment import DIRECTORY
-from ops.health.document import health_in
 from ops.health.problems import Code
 from ops.health.result import Health, Problem
 from ops.health.text import headline_of, message_of, tolerance_text
+from ops.keeper.job_status import (
+    DamagedRecordsStatus,
+    JobStatus,
+    RatedStatus,
+    RedundancyCount,
+    RepairStatus,
+    ScrubStatus,
+    SnapshotStatus,
+)
 from ops.store.drive_reports import USABLE_CONDITIONS
 from ops.text.units import duration_text, size_text
 from placement.runtime.clock import SystemClock
@@ -34,46 +43,41 @@ _GROUPS_WITH_TARGET = ("drive", "object")
 _CLEAR = "\x1b[H\x1b[2J"
 
 
-def register(admin: typer.Typer, ask: Ask) -> None:
-    """Add the command."""
-
-    @admin.command()
-    def status(
-        url: Url = URL_DEFAULT,
-        directory: Dir = None,
-        watch: Annotated[
-            bool, typer.Option("--watch", help="Show it anew every two seconds, until Ctrl-C.")
-        ] = False,
-        as_json: Json = False,
-    ) -> None:
-        """Say what is wrong, what still works and what to do; then show drives and repairs."""
-        cluster = local_cluster(url, directory)
-        try:
-            while True:
-                if cluster is None:
-                    document = ask(url, directory, "GET", "/api/v1/status")
-                else:  # this works without a gateway
-                    document = read_status(cluster)
-                document = with_target(document, url, directory)
-                if as_json:
-                    typer.echo(json.dumps(document))
-                else:
-                    if watch and Console().is_terminal:
-                        typer.echo(_CLEAR, nl=False)
-                    show(document, SystemClock().now_ns() / 1e9)
-                if not watch:
-                    raise typer.Exit(0 if document["drives"] else 1)  # no drives: no metadata store
-                time.sleep(WATCH_SECONDS)
-        except KeyboardInterrupt:
-            return
+def status(
+    options: AdminOptions,
+    watch: Annotated[
+        bool, typer.Option("--watch", help="Refresh every two seconds, until Ctrl-C.")
+    ] = False,
+) -> None:
+    """Say what is wrong, what still works and what to do; then show drives and repairs."""
+    cluster = local_cluster(options.url, options.directory)
+    try:
+        while True:
+            if cluster is None:
+                response = options.request(StatusResponse, "GET", "/api/v1/status")
+            else:  # this works without a gateway
+                response = read_status(cluster)
+            response = with_target(response, options.url, options.directory)
+            if options.as_json:
+                print_json(response)
+            else:
+                if watch and Console().is_terminal:
+                    typer.echo(_CLEAR, nl=False)
+                print_status(response, SystemClock().now_ns() / 1e9)
+            if not watch:
+                # No drives are listed while the metadata store is down.
+                raise typer.Exit(0 if response.drives else 1)
+            time.sleep(WATCH_SECONDS)
+    except KeyboardInterrupt:
+        return
 
 
-def with_target(document: Mapping[str, Any], url: str, directory: Path | None) -> Mapping[str, Any]:
-    """Add this command's `--url` and `--dir` to the recommended commands, so that they reach the same cluster."""
-    if "health" not in document:
-        return document
+def with_target(response: StatusResponse, url: str, directory: Path | None) -> StatusResponse:
+    """Add `--url` and `--dir` to the recommended commands, so that they reach the same cluster."""
+    if response.health is UNSET:
+        return response
 
-    def targeted(problem: Problem) -> Problem:
+    def add_target(problem: Problem) -> Problem:
         command = problem.command
         if command[:2] != ("ostraka", "admin") or "--dir" in command:
             return problem
@@ -86,9 +90,10 @@ def with_target(document: Mapping[str, Any], url: str, directory: Path | None) -
             command = ("env", f"{DIRECTORY}={directory.absolute()}", *command)
         return msgspec.structs.replace(problem, command=command)
 
-    health = health_in(document)
-    health = msgspec.structs.replace(health, problems=tuple(map(targeted, health.problems)))
-    return {**document, "health": msgspec.to_builtins(health)}
+    problems = tuple(map(add_target, response.health.problems))
+    return msgspec.structs.replace(
+        response, health=msgspec.structs.replace(response.health, problems=problems)
+    )
 
 
 def problem_lines(health: Health) -> list[str]:
@@ -106,51 +111,59 @@ def problem_lines(health: Health) -> list[str]:
     return lines
 
 
-def show(document: Mapping[str, Any], now_seconds: float) -> None:
+def print_status(response: StatusResponse, now_seconds: float) -> None:
     """Print whether requests work, then the problems, then the details."""
     console = Console(highlight=False, soft_wrap=True, emoji=False)
-    health = health_in(document)
+    health = response.known_health()
     headline = f"{headline_of(health)} {tolerance_text(health)}".rstrip()
     console.print(f"[bold]{escape(plain(headline))}[/bold]")
     for line in problem_lines(health):
         console.print(escape(plain(line)))
-    if not document["drives"]:
-        console.print(f"\nstate {document['state']}")
+    if not response.drives:
+        console.print(f"\nstate {response.state}")
         return
-    if warning := shared_disk_warning(document):
+    if warning := shared_disk_warning(response):
         console.print(escape(plain(warning)))
-    duties = document["duties"]
     console.print(
-        f"\nstate {document['state']}, tolerance {document['tolerance']},"
-        f" repairs pending {document['repairs_pending']}, orphan shards {document['orphan_shards']}"
+        f"\nstate {response.state}, tolerance {response.tolerance},"
+        f" repairs pending {response.repairs_pending}, orphan shards {response.orphan_shards}"
     )
-    repair = duties.get("repair", {})
-    lines = []
-    if stored := repair.get("stored"):
-        lines.append(stored_line(stored, now_seconds))
-    if damaged := repair.get("damaged_records", {}).get("count"):
-        lines.append(damaged_line(damaged, repair["damaged_records"]["keys"]))
-    if former := repair.get("former_metadata"):
-        age = duration_text(max(now_seconds - former["since_seconds"], 0))
-        lines.append(
-            f"the metadata was damaged or outdated, and was read from the drives {age} ago. Unless you"
-            f" restored something, check its disk. To clear this note, remove {former['path']}"
-        )
-    if rebuilt := repair.get("rebuilt_shards"):
-        lines.append(f"{rebuilt:,.0f} shards were damaged or missing, and have been rebuilt")
-    if disputed := duties.get("sweep", {}).get("disputed"):
-        lines.append(
-            f"shards of {', '.join(disputed)} name different owners: none of them is deleted"
-        )
-    if document["moving"]:
-        lines.append(moving_line(document["drives"], duties.get("moves", {}).get("waits_for", ())))
-    if scrub := duties.get("scrub"):
-        lines.append(scrub_line(scrub))
-    if snapshot := duties.get("snapshot"):
-        lines.append(snapshot_line(snapshot))
-    lines += [line for name, told in duties.items() if (line := headway_line(name, told))]
-    for line in lines:
+    for line in _job_lines(response, now_seconds):
         console.print(escape(plain(line)))
+    console.print(_drive_table(response.drives, now_seconds))
+    for drive in response.drives:
+        for note in filter(None, (drive.reason, drive.mended)):
+            typer.echo(plain(f"{drive.path}: {note}"))
+
+
+def _job_lines(response: StatusResponse, now_seconds: float) -> Iterator[str]:
+    jobs = response.jobs
+    repair = jobs.repair or RepairStatus()
+    if repair.stored:
+        yield stored_line(repair.stored, now_seconds)
+    if repair.damaged_records.count:
+        yield _damaged_line(repair.damaged_records)
+    if (former := repair.former_metadata) is not UNSET:
+        yield (
+            "the metadata was damaged or outdated, and was read from the drives"
+            f" {_ago(former.since_seconds, now_seconds)}. Unless you restored something, check its"
+            f" disk. To clear this note, remove {former.path}"
+        )
+    if repair.rebuilt_shards:
+        yield f"{repair.rebuilt_shards:,} shards were damaged or missing, and have been rebuilt"
+    if jobs.sweep and jobs.sweep.disputed:
+        yield f"shards of {', '.join(jobs.sweep.disputed)} name different owners: none of them is deleted"
+    if response.moving:
+        yield moving_line(response.drives, jobs.moves.waits_for if jobs.moves else ())
+    if jobs.scrub:
+        yield scrub_line(jobs.scrub)
+    if jobs.snapshot:
+        yield snapshot_line(jobs.snapshot)
+    for name, job in jobs.items():
+        yield from filter(None, (progress_line(name, job), failure_line(name, job, now_seconds)))
+
+
+def _drive_table(drives: Sequence[DriveStatus], now_seconds: float) -> Table:
     table = Table(
         Column("drive", overflow="fold", min_width=16),
         "state",
@@ -159,95 +172,99 @@ def show(document: Mapping[str, Any], now_seconds: float) -> None:
         box=None,
         pad_edge=False,
     )
-    for drive in document["drives"]:
-        last_seen = "now" if drive["state"] in USABLE_CONDITIONS else "unknown"
-        if seen := drive.get("last_seen_seconds"):
-            last_seen = f"{duration_text(max(now_seconds - seen, 0))} ago"
+    for drive in drives:
+        last_seen = "now" if drive.state in USABLE_CONDITIONS else "unknown"
+        if drive.last_seen_seconds:
+            last_seen = _ago(drive.last_seen_seconds, now_seconds)
         table.add_row(
-            escape(plain(drive["path"])),
+            escape(plain(drive.path)),
             state_text(drive),
-            f"{size_text(drive['free_bytes'])} of {size_text(drive['capacity_bytes'])}",
-            f"{drive.get('shards', 0):,}",
+            f"{size_text(drive.free_bytes)} of {size_text(drive.capacity_bytes)}",
+            f"{drive.shards:,}",
             last_seen,
-            drive["id"][:12],
+            drive.id[:12],
         )
-    console.print(table)
-    for drive in document["drives"]:
-        for told in (drive["reason"], drive.get("mended")):
-            if told:
-                typer.echo(plain(f"{drive['path']}: {told}"))
+    return table
 
 
-def stored_line(stored: dict[str, Any], now_seconds: float) -> str:
-    """What is stored by the drives that it may still lose, worst first, for people."""
-    held = "; ".join(
-        f"{'unreadable now' if left == 'lost' else left}: {amount['blobs']:,} blobs, {amount['bytes'] / 1e6:,.1f} MB"
-        for left, amount in stored["by_tolerance"].items()
-        if amount["blobs"]
+def _ago(then_seconds: float, now_seconds: float) -> str:
+    return f"{duration_text(max(now_seconds - then_seconds, 0))} ago"
+
+
+def stored_line(stored: RedundancyCount, now_seconds: float) -> str:
+    """Describe the stored blobs by the number of drives that they can still lose, worst first."""
+    amounts = "; ".join(
+        f"{'unreadable now' if left == 'lost' else left}: {amount.blobs:,} blobs, {amount.bytes / 1e6:,.1f} MB"
+        for left, amount in stored.by_tolerance.items()
+        if amount.blobs
     )
-    age = duration_text(max(now_seconds - stored["began_at_seconds"], 0))
-    return f"stored by tolerance: {held or 'nothing'} (counted {age} ago)"
+    age = _ago(stored.began_at_seconds, now_seconds)
+    return f"stored by tolerance: {amounts or 'nothing'} (counted {age})"
 
 
-def damaged_line(count: int, names: list[str]) -> str:
-    """Objects whose metadata record is damaged, for people."""
-    more = f" and {count - len(names)} more" if count > len(names) else ""
+def _damaged_line(damaged: DamagedRecordsStatus) -> str:
+    unnamed = damaged.count - len(damaged.keys)
+    more = f" and {unnamed} more" if unnamed > 0 else ""
     return (
-        f"{count} metadata records are damaged and could not be mended: {'; '.join(names)}{more};"
-        " upload these objects again, or delete them"
+        f"{damaged.count} metadata records are damaged and could not be repaired:"
+        f" {'; '.join(damaged.keys)}{more}; upload these objects again, or delete them"
     )
 
 
-def headway_line(name: str, told: dict[str, Any]) -> str:
-    """How a duty that is at work gets on, for people; "" for one that is not."""
-    rate, left, eta = told.get("per_second", 0), told.get("left"), told.get("eta_seconds")
-    if not rate and not left:
+def progress_line(name: str, job: JobStatus) -> str:
+    """Describe a background job's rate and remaining work. Return "" if the job is idle."""
+    if not isinstance(job, RatedStatus) or not (job.per_second or job.left):
         return ""
-    words = [f"{rate:,.1f} {told['unit']}/s"]
-    if left is not None:
-        words.insert(0, f"{left:,.0f} {told['unit']} left")
-    if eta is not None and eta > 0:
-        words.append(f"done in {duration_text(eta)}")
-    return f"{name}: {', '.join(words)}"
+    parts = [f"{job.per_second:,.1f} {job.unit}/s"]
+    if job.left is not None:
+        parts.insert(0, f"{job.left:,.0f} {job.unit} left")
+    if job.eta_seconds:
+        parts.append(f"done in {duration_text(job.eta_seconds)}")
+    return f"{name}: {', '.join(parts)}"
 
 
-def moving_line(drives: Sequence[Mapping[str, Any]], waits_for: Collection[str]) -> str:
-    """While the shards that a change of the drives concerns are under way, for people."""
-    away = [drive["path"] for drive in drives if drive["id"] in waits_for]
-    line = "shards move to the drives where they belong since the last change"
-    if left := sum(
-        drive["shards"] for drive in drives if drive.get("map_state", "up") == "draining"
-    ):
-        line += f", {left:,} are still on drives that are being emptied"
-    return f"{line}; that cannot end while these are away: {', '.join(away)}" if away else line
+def failure_line(name: str, job: JobStatus, now_seconds: float) -> str:
+    """Describe a background job's failures and its last error. Return "" if it has never failed."""
+    if job.last_error_seconds is None:
+        return ""
+    times = "once" if job.failures == 1 else f"{job.failures:,} times"
+    return f"{name}: failed {times}, last {_ago(job.last_error_seconds, now_seconds)}: {job.last_error}"
 
 
-def state_text(drive: Mapping[str, Any]) -> str:
-    """What its node reports, and what operators decided."""
-    decided = drive.get("map_state", "up")
-    return str(drive["state"]) if decided == "up" else f"{drive['state']}, {decided}"
+def moving_line(drives: Sequence[DriveStatus], waits_for: Collection[str]) -> str:
+    """Describe the shard moves after a drive change, and the offline drives that block them."""
+    offline = [drive.path for drive in drives if drive.id in waits_for]
+    line = "shards are moving to their new drives after the last change"
+    if left := sum(drive.shards for drive in drives if drive.map_state == "draining"):
+        line += f", {left:,} are still on drives that are draining"
+    if offline:
+        line += f"; the moves cannot finish while these drives are offline: {', '.join(offline)}"
+    return line
 
 
-def scrub_line(scrub: dict[str, Any]) -> str:
-    """How far the scrub is and what it found, for people."""
-    share = scrub["partition"] / max(scrub["partitions"], 1)
+def state_text(drive: DriveStatus) -> str:
+    """Return a drive's condition, followed by its state in the map unless that is `up`."""
+    return drive.state if drive.map_state == "up" else f"{drive.state}, {drive.map_state}"
+
+
+def scrub_line(scrub: ScrubStatus) -> str:
+    share = scrub.partition / max(scrub.partitions, 1)
     return (
-        f"scrub: pass {scrub['number']:.0f} at {share:.0%}, {scrub['shards']:.0f} shards verified,"
-        f" {scrub['damaged']:.0f} damaged, {scrub['different']:.0f} of {scrub['decoded']:.0f} decoded"
-        f" blobs differ, oldest check {scrub['oldest_age_seconds'] / 86400:.1f} days ago"
+        f"scrub: pass {scrub.number} at {share:.0%}, {scrub.shards} shards verified,"
+        f" {scrub.damaged} damaged, {scrub.different} of {scrub.decoded} decoded"
+        f" blobs differ, oldest check {scrub.oldest_age_seconds / 86400:.1f} days ago"
     )
 
 
-def snapshot_line(snapshot: dict[str, Any]) -> str:
-    """What the drives know of the metadata, for people."""
-    seconds = f"{snapshot['age_seconds']:.0f} s ago"
-    if "number" not in snapshot:
-        return f"metadata on the drives: not looked at yet, the keeper began {seconds}"
-    age = f"metadata on the drives: as of {seconds}"
-    state = "being copied" if snapshot["running"] else "whole"
-    line = f"{age}, snapshot {snapshot['number']:.0f} {state}, {snapshot['bytes'] / 1e6:.1f} MB"
-    if snapshot.get("behind"):
-        line += "; OLDER than the drives remember, nothing is deleted: see `ostraka admin rebuild`"
-    elif snapshot.get("unconfirmed"):
+def snapshot_line(snapshot: SnapshotStatus) -> str:
+    """Describe the age and the state of the metadata's copy on the drives."""
+    age = f"{snapshot.age_seconds:.0f} s ago"
+    if snapshot.number is UNSET:
+        return f"metadata on the drives: not checked yet, the keeper started {age}"
+    state = "being copied" if snapshot.running else "complete"
+    line = f"metadata on the drives: as of {age}, snapshot {snapshot.number:.0f} {state}, {snapshot.bytes / 1e6:.1f} MB"
+    if snapshot.behind:
+        line += "; OLDER than the drives, so nothing is deleted: see `ostraka admin rebuild`"
+    elif snapshot.unconfirmed:
         line += "; REBUILT, not confirmed: `ostraka admin rebuild later` shows what it lacks"
     return line

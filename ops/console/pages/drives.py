@@ -6,6 +6,7 @@ from typing import Any, Final
 from fastapi import Request, Response
 
 from ops.admin.shared_disks import shared_disk_warning
+from ops.admin.status import StatusResponse
 from ops.console.errors import notice_text, notices_in
 from ops.console.forms import form_of, one, to
 from ops.console.handlers import Routes, Show
@@ -58,7 +59,7 @@ class DrivePages:
             ring=ring_of(machines, told["examples"]),
             told=told,
             summary=summary_of(status),
-            warning=shared_disk_warning(status),
+            warning=shared_disk_warning(StatusResponse.from_json(status)),
         )
 
     async def _plan(self, request: Request, store: Store) -> Response:

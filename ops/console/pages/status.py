@@ -6,6 +6,7 @@ from typing import Any, Final
 from fastapi import Request, Response
 
 from ops.admin.shared_disks import shared_disk_warning, space_of
+from ops.admin.status import StatusResponse
 from ops.console.forms import form_of, one, to
 from ops.console.handlers import Routes, Show
 from ops.console.runbooks import runbook
@@ -44,13 +45,13 @@ class StorePages:
         status, history = await asyncio.gather(
             store.administer("GET", "v1/status"), _history_of(store, span)
         )
-        free, capacity = space_of(status)
+        free, capacity = space_of(StatusResponse.from_json(status))
         summary = summary_of(status)
         return self._show(
             request,
             "home_now" if "part" in request.query_params else "home",
             summary=summary,
-            warning=shared_disk_warning(status),
+            warning=shared_disk_warning(StatusResponse.from_json(status)),
             findings=[(each, runbook(each.runbook)) for each in summary.findings],
             jobs=jobs_of(status),
             free=free,

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
 from ops.admin.shared_disks import space_of
-from ops.health.document import health_in
+from ops.admin.status import StatusResponse
 from ops.health.problems import Code
 from ops.health.result import Health, Problem, Severity, State
 from ops.health.text import amount_text, headline_of, message_of, tolerance_text
@@ -60,9 +60,9 @@ class Job(NamedTuple):
 
 def summary_of(status: Mapping[str, Any]) -> Summary:
     """Translate the health in a status document."""
-    health = health_in(status)
+    health = StatusResponse.from_json(status).known_health()
     findings = [_finding(one) for one in health.problems if one.severity is not Severity.INFO]
-    free, capacity = space_of(status)
+    free, capacity = space_of(StatusResponse.from_json(status))
     if capacity and free / capacity < LOW_SPACE:
         sentence = say("warnings.low_space", size=size_text(free))
         findings.append(Finding(sentence, "OstrakaCapacityLow"))

@@ -1,6 +1,10 @@
 """Builds inputs for the health function from a short description of the drives."""
 
-from ops.admin.status import Status, status_document
+import json
+
+import msgspec
+
+from ops.admin.status import Status, status_response
 from ops.health.assess import assess
 from ops.health.inputs import NODE_AWAY, Etcd, EtcdMember, HealthInputs, LocalMetadata
 from placement.cluster_map import ClusterMap, DriveState, MapDrive
@@ -53,6 +57,11 @@ def _inputs(machines, prefix, *, scheme=(4, 2), moving=False, zones=1, partition
     return HealthInputs(map=now, reports=reports, **more)
 
 
-def document(inputs):
+def response(inputs):
     """Return the response of `/api/v1/status` for these inputs."""
-    return status_document(Status(inputs, assess(inputs)))
+    return status_response(Status(inputs, assess(inputs)))
+
+
+def document(inputs):
+    """Return the JSON of `/api/v1/status`."""
+    return json.loads(msgspec.json.encode(response(inputs)))

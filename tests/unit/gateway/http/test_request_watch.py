@@ -3,6 +3,8 @@
 from types import SimpleNamespace
 from typing import Any
 
+import msgspec
+
 from gateway.http.message import HttpRequest
 from gateway.http.request_watch import (
     BUFFERED_REQUESTS_MAX,
@@ -10,10 +12,12 @@ from gateway.http.request_watch import (
     WATCHER_TIMEOUT_SECONDS,
     WATCHERS_MAX,
     RequestWatch,
+    TracedRequest,
     TraceFilter,
     TracePoll,
 )
 from ops.cli.admin.requests import drives_since, request_line
+from ops.monitoring.metrics import DriveCounts
 
 
 class Hands:
@@ -97,12 +101,12 @@ def test_counts_are_by_operation_and_bucket_and_bounded() -> None:
 def test_a_key_forges_no_line() -> None:
     shown = {
         "at_ms": 0, "request_id": "ID1", "remote": "", "operation": "PutObject", "bucket": "b",
-        "key": "a\n00:00 ID2 \x1b[31mfine", "status": 503, "error_code": "SlowDown", "bytes_in": 2e6,
-        "bytes_out": 10, "total_ms": 12.3456,
+        "key": "a\n00:00 ID2 \x1b[31mfine", "status": 503, "error_code": "SlowDown", "bytes_in": 2_000_000,
+        "bytes_out": 10, "total_ms": 12.3456, "access_key": "", "first_byte_ms": 1.0,
     }  # fmt: skip
-    assert request_line(shown) == (
+    assert request_line(msgspec.convert(shown, TracedRequest)) == (
         "00:00:00.000Z ID1 - PutObject b/a\\n00:00 ID2 \\x1b[31mfine 503 SlowDown 12.3 ms"
-        " in 2.0 MB out 10 B"
+        " in 2 MB out 10 B"
     )
 
 
@@ -118,6 +122,6 @@ def test_drives_are_shown_by_what_was_done_meanwhile() -> None:
             "seconds": {"put": 2},
         }
     ]
-    assert drives_since(before, now) == [
-        {"drive": "d1", "operations": 3, "bytes": 20, "seconds": 1}
-    ]
+    assert msgspec.to_builtins(
+        drives_since(*(msgspec.convert(one, list[DriveCounts]) for one in (before, now)))
+    ) == [{"drive": "d1", "operations": 3, "bytes": 20, "seconds": 1}]

@@ -14,18 +14,18 @@ from ops.admin.doctor_inputs import certificate_days, clock_is_kept
 from ops.config.process_settings import ProcessSettings
 from ops.health.inputs import Etcd, EtcdMember, LocalMetadata
 from tests.support.doubles.certificates import certificate_for_loopback
-from tests.support.doubles.health_inputs import cluster, document, machine
+from tests.support.doubles.health_inputs import cluster, machine, response
 
 ONE_DOWN = [EtcdMember(name=f"m{number}", is_online=number != 2) for number in (1, 2, 3)]
 FULL_DISK = LocalMetadata(directory="/srv", is_full=True)
 
 
 def drives(conditions="uuuuuu", **more):
-    return document(machine(conditions, **more))
+    return response(machine(conditions, **more))
 
 
 def of_cluster(**more):
-    return {"status": document(cluster("uu uu uu", **more))}
+    return {"status": response(cluster("uu uu uu", **more))}
 
 
 def disk(path: str, device: int, filesystem: str = "xfs", free_share: float = 0.5) -> Disk:

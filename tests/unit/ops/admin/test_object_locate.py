@@ -34,7 +34,7 @@ class Store:
         clients: Any = SimpleNamespace(
             clock=cluster.clock,
             metastore=cluster.metastore,
-            metadata=SimpleNamespace(buckets=SimpleNamespace(remember=lambda *_: entry)),
+            metadata=SimpleNamespace(buckets=SimpleNamespace(cache_entry=lambda *_: entry)),
             live_nodes={"local": cluster.node},
             topology=cluster,
             objects=self,

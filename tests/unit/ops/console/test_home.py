@@ -2,7 +2,8 @@
 
 from typing import Any
 
-from ops.admin.shared_disks import disk_of, shared_disk_warning, space_of
+from ops.admin.shared_disks import shared_disk_warning, space_of
+from ops.admin.status import StatusResponse, disk_of
 from ops.console.runbooks import RUNBOOK_DIRECTORY, render_markdown, runbook
 from ops.console.views.attention import full_text, jobs_of
 from ops.console.views.graphs import graph_of, graphs_of
@@ -38,17 +39,26 @@ def test_rates_are_told_in_units_that_people_read() -> None:
 
 def test_folders_of_one_disk_are_no_safety() -> None:
     now = status("up", "up", "up", "up", "missing")
-    assert (shared_disk_warning(now), space_of(now)) == ("", (2006, 4000))
+    assert (
+        shared_disk_warning(StatusResponse.from_json(now)),
+        space_of(StatusResponse.from_json(now)),
+    ) == ("", (2006, 4000))
     now["drives"][0]["disk"] = now["drives"][1]["disk"] = ":8"
-    assert shared_disk_warning(now).endswith("would fail together: /mnt/d0, /mnt/d1.")
-    assert space_of(now) == (1506, 3000), "the missing drive has none"
-    assert "more drives than the store can lose" in shared_disk_warning({**now, "tolerance": 1})
+    assert shared_disk_warning(StatusResponse.from_json(now)).endswith(
+        "would fail together: /mnt/d0, /mnt/d1."
+    )
+    assert space_of(StatusResponse.from_json(now)) == (1506, 3000), "the missing drive has none"
+    assert "more drives than the store can lose" in shared_disk_warning(
+        StatusResponse.from_json({**now, "tolerance": 1})
+    )
     now["drives"][2]["disk"] = now["drives"][3]["disk"] = ":9"
-    assert shared_disk_warning(now).startswith("2 disks each hold several drives")
+    assert shared_disk_warning(StatusResponse.from_json(now)).startswith(
+        "2 disks each hold several drives"
+    )
     for drive in now["drives"][:4]:
         drive["disk"] = ":8"
-    assert "all data is lost" in shared_disk_warning(now)
-    assert space_of(now) == (503, 1000)
+    assert "all data is lost" in shared_disk_warning(StatusResponse.from_json(now))
+    assert space_of(StatusResponse.from_json(now)) == (503, 1000)
 
 
 def test_machines_have_disks_of_their_own() -> None:

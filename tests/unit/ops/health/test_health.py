@@ -10,9 +10,10 @@ import pytest
 
 from ops.admin.doctor import CHECKS, book_path
 from ops.admin.observations import FailedReads, etcd_of, last_seen_of
+from ops.admin.status import StatusResponse
 from ops.build import EARLIER_RELEASE
 from ops.canary.result import CanaryResult, StepResult
-from ops.cli.admin.status import show, with_target
+from ops.cli.admin.status import print_status, with_target
 from ops.console.views.attention import summary_of
 from ops.health.assess import assess
 from ops.health.inputs import EmptyDirectory, Etcd, EtcdMember, LastSeen, LocalMetadata
@@ -22,12 +23,13 @@ from ops.health.problems import KINDS, Code
 from ops.health.readiness import why_clock_is_unready
 from ops.health.result import Tolerance
 from ops.health.text import headline_of
+from ops.keeper.job_status import JobStatuses
 from ops.keeper.repair.drive_last_seen import LastSeenDrive
 from ops.text.language import languages, speak
 from placement.hashing import Placement
 from placement.ids import Partition
 from placement.metastore.etcd.maintenance import Alarm, AlarmKind, MemberStatus
-from tests.support.doubles.health_inputs import cluster, document, drive_id, machine
+from tests.support.doubles.health_inputs import cluster, document, drive_id, machine, response
 
 THREE = "uu uu uu"
 
@@ -78,7 +80,7 @@ def test_each_fault_sets_the_state_and_is_not_called_well():
         (cluster("ff ff uu"), "read-only", "out_of_space"),
         (cluster("uu uu uu dd", moving=True), "degraded", "drives_draining"),
         (machine("uuuuuur"), "degraded", "redundancy_reduced"),
-        (cluster(THREE, keeper=keeper_facts_of({})), "degraded", "no_keeper"),
+        (cluster(THREE, keeper=keeper_facts_of(JobStatuses())), "degraded", "no_keeper"),
         (cluster(THREE, keeper=KeeperFacts(verified_slots=frozenset({0}))), "degraded", "repairing"),
         (cluster(THREE, clock_offsets={"m1": 0, "m2": -7200, "m3": 1}), "degraded", "clock_wrong"),
         (cluster(THREE, versions={"a": "1", "b": "2"}), "ok", "mixed_versions"),
@@ -217,13 +219,13 @@ def test_adoption_is_recommended_only_as_it_would_work(found, expected):
 
 
 def test_recommended_commands_reach_the_cluster_that_was_asked():
-    answer = with_target(document(cluster("uu uu uu o")), "http://m1:9001", Path("/srv/m1"))
-    (problem,) = answer["health"]["problems"]
-    assert problem["command"][-4:] == ("--url", "http://m1:9001", "--dir", "/srv/m1")
-    held = document(cluster(THREE, keeper=KeeperFacts(is_deletion_held=True)))
-    (problem,) = with_target(held, "http://m1:9001", Path("/srv/m1"))["health"]["problems"]
+    answer = with_target(response(cluster("uu uu uu o")), "http://m1:9001", Path("/srv/m1"))
+    (problem,) = answer.known_health().problems
+    assert problem.command[-4:] == ("--url", "http://m1:9001", "--dir", "/srv/m1")
+    held = response(cluster(THREE, keeper=KeeperFacts(is_deletion_held=True)))
+    (problem,) = with_target(held, "http://m1:9001", Path("/srv/m1")).known_health().problems
     assert (
-        " ".join(problem["command"])
+        " ".join(problem.command)
         == "env OSTRAKA_DIR=/srv/m1 ostraka admin rebuild later --put-back"
     )
 
@@ -304,7 +306,7 @@ def test_a_gateway_of_an_earlier_release_can_be_asked(capsys):
     del status["health"], status["scheme"]
     for drive in status["drives"]:
         del drive["shards"], drive["last_seen_seconds"], drive["map_state"]
-    show(status, 0.0)
+    print_status(StatusResponse.from_json(status), 0.0)
     output = capsys.readouterr().out
     assert "earlier release" in output
     assert "state ok, tolerance 2" in output

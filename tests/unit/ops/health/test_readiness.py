@@ -7,8 +7,8 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from ops.admin.api.cluster_backend import ClusterBackend
-from ops.admin.api.serve_backend import AdminBackend
+from ops.admin.backend.cluster import ClusterDeployment
+from ops.admin.backend.serve import ServeDeployment
 from placement.errors import MetastoreUnavailable
 from storage_node.interface import DriveCondition
 
@@ -25,12 +25,12 @@ def clients(conditions: list[DriveCondition]) -> Any:
         topology=SimpleNamespace(
             map=SimpleNamespace(drives=drives, scheme=SimpleNamespace(m=2)),
             writable=frozenset(slot for slot, one in enumerate(conditions) if one is UP),
-            away=frozenset(slot for slot, one in enumerate(conditions) if one is FAILED),
+            offline=frozenset(slot for slot, one in enumerate(conditions) if one is FAILED),
         ),
     )
 
 
-@pytest.mark.parametrize("backend", [ClusterBackend, AdminBackend])
+@pytest.mark.parametrize("backend", [ClusterDeployment, ServeDeployment])
 @pytest.mark.parametrize(
     ("conditions", "ready"),
     [
@@ -55,6 +55,6 @@ def test_away_metadata_is_not_taken_for_missing_drives() -> None:
     """Whoever is sent to look at drives while etcd is down loses an hour."""
     asked = SimpleNamespace(_clients=clients([UP] * 6))
     asked._clients.metastore.range.side_effect = MetastoreUnavailable("gone")
-    assert "etcd does not answer" in asyncio.run(ClusterBackend.why_unready(asked))  # type: ignore[arg-type]
+    assert "etcd does not respond" in asyncio.run(ClusterDeployment.why_unready(asked))  # type: ignore[arg-type]
     asked._clients.metastore.compact.side_effect = MetastoreUnavailable("gone")
-    assert "storage process" in asyncio.run(AdminBackend.why_unready(asked))  # type: ignore[arg-type]
+    assert "storage process" in asyncio.run(ServeDeployment.why_unready(asked))  # type: ignore[arg-type]

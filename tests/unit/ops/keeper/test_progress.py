@@ -1,8 +1,11 @@
 """Rates and estimates of background duties."""
 
+import msgspec
 import pytest
 
-from ops.cli.admin.status import headway_line, moving_line, state_text
+from ops.admin.status import DriveStatus
+from ops.cli.admin.status import moving_line, progress_line, state_text
+from ops.keeper.job_status import RatedStatus
 from ops.keeper.progress import ProgressEstimates, Work
 
 
@@ -26,21 +29,20 @@ class SetClock:
 def test_a_steady_pace_is_told_with_what_is_left_and_how_long_it_takes() -> None:
     clock = SetClock()
     headways = ProgressEstimates(clock)
-    told = {}
     for second in range(301):
         clock.seconds = 100.0 + second
-        told = headways.told({"repair": Work("objects", 20 * second, 10_000 - 20 * second)})
-    assert told["repair"]["unit"] == "objects"
-    assert told["repair"]["per_second"] == pytest.approx(20, rel=0.01)
-    assert told["repair"]["left"] == 4000
-    assert told["repair"]["eta_seconds"] == pytest.approx(200, rel=0.01)
+        told = headways.estimate("repair", Work("objects", 20 * second, 10_000 - 20 * second))
+    assert told.unit == "objects"
+    assert told.per_second == pytest.approx(20, rel=0.01)
+    assert told.left == 4000
+    assert told.eta_seconds == pytest.approx(200, rel=0.01)
 
 
 def test_the_part_that_is_done_is_that_of_the_most_there_was() -> None:
     headways = ProgressEstimates(SetClock())
     lefts = (None, 40, 100, 25, 0, 10)
-    told = [headways.told({"garbage": Work("entries", 0.0, left)}) for left in lefts]
-    assert [each["garbage"]["part"] for each in told] == [None, 0.0, 0.0, 0.75, None, 0.0]
+    told = [headways.estimate("garbage", Work("entries", 0.0, left)) for left in lefts]
+    assert [each.part for each in told] == [None, 0.0, 0.0, 0.75, None, 0.0]
 
 
 def test_a_pause_and_a_change_of_pace_show_within_a_minute_or_two() -> None:
@@ -51,7 +53,7 @@ def test_a_pause_and_a_change_of_pace_show_within_a_minute_or_two() -> None:
         for _ in range(24):
             clock.seconds += 5
             done += 5 * pace
-            rates.append(headways.told({"moves": Work("bytes", done)})["moves"]["per_second"])
+            rates.append(headways.estimate("moves", Work("bytes", done)).per_second)
     assert rates[23] == pytest.approx(100, rel=0.05)
     assert rates[47] < 5
     assert rates[71] == pytest.approx(50, rel=0.05)
@@ -66,27 +68,27 @@ def test_what_is_not_known_is_not_told_and_nothing_left_takes_no_time() -> None:
         "garbage": Work("entries", 5.0, 0),
         "repair": Work("objects", 0.0, 12),
     }
-    told = headways.told(works)
-    assert (told["moves"]["left"], told["moves"]["eta_seconds"]) == (None, None)
-    assert (told["garbage"]["left"], told["garbage"]["eta_seconds"]) == (0, 0.0)
-    assert told["repair"]["eta_seconds"] is None, "at no pace it is never done"
+    told = {name: headways.estimate(name, work) for name, work in works.items()}
+    assert (told["moves"].left, told["moves"].eta_seconds) == (None, None)
+    assert (told["garbage"].left, told["garbage"].eta_seconds) == (0, 0.0)
+    assert told["repair"].eta_seconds is None, "at no pace it is never done"
 
 
 def test_a_duty_that_keeps_a_set_time_says_itself_when_it_is_done() -> None:
-    told = ProgressEstimates(SetClock()).told({"scrub": Work("bytes", 0.0, eta_seconds=3600.0)})
-    assert told["scrub"]["eta_seconds"] == 3600.0
+    told = ProgressEstimates(SetClock()).estimate("scrub", Work("bytes", 0.0, eta_seconds=3600.0))
+    assert told.eta_seconds == 3600.0
 
 
 def test_asking_twice_at_once_and_counting_anew_do_no_harm() -> None:
     clock = SetClock()
     headways = ProgressEstimates(clock)
-    headways.told({"sweep": Work("shards", 0)})
+    headways.estimate("sweep", Work("shards", 0))
     clock.seconds += 30
-    first = headways.told({"sweep": Work("shards", 300)})
-    assert headways.told({"sweep": Work("shards", 300)}) == first
+    first = headways.estimate("sweep", Work("shards", 300))
+    assert headways.estimate("sweep", Work("shards", 300)) == first
     clock.seconds += 30
-    again = headways.told({"sweep": Work("shards", 0)})
-    assert again["sweep"]["per_second"] == first["sweep"]["per_second"] > 0
+    again = headways.estimate("sweep", Work("shards", 0))
+    assert again.per_second == first.per_second > 0
 
 
 @pytest.mark.parametrize(
@@ -109,13 +111,15 @@ def test_asking_twice_at_once_and_counting_anew_do_no_harm() -> None:
     ],
 )
 def test_a_line_for_people(told: dict[str, object], line: str) -> None:
-    assert headway_line("repair", told) == line
+    assert progress_line("repair", msgspec.convert(told, RatedStatus)) == line
 
 
 def test_status_names_the_drives_that_moves_wait_for() -> None:
-    used = {"id": "ab", "path": "/mnt/d1", "state": "up", "map_state": "up", "shards": 9}
-    drives = [used, {**used, "id": "cd", "path": "/mnt/d2", "map_state": "draining"}]
+    used = DriveStatus(
+        id="ab", path="/mnt/d1", state="up", shards=9, capacity_bytes=1, free_bytes=1
+    )
+    drives = [used, msgspec.structs.replace(used, id="cd", path="/mnt/d2", map_state="draining")]
     assert [state_text(drive) for drive in drives] == ["up", "up, draining"]
     assert "9 are still on drives" in moving_line(drives, ())
-    assert "away" not in moving_line(drives, ())
-    assert moving_line(drives, ["cd"]).endswith("while these are away: /mnt/d2")
+    assert "offline" not in moving_line(drives, ())
+    assert moving_line(drives, ["cd"]).endswith("while these drives are offline: /mnt/d2")

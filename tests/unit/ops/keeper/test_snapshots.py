@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from types import SimpleNamespace
 from typing import Any
 
+import msgspec
 import pytest
 
 from gateway.metadata import keys
@@ -24,6 +25,7 @@ from ops.config.environment import SNAPSHOT_SECONDS
 from ops.errors import OperationFailed
 from ops.keeper import metadata_snapshots as duty
 from ops.keeper.blob_usage import BlobUsage, usage_of
+from ops.keeper.job_status import SnapshotStatus
 from ops.keeper.jobs import Duties
 from ops.keeper.metadata_snapshots import SnapshotWriter
 from ops.keeper.repair.shard_scan import scan_blobs
@@ -632,13 +634,17 @@ def test_the_status_line_says_how_old_and_whether_to_confirm(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def story(store: Store) -> None:
-        assert "not looked at yet" in snapshot_line(store.duty.told())
+        assert "not checked yet" in snapshot_line(
+            msgspec.convert(store.duty.told(), SnapshotStatus)
+        )
         await store.fill(300)
         await store.work()
-        line = snapshot_line(store.duty.told())
-        assert "snapshot 1 whole" in line
+        line = snapshot_line(msgspec.convert(store.duty.told(), SnapshotStatus))
+        assert "snapshot 1 complete" in line
         assert "REBUILT" not in line
-        assert "not confirmed" in snapshot_line({**store.duty.told(), "unconfirmed": 1.0})
+        assert "not confirmed" in snapshot_line(
+            msgspec.convert({**store.duty.told(), "unconfirmed": 1.0}, SnapshotStatus)
+        )
 
     run(story, monkeypatch)
 

@@ -1,11 +1,12 @@
 """Tables of `ostraka admin`."""
 
+import msgspec
 import pytest
 
-from ops.cli.admin.iam import _tell
+from ops.cli.admin.iam import IamOptions
 from ops.cli.admin.output import print_items
 from ops.cli.admin.rebuild import _say
-from ops.cli.admin.requests import show_top
+from ops.cli.admin.requests import TopSample, show_top
 
 
 @pytest.mark.parametrize("length", [10, 254])
@@ -22,16 +23,17 @@ def test_top_tells_buckets_apart_in_a_narrow_terminal(
 ) -> None:
     monkeypatch.setenv("COLUMNS", "80")
     numbers = ("requests", "errors", "bytes_in", "bytes_out", "seconds", "slowest_seconds")
-    place = {"operation": "GetObject", **dict.fromkeys(numbers, 1000.0)}
+    place = {"operation": "GetObject", **dict.fromkeys(numbers, 1000)}
     names = [f"logs-of-customer-number-{number}" for number in (1, 2)]
-    show_top({"seconds": 2.0, "drives": [], "places": [{**place, "bucket": n} for n in names]})
+    sample = {"seconds": 2.0, "drives": [], "places": [{**place, "bucket": n} for n in names]}
+    show_top(msgspec.convert(sample, TopSample))
     shown = "".join(line.split(" ", 1)[0] for line in capsys.readouterr().out.splitlines())
     assert [name for name in names if name not in shown] == []
 
 
 def test_texts_of_users_do_not_steer_the_terminal(capsys: pytest.CaptureFixture[str]) -> None:
     odd = "a\x1b[2J\nb"
-    _tell({"Description": odd}, as_json=False)
+    IamOptions().print_entity({"Description": odd})
     found = {"created_ms": 0, "bucket": "b", "key": odd, "size_bytes": 1, "readable": True}
     _say(found, as_json=False)
     lines = capsys.readouterr().out.splitlines()

@@ -8,7 +8,7 @@ import pytest
 
 from ops.admin.drives import adoption
 from ops.admin.drives.adoption import AdoptionRefused, DeadDrive, Owner, owner_of, refuse_unfit
-from ops.cli.admin.drive_adopt_cluster import nodes_here
+from ops.cli.admin.adopt import nodes_here
 from ops.runtime import mounts
 from placement.ids import DriveId, Slot
 from placement.membership.records import NodeRecord
@@ -78,7 +78,7 @@ def test_a_store_on_a_volume_of_root_belongs_to_who_runs_it(
 def test_only_the_node_of_the_same_machine_is_meant(monkeypatch: pytest.MonkeyPatch) -> None:
     """On Kubernetes all nodes have drives at the same paths, and none tells its machine's boot."""
     monkeypatch.setattr(socket, "gethostname", lambda: "node-1")
-    monkeypatch.setattr("ops.cli.admin.drive_adopt_cluster.read_boot_id", lambda: "now")
+    monkeypatch.setattr("ops.cli.admin.adopt.read_boot_id", lambda: "now")
     nodes = {
         name: NodeRecord(
             name=name, address="", host=host, zone="z", run=b"", started_ms=0, boot_id=boot

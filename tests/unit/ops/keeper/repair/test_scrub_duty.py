@@ -13,6 +13,7 @@ from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, ObjectRecord, encode
 from ops.cli.admin.status import scrub_line
 from ops.config.environment import SCRUB_PASS_SECONDS
+from ops.keeper.job_status import ScrubStatus
 from ops.keeper.repair.scrub import Scrub, pass_seconds
 from placement.codec import checksum_bytes, codec_for
 from placement.errors import PeerUnavailable
@@ -189,14 +190,16 @@ def test_status_tells_people_how_far_it_is() -> None:
     async def scenario(store: Store, _: list[BlobRef]) -> None:
         await store.scrub.work()
         store.clock.now += 86_400 * 2
-        assert scrub_line(store.scrub.told()) == (
+        assert scrub_line(msgspec.convert(store.scrub.told(), ScrubStatus)) == (
             "scrub: pass 1 at 0%, 0 shards verified, 0 damaged, 0 of 0 decoded blobs differ,"
             " oldest check 2.0 days ago"
         )
         await store.one_pass()
         told = store.scrub.told()
         assert told["oldest_age_seconds"] < 86_400
-        assert scrub_line(told).startswith(f"scrub: pass 2 at 0%, {store.shards} shards verified")
+        assert scrub_line(msgspec.convert(told, ScrubStatus)).startswith(
+            f"scrub: pass 2 at 0%, {store.shards} shards verified"
+        )
 
     run(scenario)
 

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Sequence
 
+import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -11,6 +12,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from gateway.metadata.records import BlobRef
 from gateway.metrics import RequestCounts
 from ops.cli.admin.status import stored_line
+from ops.keeper.job_status import JobStatuses, RedundancyCount, RepairStatus
 from ops.keeper.repair.shard_scan import LocatedBlob, ShardLocation
 from ops.keeper.repair.tolerance_counts import (
     LOST,
@@ -196,7 +198,12 @@ def test_gauges_show_the_count_and_the_map_and_nothing_before_the_first() -> Non
 
     stored = asyncio.run(scenario())
     repair = {"stored": stored, "misplaced_shards": 3}
-    counts = StoreCounts(RequestCounts(), map_epoch=7, map_open_epochs=2, duties={"repair": repair})
+    counts = StoreCounts(
+        RequestCounts(),
+        map_epoch=7,
+        map_open_epochs=2,
+        jobs=msgspec.convert({"repair": repair}, JobStatuses),
+    )
     gauges = shown(counts)
     # Of the second blob no drive is known: one went, so it may have lost a shard.
     assert gauges["ostraka_stored_blobs", "0"] == 2
@@ -207,7 +214,7 @@ def test_gauges_show_the_count_and_the_map_and_nothing_before_the_first() -> Non
     assert gauges["ostraka_map_epoch", ""] == 7
     assert gauges["ostraka_map_open_epochs", ""] == 2
     assert gauges["ostraka_misplaced_shards", ""] == 3
-    before = shown(StoreCounts(RequestCounts(), duties={"repair": {"stored": None}}))
+    before = shown(StoreCounts(RequestCounts(), jobs=JobStatuses(repair=RepairStatus())))
     assert not any(
         name.startswith(("ostraka_stored", "ostraka_inventory", "ostraka_misplaced"))
         for name, _ in before
@@ -233,4 +240,4 @@ def test_people_are_told_what_there_is(by_tolerance: dict[str, tuple[int, int]],
         "began_at_seconds": 1000.0,
         "by_tolerance": {left: {"blobs": n, "bytes": b} for left, (n, b) in by_tolerance.items()},
     }
-    assert stored_line(stored, now_seconds=1090.0) == line
+    assert stored_line(msgspec.convert(stored, RedundancyCount), now_seconds=1090.0) == line

@@ -1,18 +1,14 @@
-"""Sizes of buckets for operators, how they grow, and queries of the admin port that are none."""
+"""Sizes of buckets for operators and how they grow."""
 
 import asyncio
 from typing import Any
-
-import pytest
 
 from gateway.domain.quotas import Quota
 from gateway.metadata import keys
 from gateway.metadata.limit_changes import set_bucket_quota
 from gateway.metadata.limit_records import UsageRecord
 from gateway.metadata.records import encode
-from ops.admin.api.bucket_sizes import BUCKETS_MAX, BucketLook, bucket_sizes
-from ops.admin.api.server import authorizer
-from ops.admin.errors import AdminError
+from ops.admin.bucket_sizes import BUCKETS_MAX, BucketLook, bucket_sizes
 from ops.history.sizes import DAY_SECONDS, decode_samples
 from ops.keeper.buckets.size_samples import SizeSamples
 from placement.ids import DriveId
@@ -118,10 +114,3 @@ def test_drives_are_noted_while_all_are_there() -> None:
         assert [sample.size_bytes for sample in decode_samples(found)] == [20, 40]
 
     asyncio.run(run())
-
-
-@pytest.mark.parametrize("query", [b"a=%zz", b"a&" * 200])
-def test_a_broken_query_is_refused(query: bytes) -> None:
-    with pytest.raises(AdminError) as refused:
-        asyncio.run(authorizer(lambda: None)("GET", b"/api/v1/status", query, {}, b""))  # type: ignore[arg-type]
-    assert refused.value.status == 400

@@ -4,12 +4,9 @@ are named."""
 import contextlib
 import heapq
 import itertools
-from collections.abc import Awaitable, Callable, Collection, Sequence
-from dataclasses import asdict, dataclass
-from typing import Any, Final
-
-from fastapi import FastAPI
-from fastapi.params import Depends
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from typing import Final
 
 from gateway.domain.quotas import Quota
 from gateway.metadata import keys
@@ -106,13 +103,3 @@ async def _entries(metadata: Metadata, names: Sequence[str]) -> dict[str, Bucket
             with contextlib.suppress(RecordError):
                 entries[name] = decode_bucket_entry(name, stored)
     return entries
-
-
-def bucket_size_routes(
-    app: FastAPI, sizes: Callable[[Collection[str]], Awaitable[BucketSizes]], guard: list[Depends]
-) -> None:
-    """Add the route."""
-
-    @app.get("/api/v1/bucket-sizes", dependencies=guard)
-    async def told(buckets: str = "") -> dict[str, Any]:
-        return asdict(await sizes(buckets.split(",") if buckets else ()))

@@ -1,0 +1,136 @@
+"""Admin routes for buckets, quotas, schemes and the store's settings."""
+
+from pydantic import BaseModel, Field
+
+from gateway.domain.quotas import QUOTA_MAX
+from ops.admin.api.routing import Backend, signed_router
+from ops.admin.bucket_sizes import BucketSizes
+from ops.admin.limits import AccountView, BucketPage, BucketView, Limit, SettingsView
+from ops.admin.storage_schemes import BucketScheme, ClassSchemes, ValidScheme
+
+router = signed_router("buckets")
+
+
+class NewQuota(BaseModel, extra="forbid"):
+    """Body of PUT …/quota; what is not given is not limited."""
+
+    max_bytes: int | None = Field(default=None, ge=0, le=QUOTA_MAX)
+    max_objects: int | None = Field(default=None, ge=0, le=QUOTA_MAX)
+
+
+class NewSettings(BaseModel, extra="forbid"):
+    """Body of PUT /api/v1/settings; what is not given stays."""
+
+    default_encryption: str | None = None
+    bucket_metrics: int | None = None
+    orphan_retention_hours: float | None = None
+
+
+class NamedScheme(BaseModel, extra="forbid"):
+    """Body of PUT: a scheme in the form K+M; of a bucket also "", the default one."""
+
+    scheme: str = Field(max_length=5)
+
+
+@router.get("/buckets")
+async def list_buckets(backend: Backend, after: str = "") -> BucketPage:
+    """List a page of all accounts' buckets, starting after the given name."""
+    return await backend.limits.buckets(after)
+
+
+@router.get("/buckets/{name}")
+async def get_bucket(backend: Backend, name: str) -> BucketView:
+    """Return a bucket and its usage, which is counted now unless the keeper tracks it."""
+    return await backend.limits.bucket(name)
+
+
+@router.get("/bucket-sizes")
+async def list_bucket_sizes(backend: Backend, buckets: str = "") -> BucketSizes:
+    """Return the size and growth of the comma-separated buckets, or else of the largest."""
+    return await backend.limits.sizes(buckets.split(",") if buckets else ())
+
+
+@router.get("/buckets/{name}/quota")
+async def get_bucket_quota(backend: Backend, name: str) -> BucketView:
+    """Return a bucket's quota, and its usage if the keeper tracks it."""
+    return await backend.limits.bucket_quota(name)
+
+
+@router.put("/buckets/{name}/quota")
+async def set_bucket_quota(backend: Backend, name: str, new: NewQuota) -> BucketView:
+    """Set a bucket's quota."""
+    return await backend.limits.set_bucket_quota(name, Limit(new.max_bytes, new.max_objects))
+
+
+@router.delete("/buckets/{name}/quota")
+async def clear_bucket_quota(backend: Backend, name: str) -> BucketView:
+    """Remove a bucket's quota."""
+    return await backend.limits.set_bucket_quota(name, None)
+
+
+@router.get("/accounts/{name}/quota")
+async def get_account_quota(backend: Backend, name: str) -> AccountView:
+    """Return an account's quota and the usage of its tracked buckets."""
+    return await backend.limits.account_quota(name)
+
+
+@router.put("/accounts/{name}/quota")
+async def set_account_quota(backend: Backend, name: str, new: NewQuota) -> AccountView:
+    """Set the quota for all buckets of an account together."""
+    return await backend.limits.set_account_quota(name, Limit(new.max_bytes, new.max_objects))
+
+
+@router.delete("/accounts/{name}/quota")
+async def clear_account_quota(backend: Backend, name: str) -> AccountView:
+    """Remove an account's quota."""
+    return await backend.limits.set_account_quota(name, None)
+
+
+@router.get("/settings")
+async def get_settings(backend: Backend) -> SettingsView:
+    """Return the store-wide settings."""
+    return await backend.limits.settings()
+
+
+@router.put("/settings")
+async def change_settings(backend: Backend, new: NewSettings) -> SettingsView:
+    """Change the given store-wide settings."""
+    return await backend.limits.set_settings(
+        new.default_encryption, new.bucket_metrics, new.orphan_retention_hours
+    )
+
+
+@router.get("/storage-classes")
+async def list_class_schemes(backend: Backend) -> ClassSchemes:
+    """Return the default scheme and the schemes of storage classes."""
+    return await backend.schemes.classes()
+
+
+@router.put("/storage-classes/{name}")
+async def set_class_scheme(backend: Backend, name: str, new: NamedScheme) -> ClassSchemes:
+    """Set the scheme for new objects of a storage class."""
+    return await backend.schemes.set_class(name, new.scheme)
+
+
+@router.delete("/storage-classes/{name}")
+async def unset_class_scheme(backend: Backend, name: str) -> ClassSchemes:
+    """Stop accepting new objects in a storage class."""
+    return await backend.schemes.unset_class(name)
+
+
+@router.get("/schemes")
+async def check_scheme(backend: Backend, scheme: str) -> ValidScheme:
+    """Check that the store has enough drives for a scheme."""
+    return await backend.schemes.fitting(scheme)
+
+
+@router.get("/bucket-schemes/{bucket}")
+async def get_bucket_scheme(backend: Backend, bucket: str) -> BucketScheme:
+    """Return the scheme of a bucket's new STANDARD objects."""
+    return await backend.schemes.bucket(bucket)
+
+
+@router.put("/bucket-schemes/{bucket}")
+async def set_bucket_scheme(backend: Backend, bucket: str, new: NamedScheme) -> BucketScheme:
+    """Set the scheme of a bucket's new STANDARD objects."""
+    return await backend.schemes.set_bucket(bucket, new.scheme)

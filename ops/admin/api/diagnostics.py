@@ -1,0 +1,82 @@
+"""Admin routes that report on a store: status, history, requests, shards and backups."""
+
+from gateway.http.request_watch import TraceFilter
+from ops.admin.api.routing import Backend, signed_router
+from ops.admin.doctor import DoctorReport, findings_of
+from ops.admin.history import HistoryResponse
+from ops.admin.lost_objects import LostPage
+from ops.admin.metadata_copy import SnapshotIndex, SnapshotPartData
+from ops.admin.object_locate import ShardsPage
+from ops.admin.request_trace import RequestTallies, TracedRequests
+from ops.admin.status import StatusResponse, status_response
+
+router = signed_router("diagnostics")
+
+
+@router.get("/status")
+async def get_status(backend: Backend) -> StatusResponse:
+    """Return the store's health, drives and background jobs."""
+    return status_response(await backend.status())
+
+
+@router.get("/doctor")
+async def run_doctor(backend: Backend) -> DoctorReport:
+    """Run the checks of `ostraka admin doctor`."""
+    return DoctorReport(
+        findings_of(await backend.doctor_inputs()), backend.clients.clock.now_ns() / 1e9
+    )
+
+
+@router.get("/history")
+async def get_history(backend: Backend, span: str = "hour") -> HistoryResponse:
+    """Return the traffic of the last hour, day or month."""
+    return await backend.history.read(span)
+
+
+@router.get("/requests")
+async def trace_requests(
+    backend: Backend,
+    watcher: str,
+    bucket: str = "",
+    prefix: str = "",
+    status: str = "",
+    slower_ms: float = 0.0,
+) -> TracedRequests:
+    """List the requests since the previous call with the same `watcher`, a name of your choice."""
+    return await backend.trace.requests(
+        watcher[:64], TraceFilter(bucket, prefix, status, slower_ms)
+    )
+
+
+@router.get("/request-counts")
+async def count_requests(backend: Backend, watcher: str) -> RequestTallies:
+    """Count the requests since the previous call with the same `watcher`, a name of your choice."""
+    return await backend.trace.tallies(watcher[:64])
+
+
+@router.get("/lost-objects")
+async def list_lost_objects(
+    backend: Backend, after: str = "", bucket: str = "", prefix: str = ""
+) -> LostPage:
+    """List a page of the objects that cannot be read from the online drives."""
+    return await backend.lost_objects.page(after, bucket, prefix)
+
+
+@router.get("/object-shards")
+async def locate_shards(
+    backend: Backend, bucket: str, key: str, version_id: str = "", after: str = ""
+) -> ShardsPage:
+    """Locate and verify a page of an object's shards."""
+    return await backend.object_shards.page(bucket, key, version_id, after)
+
+
+@router.get("/metadata-copy")
+async def get_snapshot_index(backend: Backend) -> SnapshotIndex:
+    """List the parts of the newest metadata snapshot, for a backup."""
+    return await backend.metadata_copy.parts()
+
+
+@router.get("/metadata-copy-part")
+async def get_snapshot_part(backend: Backend, number: int, part: int) -> SnapshotPartData:
+    """Return one part of a metadata snapshot."""
+    return await backend.metadata_copy.part(number, part)

@@ -1,0 +1,78 @@
+"""Admin routes for accounts, IAM and master keys."""
+
+from typing import Any
+
+from pydantic import BaseModel, Field
+
+from ops.admin.accounts import Account
+from ops.admin.api.routing import Backend, signed_router
+from ops.admin.master_keys import MasterKey
+
+router = signed_router("identities")
+
+
+class NewAccount(BaseModel, extra="forbid"):
+    """Body of POST /api/v1/accounts."""
+
+    name: str = Field(min_length=1, max_length=64, pattern=r"^[A-Za-z0-9+=,.@_-]+$")
+    email: str = Field(default="", max_length=254)
+    access_key: str | None = Field(default=None, min_length=3, max_length=128)
+    secret_key: str | None = Field(default=None, min_length=8, max_length=128)
+
+
+class IamCall(BaseModel, extra="forbid"):
+    """Body of POST /api/v1/iam: an action of IAM's query API and its parameters."""
+
+    account: str = Field(min_length=1, max_length=64)
+    action: str = Field(min_length=1, max_length=128)
+    parameters: dict[str, str] = Field(default_factory=dict)
+
+
+class NewMasterKey(BaseModel, extra="forbid"):
+    """Body of POST /api/v1/kms-keys."""
+
+    key_id: str = Field(min_length=1, max_length=128)
+
+
+@router.get("/accounts")
+async def list_accounts(backend: Backend) -> list[Account]:
+    """List all accounts, without their secrets."""
+    return await backend.accounts.list_accounts()
+
+
+@router.post("/accounts", status_code=201)
+async def create_account(backend: Backend, new: NewAccount) -> Account:
+    """Create an account with one access key. Only this response contains the secret key."""
+    return await backend.accounts.create_account(
+        new.name, new.email, new.access_key, new.secret_key
+    )
+
+
+@router.delete("/accounts/{name}", status_code=204)
+async def delete_account(backend: Backend, name: str) -> None:
+    """Delete an account that owns no buckets."""
+    await backend.accounts.delete_account(name)
+
+
+@router.post("/iam")
+async def run_iam_action(backend: Backend, call: IamCall) -> dict[str, Any]:
+    """Run an IAM action as an account's root user, and return the members of IAM's result."""
+    return await backend.accounts.run_iam_action(call.account, call.action, call.parameters)
+
+
+@router.get("/kms-keys")
+async def list_master_keys(backend: Backend) -> list[MasterKey]:
+    """List the master keys of the local key ring."""
+    return await backend.master_keys.list_keys()
+
+
+@router.post("/kms-keys", status_code=201)
+async def create_master_key(backend: Backend, new: NewMasterKey) -> MasterKey:
+    """Create a master key in the local key ring."""
+    return await backend.master_keys.create_key(new.key_id)
+
+
+@router.post("/kms-key-rotations", status_code=201)
+async def rotate_master_key(backend: Backend, key: NewMasterKey) -> MasterKey:
+    """Add a version to a master key. Existing objects stay readable."""
+    return await backend.master_keys.rotate_key(key.key_id)

@@ -1,0 +1,121 @@
+"""The route class of the admin API: authentication, JSON encoding and the OpenAPI schema.
+
+Responses are msgspec Structs or dataclasses. msgspec encodes them directly, which is much faster for
+large responses than FastAPI's validation, and generates their schemas.
+"""
+
+import functools
+import inspect
+from collections.abc import Callable, Coroutine, Iterable
+from typing import Annotated, Any, Final, get_type_hints
+
+import msgspec
+from fastapi import APIRouter, Depends, Request, Response
+from fastapi.openapi.utils import get_openapi
+from fastapi.routing import APIRoute
+
+from ops.admin.api.audited_names import named_in
+from ops.admin.api.auth import authenticate, read_body, require_signed_body
+from ops.admin.backend.backend import AdminBackend
+from ops.admin.errors import AdminError, ErrorResponse
+
+JSON: Final = "application/json"
+
+
+class Gate:
+    """Holds the backend, which a cluster's process has only after it has reached the cluster."""
+
+    def __init__(self) -> None:
+        self.backend: AdminBackend | None = None
+        self._is_leaving = False
+
+    def leave(self) -> None:
+        """Fail all further readiness checks, so that load balancers stop sending clients."""
+        self._is_leaving = True
+
+    def require_backend(self) -> AdminBackend:
+        if self.backend is None:
+            message = "The cluster cannot be reached yet."
+            raise AdminError(503, "ServiceUnavailable", message, "not_connected")
+        return self.backend
+
+    async def why_unready(self) -> str:
+        """Return why clients should not be sent to this process, or "" if they should."""
+        if self._is_leaving:
+            return "this gateway is stopping"
+        if self.backend is None:
+            return (
+                "the cluster was not reached yet: etcd does not respond, or there is no cluster map"
+            )
+        return await self.backend.deployment.why_unready()
+
+
+async def _backend_of(request: Request) -> AdminBackend:
+    gate: Gate = request.app.state.gate
+    return gate.require_backend()
+
+
+Backend = Annotated[AdminBackend, Depends(_backend_of)]
+"""The type of the route parameter that receives the backend."""
+
+
+class SignedRoute(APIRoute):
+    """A route that only root may call. The endpoint's return annotation is its response model."""
+
+    def __init__(self, path: str, endpoint: Callable[..., Any], **options: Any) -> None:
+        # FastAPI may construct the route again, from the wrapper, when it includes a router.
+        function = inspect.unwrap(endpoint)
+        self.model = get_type_hints(function)["return"]
+        status = options.get("status_code") or 200
+
+        @functools.wraps(function)
+        async def encode(**arguments: Any) -> Response:
+            result = await function(**arguments)
+            if result is None:
+                return Response(status_code=status)
+            return Response(msgspec.json.encode(result), status, media_type=JSON)
+
+        super().__init__(path, encode, **{**options, "response_model": None})
+
+    def get_route_handler(self) -> Callable[[Request], Coroutine[Any, Any, Response]]:
+        # A dependency would be too late: FastAPI reads and parses the body before it runs those.
+        handle = super().get_route_handler()
+
+        async def handle_signed(request: Request) -> Response:
+            signed_sha256 = await authenticate(request, (await _backend_of(request)).clients)
+            body = await read_body(request)
+            request.state.identity = named_in(body)
+            require_signed_body(signed_sha256, body)
+            return await handle(request)
+
+        return handle_signed
+
+
+def signed_router(tag: str) -> APIRouter:
+    """Return a router for `/api/v1` whose routes require root's signature."""
+    return APIRouter(prefix="/api/v1", tags=[tag], route_class=SignedRoute)
+
+
+def openapi_schema(routers: Iterable[APIRouter]) -> dict[str, Any]:
+    """Build the OpenAPI document: FastAPI describes the requests, and msgspec the responses."""
+    routes = [one for router in routers for one in router.routes if isinstance(one, SignedRoute)]
+    document = get_openapi(
+        title="Ostraka admin API",
+        version="1",
+        description="Sign each request as root, with AWS Signature Version 4 in the Authorization"
+        " header, for the service s3 and the region us-east-1.",
+        routes=routes,
+    )
+    (error, *schemas), components = msgspec.json.schema_components(
+        [ErrorResponse, *(route.model for route in routes)],
+        ref_template="#/components/schemas/{name}",
+    )
+    assert components.keys().isdisjoint(document["components"]["schemas"])
+    document["components"]["schemas"] |= components
+    for route, schema in zip(routes, schemas, strict=True):
+        for method in route.methods or ():
+            responses = document["paths"][route.path_format][method.lower()]["responses"]
+            responses["default"] = {"description": "Error", "content": {JSON: {"schema": error}}}
+            if route.status_code != 204:
+                responses[str(route.status_code or 200)]["content"] = {JSON: {"schema": schema}}
+    return document

@@ -1,0 +1,152 @@
+"""The one backend of the admin API, for `serve`, gateways and keepers."""
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import replace
+
+from gateway.metrics import RequestCounts
+from ops.admin.accounts import AccountService
+from ops.admin.backend.deployment import Deployment
+from ops.admin.backend.workers import GatewayWorkers
+from ops.admin.destinations import DestinationsOfStore
+from ops.admin.doctor import Facts
+from ops.admin.doctor_inputs import gather_facts
+from ops.admin.history import History
+from ops.admin.limits import Limits, largest_buckets
+from ops.admin.lost_objects import LostObjects
+from ops.admin.master_keys import MasterKeyService
+from ops.admin.metadata_copy import MetadataCopy
+from ops.admin.object_locate import ObjectShards
+from ops.admin.observations import FailedReads
+from ops.admin.remotes import RemotesOfStore
+from ops.admin.request_trace import RequestTrace
+from ops.admin.status import Status, status_response
+from ops.admin.storage_schemes import StorageSchemes
+from ops.canary.result import CanaryResult
+from ops.config.process_settings import ProcessSettings
+from ops.health.assess import assess
+from ops.history.traffic_log import TrafficLog
+from ops.monitoring.metrics import DriveCounts, StoreCounts
+from ops.runtime.process_metrics import (
+    ProcessWatch,
+)
+from ops.store.clients import Clients
+from placement.cluster_map import DriveState
+
+
+class AdminBackend:
+    """Computes a store's status, metrics and doctor inputs, and holds the services of the routes."""
+
+    def __init__(
+        self,
+        settings: ProcessSettings,
+        clients: Clients,
+        deployment: Deployment,
+        watch: ProcessWatch,
+        canary_result: Callable[[], CanaryResult],
+    ) -> None:
+        self.clients = clients
+        self.deployment = deployment
+        self._settings = settings
+        self._watch = watch
+        self._canary_result = canary_result
+        self._workers = GatewayWorkers(settings)
+        self._failed_reads = FailedReads()
+        self._assess_lock = asyncio.Lock()
+        self.accounts = AccountService(clients)
+        self.master_keys = MasterKeyService(clients)
+        self.limits = Limits(clients.metadata, clients.clock)
+        self.schemes = StorageSchemes(clients)
+        self.destinations = DestinationsOfStore(clients.metadata)
+        self.remotes = RemotesOfStore(clients.metadata)
+        self.lost_objects = LostObjects(clients, deployment.reports)
+        self.object_shards = ObjectShards(clients, deployment.reports)
+        self.metadata_copy = MetadataCopy(clients)
+        self.trace = RequestTrace(self._workers.call_all, self._drive_counts)
+        self.history = History(clients.metastore, clients.clock)
+        self.traffic_log = TrafficLog(
+            clients.metastore, clients.clock, clients.randomness, self._sample_requests
+        )
+        """Records the workers' traffic. Only a process that has workers starts it."""
+
+    async def close(self) -> None:
+        """Save the traffic counts, stop background work and close the connections to the workers."""
+        await self.deployment.close()
+        await self.traffic_log.close()
+        await self._workers.close()
+
+    async def status(self) -> Status:
+        """Observe the store and assess its health."""
+        (inputs, jobs, space), workers_respond = await asyncio.gather(
+            self.deployment.observe(), self._workers.any_responds()
+        )
+        topology, clock = self.clients.topology, self.clients.clock
+        inputs = replace(
+            inputs,
+            now_seconds=clock.now_ns() / 1e9,
+            canary=self._canary_result(),
+            workers_respond=workers_respond,
+            failed_reads=self._failed_reads.recent(clock.monotonic()),
+            map=topology.map,
+            earlier_maps=topology.earlier_maps,
+        )
+        # A new map costs CPU time once: neither block the event loop with that, nor do it twice.
+        async with self._assess_lock:
+            return Status(inputs, await asyncio.to_thread(assess, inputs), jobs, space)
+
+    async def counts(self) -> StoreCounts:
+        """Return all values for `/metrics`."""
+        return await self._counts_with(await self.status())
+
+    async def _counts_with(self, status: Status) -> StoreCounts:
+        requests, processes = await asyncio.gather(
+            self._workers.request_counts(), self._workers.process_counts()
+        )
+        cluster = self.clients.topology.map
+        counts = StoreCounts(
+            requests=requests,
+            processes=tuple(processes),
+            drives=tuple(status.inputs.reports),
+            jobs=status.jobs,
+            health=status.health,
+            canary=status.inputs.canary,
+            metadata=status.metadata_space,
+            repairs_pending=status.health.repairs_pending,
+            repairs_done=status.jobs.repair.rebuilt if status.jobs.repair else 0,
+            buckets=largest_buckets(self.clients.metadata.quotas),
+            map_epoch=cluster.epoch,
+            map_open_epochs=len(cluster.open_epochs),
+            data_shards=cluster.scheme.k,
+            parity_shards=cluster.scheme.m,
+        )
+        await self.deployment.add_counts(counts, self._watch)
+        counts.processes = tuple(sorted(counts.processes, key=lambda process: process.name))
+        return counts
+
+    async def doctor_inputs(self) -> Facts:
+        """Measure everything that `ostraka admin doctor` checks."""
+        status = await self.status()
+        responds = status.inputs.metadata.responds
+        return await gather_facts(
+            self._settings,
+            status_response(status),
+            nodes=self.clients.live_nodes,
+            etcd_version=await self.deployment.etcd_version(),
+            drives=await self._drive_counts() if responds else (),
+            commits=(await self._counts_with(status)).commits,
+            regions=await self.deployment.regions() if responds else {},
+        )
+
+    async def _drive_counts(self) -> tuple[DriveCounts, ...]:
+        return await self.deployment.drive_counts(await self._workers.request_counts())
+
+    async def _sample_requests(self) -> RequestCounts:
+        """Return the workers' request counters. The traffic log calls this every few seconds."""
+        total, topology = await self._workers.request_counts(), self.clients.topology
+        in_use = {d.drive_id for d in topology.map.drives if d.state is not DriveState.OUT}
+        self._failed_reads.sample(
+            total.unreadable_reads,
+            self.clients.clock.monotonic(),
+            are_drives_online=in_use.isdisjoint(topology.offline),
+        )
+        return total

@@ -1,0 +1,138 @@
+"""Observes a cluster through etcd, its nodes and the progress that its keepers publish."""
+
+import asyncio
+from dataclasses import replace
+from typing import Any
+
+import msgspec
+
+from gateway.metrics import RequestCounts
+from ops.admin.backend.deployment import READY_TIMEOUT_SECONDS, Observation
+from ops.admin.drives.service import DriveService
+from ops.admin.drives.views import cluster_reports
+from ops.admin.observations import (
+    NodeSurveyor,
+    empty_directories_of,
+    etcd_of,
+    etcd_space,
+    last_seen_of,
+)
+from ops.health.inputs import HealthInputs
+from ops.health.keeper_facts import keeper_facts_of
+from ops.health.readiness import why_clock_is_unready, why_drives_are_unready
+from ops.keeper.job_status import JobStatuses, read_job_statuses
+from ops.keeper.repair.drive_last_seen import LastSeenDrives, read_last_seen
+from ops.monitoring.drive_counts import CommitTotals, drive_counts
+from ops.monitoring.metrics import DriveCounts, StoreCounts
+from ops.monitoring.process_counters import Growing
+from ops.runtime.process_metrics import ProcessWatch
+from ops.store.clients import Clients
+from placement.errors import MetastoreUnavailable, PeerUnavailable
+from placement.membership.records import CLUSTER, MACHINES, PROGRESS, MachineRecord, decode
+from placement.metastore.etcd.store import EtcdMetastore
+from placement.metastore.interface import Range, prefix_end
+from storage_node.interface import DriveReport
+
+
+class ClusterDeployment:
+    """The `Deployment` of a cluster: many nodes, and jobs that run in other processes."""
+
+    def __init__(self, clients: Clients) -> None:
+        self._clients = clients
+        self._grown = Growing()
+        self._commits = CommitTotals()
+        self._surveyor = NodeSurveyor(clients)
+        self.drives = DriveService(clients)
+
+    async def close(self) -> None:
+        await self._surveyor.close()
+
+    async def why_unready(self) -> str:
+        topology = self._clients.topology
+        try:
+            async with asyncio.timeout(READY_TIMEOUT_SECONDS):
+                await self._clients.metastore.range(Range(PROGRESS, limit=1))
+        except (MetastoreUnavailable, TimeoutError):
+            return "etcd does not respond: check that a majority of its members is running"
+        drives = topology.map.drives
+        reached = {drive.slot for drive in drives if drive.drive_id not in topology.offline}
+        return why_drives_are_unready(
+            len(reached | topology.writable), len(drives), topology.map.scheme.m
+        ) or why_clock_is_unready(self._surveyor.recent_clock_offsets())
+
+    async def observe(self) -> Observation:
+        store, member = self._clients.metastore, self._clients.member
+        assert isinstance(store, EtcdMetastore)
+        assert member is not None
+        records, statuses, reports, survey = await asyncio.gather(
+            self._keeper_records(),
+            store.maintenance.statuses(),
+            self.reports(),
+            self._surveyor.survey(),
+        )
+        jobs, sightings = records or (JobStatuses(), {})
+        placed = {drive.drive_id for drive in self._clients.topology.map.drives}
+        inputs = HealthInputs(
+            metadata=replace(
+                etcd_of(statuses, responds=records is not None),
+                has_checksums=store.writes_checksums,
+            ),
+            reports=reports if records else (),
+            keeper=keeper_facts_of(jobs),
+            last_seen=last_seen_of(sightings, is_current=False),
+            empty_directories=empty_directories_of(survey.empty_directories, sightings),
+            registered_nodes=frozenset(member.view.nodes),
+            unused_drives=len(member.view.drives.keys() - placed),
+            clock_offsets=survey.clock_offsets,
+            versions=survey.versions,
+        )
+        return Observation(inputs, jobs, etcd_space(statuses))
+
+    async def reports(self) -> tuple[DriveReport, ...]:
+        return await cluster_reports(self._clients)
+
+    async def drive_counts(self, requests: RequestCounts) -> tuple[DriveCounts, ...]:
+
+        async def query(name: str, node: Any) -> list[DriveCounts]:
+            try:
+                async with asyncio.timeout(READY_TIMEOUT_SECONDS):
+                    stats, reports = await asyncio.gather(node.stats(), node.reports())
+            except (PeerUnavailable, TimeoutError):
+                return []
+            named = [msgspec.structs.replace(one, path=f"{name}:{one.path}") for one in reports]
+            return drive_counts(named, stats, self._grown)
+
+        responses = await asyncio.gather(*(query(*one) for one in self._clients.live_nodes.items()))
+        return tuple(drive for response in responses for drive in response)
+
+    async def etcd_version(self) -> str:
+        store = self._clients.metastore
+        assert isinstance(store, EtcdMetastore)
+        try:
+            async with asyncio.timeout(READY_TIMEOUT_SECONDS):
+                return str((await store.status()).version)
+        except (MetastoreUnavailable, TimeoutError):
+            return ""
+
+    async def regions(self) -> dict[str, str]:
+        page = await self._clients.metastore.range(Range(MACHINES, prefix_end(MACHINES)))
+        machines = [decode(MachineRecord, kv.value) for kv in page.kvs]
+        return {machine.name: machine.region for machine in machines if machine.region}
+
+    async def add_counts(self, counts: StoreCounts, watch: ProcessWatch) -> None:
+        counts.processes += (watch.counts(self._clients.commits()),)
+        for process in counts.processes:
+            self._commits.take(process.name, process.commits)
+        counts.commits = (self._commits.total("metadata"),)
+        counts.metadata_reads = self._commits.total("reads")
+
+    async def _keeper_records(self) -> tuple[JobStatuses, LastSeenDrives] | None:
+        """Read what the keepers published. Return None if etcd does not respond."""
+        try:
+            # Reading the cluster's record also tells the client whether checksums were turned on.
+            await self._clients.metastore.get_many([CLUSTER])
+            return await read_job_statuses(self._clients.metastore), await read_last_seen(
+                self._clients.metastore
+            )
+        except MetastoreUnavailable:
+            return None

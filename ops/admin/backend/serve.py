@@ -1,0 +1,151 @@
+"""Observes a single-machine store from its keeper process."""
+
+import asyncio
+import contextlib
+import os
+from dataclasses import replace
+
+import msgspec
+
+from gateway.metrics import DriveReads, RequestCounts
+from ops.admin.backend.deployment import READY_TIMEOUT_SECONDS, Observation
+from ops.admin.drives.serve import ServeDriveService
+from ops.admin.observations import empty_directories_of, last_seen_of, lost_key_file
+from ops.config.process_settings import NODE, ProcessSettings
+from ops.health.inputs import HealthInputs, LocalMetadata
+from ops.health.keeper_facts import keeper_facts_of
+from ops.health.readiness import why_drives_are_unready
+from ops.keeper.job_status import FormerMetadata, JobStatuses
+from ops.keeper.jobs import Duties
+from ops.monitoring.drive_counts import commit_counts, drive_counts, shard_commits
+from ops.monitoring.metrics import CommitCounts, DriveCounts, StoreCounts
+from ops.monitoring.process_counters import Growing
+from ops.runtime.process_metrics import (
+    PROCESS_VERB,
+    CommitStats,
+    ProcessCounts,
+    ProcessWatch,
+)
+from ops.store.clients import Clients
+from ops.store.empty_directories import EmptyDirectories
+from placement.cluster_map import DriveState
+from placement.errors import MetastoreUnavailable, PeerUnavailable
+from placement.metastore.sqlite.damage import REPLACED_SUFFIX
+from storage_node.interface import LOST, DriveReport
+
+STORAGE_TIMEOUT_SECONDS = 5.0
+
+
+class ServeDeployment:
+    """The `Deployment` of `ostraka serve`: one storage process, and jobs that run in this process."""
+
+    def __init__(self, settings: ProcessSettings, clients: Clients, jobs: Duties) -> None:
+        self._settings = settings
+        self._clients = clients
+        self._jobs = jobs
+        self._grown = Growing()
+        self._empty_directories = EmptyDirectories()
+        self.drives = ServeDriveService(clients, settings.directory, self._job_statuses)
+
+    async def why_unready(self) -> str:
+        try:
+            async with asyncio.timeout(READY_TIMEOUT_SECONDS):
+                reports = await self._clients.node.reports()
+                await self._clients.metastore.compact(0)
+        except (PeerUnavailable, MetastoreUnavailable, TimeoutError):
+            return "the storage process does not respond and is being restarted: see its log"
+        reached = sum(report.condition not in LOST for report in reports)
+        return why_drives_are_unready(reached, len(reports), self._clients.topology.map.scheme.m)
+
+    async def observe(self) -> Observation:
+        directory = self._settings.directory
+        try:
+            reports = await self.reports()
+            space = (await self._storage_counts()).metadata
+            has_marks = await self._jobs.repair.has_damage_marks()
+            sightings = await self._jobs.sightings.known()
+            is_draining = any(
+                drive.state is DriveState.DRAINING for drive in self._clients.topology.map.drives
+            )
+            is_copied = not is_draining or await self.drives.is_metadata_copied()
+        except (PeerUnavailable, MetastoreUnavailable):
+            metadata = LocalMetadata(directory=directory, responds=False)
+            return Observation(HealthInputs(metadata=metadata), self._job_statuses(), None)
+        empty = await self._empty_directories.find(reports)
+        jobs = self._job_statuses()
+        keeper = keeper_facts_of(jobs)
+        inputs = HealthInputs(
+            metadata=LocalMetadata(
+                directory=directory,
+                is_full=bool(space and space.full),
+                size_bytes=space.size_bytes if space else 0,
+                quota_bytes=space.quota_bytes if space else 0,
+                is_copied_to_drives=is_copied,
+                lost_key_file=await asyncio.to_thread(
+                    lost_key_file, directory, self._settings.cluster_key
+                ),
+            ),
+            reports=reports,
+            keeper=replace(keeper, repairs_pending=max(keeper.repairs_pending, int(has_marks))),
+            last_seen=last_seen_of(sightings, is_current=True),
+            empty_directories=empty_directories_of(empty, sightings),
+            self_created_paths=frozenset(d.path for d in self._settings.drives if d.may_adopt),
+        )
+        return Observation(inputs, jobs, space)
+
+    async def _storage_counts(self) -> ProcessCounts:
+        reply = await self._clients.rpc.call(
+            PROCESS_VERB, b"", timeout_seconds=STORAGE_TIMEOUT_SECONDS
+        )
+        return msgspec.msgpack.decode(reply.header, type=ProcessCounts)
+
+    async def reports(self) -> tuple[DriveReport, ...]:
+        return await self._clients.node.reports()
+
+    def _job_statuses(self) -> JobStatuses:
+        jobs = self._jobs.statuses()
+        assert jobs.repair is not None
+        former = f"{self._settings.directory}/metadata/metadata.sqlite{REPLACED_SUFFIX}"
+        with contextlib.suppress(OSError):
+            # The file's ctime is the time at which it was renamed.
+            jobs.repair.former_metadata = FormerMetadata(former, os.stat(former).st_ctime)
+        return jobs
+
+    async def add_counts(self, counts: StoreCounts, watch: ProcessWatch) -> None:
+        counts.node = NODE
+        counts.processes += (watch.counts(),)
+        counts.repairs_done += counts.jobs.reencoding.done if counts.jobs.reencoding else 0
+        with contextlib.suppress(PeerUnavailable, MetastoreUnavailable):
+            storage = await self._storage_counts()
+            counts.processes += (storage,)
+            counts.drive_counts, shards = await self._node_counts(counts.drives, counts.requests)
+            own = storage.commits.get("metadata", CommitStats(0, 0, 0.0))
+            counts.commits = (
+                shards,
+                commit_counts("metadata", own.commits, own.members, own.seconds, self._grown),
+            )
+
+    async def drive_counts(self, requests: RequestCounts) -> tuple[DriveCounts, ...]:
+        return (await self._node_counts(await self.reports(), requests))[0]
+
+    async def _node_counts(
+        self, reports: tuple[DriveReport, ...], requests: RequestCounts
+    ) -> tuple[tuple[DriveCounts, ...], CommitCounts]:
+        stats = await self._clients.node.stats()
+        drives = drive_counts(reports, stats, self._grown)
+        for report, counts in zip(reports, drives, strict=True):
+            direct = requests.drive_reads.get(report.drive.hex(), DriveReads())
+            own = self._clients.node.direct_reads.get(report.drive, DriveReads())
+            counts.operations["get"] += direct.reads + own.reads
+            counts.seconds["get"] += direct.seconds + own.seconds
+            counts.bytes["get"] += direct.read_bytes + own.read_bytes
+        return tuple(drives), shard_commits(stats, self._grown)
+
+    async def etcd_version(self) -> str:
+        return ""
+
+    async def regions(self) -> dict[str, str]:
+        return {}
+
+    async def close(self) -> None:
+        """Do nothing, because a `serve` store is observed without background tasks."""

@@ -1,0 +1,81 @@
+"""The admin process's connections to the gateway workers on the same machine."""
+
+import asyncio
+from typing import TypeVar
+
+import msgspec
+
+from gateway.metrics import RequestCounts
+from ops.config.process_settings import ProcessSettings
+from ops.monitoring.process_counters import RequestTotals
+from ops.runtime.process_metrics import (
+    PROCESS_VERB,
+    ProcessCounts,
+)
+from placement.errors import PeerUnavailable
+from placement.rpc.client import RpcClient
+
+COUNTS_VERB = 96
+WORKER_TIMEOUT_SECONDS = 2.0
+T = TypeVar("T")
+
+
+class GatewayWorkers:
+    """Queries the worker processes. A worker that does not respond is left out of the results."""
+
+    def __init__(self, settings: ProcessSettings) -> None:
+        self._settings = settings
+        self._connections: dict[int, RpcClient] = {}
+        self._totals = RequestTotals()
+
+    async def close(self) -> None:
+        for connection in self._connections.values():
+            await connection.close()
+
+    async def any_responds(self) -> bool:
+        """Return whether a worker responds, or this process is meant to have none."""
+        return bool(await self.call_all(COUNTS_VERB, b"")) or not self._settings.workers
+
+    async def request_counts(self) -> RequestCounts:
+        """Return the request counters of all workers, including those that have exited."""
+        for number, counts in enumerate(await self._query_each(COUNTS_VERB, RequestCounts)):
+            self._totals.take(number, counts)
+        return self._totals.total()
+
+    async def process_counts(self) -> list[ProcessCounts]:
+        return [
+            one for one in await self._query_each(PROCESS_VERB, ProcessCounts) if one is not None
+        ]
+
+    async def call_all(self, verb: int, request: bytes) -> list[memoryview]:
+        return [one for one in await self._call_each(verb, request) if one is not None]
+
+    async def _query_each(self, verb: int, model: type[T]) -> list[T | None]:
+        responses = await self._call_each(verb, b"")
+        return [
+            None if one is None else msgspec.msgpack.decode(one, type=model) for one in responses
+        ]
+
+    async def _call_each(self, verb: int, request: bytes) -> list[memoryview | None]:
+        async def call(number: int) -> memoryview | None:
+            try:
+                worker = await self._connect(number)
+                reply = await worker.call(verb, request, timeout_seconds=WORKER_TIMEOUT_SECONDS)
+            except PeerUnavailable:
+                return None
+            return reply.header
+
+        return await asyncio.gather(*map(call, range(self._settings.workers)))
+
+    async def _connect(self, number: int) -> RpcClient:
+        if known := self._connections.get(number):
+            return known
+        worker = await RpcClient.connect(
+            self._settings.worker_socket(number),
+            name="keeper",
+            timeout_seconds=WORKER_TIMEOUT_SECONDS,
+        )
+        first = self._connections.setdefault(number, worker)
+        if first is not worker:  # a concurrent call connected first
+            await worker.close()
+        return first

@@ -1,0 +1,188 @@
+"""`ostraka admin object`: locates an object's shards, and lists the unreadable objects."""
+
+import json
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import asdict
+from typing import Annotated, TypeVar
+
+import typer
+from rich.console import Console
+
+from ops.admin.drives.views import cluster_reports
+from ops.admin.errors import AdminError
+from ops.admin.lost_objects import AbsentDrive, LostObject, LostPage
+from ops.admin.object_locate import (
+    PAGE_SECONDS,
+    VERIFY_SECONDS,
+    BlobPlaces,
+    ObjectShards,
+    ShardsPage,
+)
+from ops.cli.admin.client import TIMEOUT_SECONDS
+from ops.cli.admin.direct import run, settings_of
+from ops.cli.admin.options import AdminOptions, command, with_query
+from ops.cli.admin.output import print_json, print_table
+from ops.cli.cluster_options import ClusterOptions
+from ops.config.process_settings import ClusterSettings
+from ops.errors import OperationFailed
+from ops.store.session import cluster_session
+from ops.text.units import size_text
+
+app = typer.Typer(help="Locate shards and find unreadable objects.", no_args_is_help=True)
+Page = TypeVar("Page", ShardsPage, LostPage)
+
+
+@command(app, "locate")
+def locate(
+    options: AdminOptions,
+    cluster: ClusterOptions,
+    bucket: Annotated[str, typer.Argument(metavar="BUCKET")],
+    key: Annotated[str, typer.Argument(metavar="KEY")],
+    version_id: Annotated[str, typer.Option(help="Version ID. Default: the current version.")] = "",
+) -> None:
+    """Read and verify every shard of an object, and show its drive, zone and health.
+
+    With --etcd the command needs no admin port.
+    """
+    query = {"bucket": bucket, "key": key, "version_id": version_id}
+    if cluster.etcd:
+        settings = settings_of(cluster)
+        blobs = run(lambda: _locate_directly(settings, query))
+    else:
+        timeout = PAGE_SECONDS + 2 * VERIFY_SECONDS
+        pages = _fetch_pages(options, ShardsPage, "/api/v1/object-shards", query, timeout)
+        blobs = [blob for page in pages for blob in page.blobs]
+    if options.as_json:
+        print_json(blobs)
+        return
+    for blob in blobs:
+        typer.echo(
+            f"blob {blob.blob} {blob.scheme}, {blob.size_bytes} bytes, tolerance {blob.tolerance}"
+        )
+        print_table(
+            ("index", "drive", "id", "node", "host", "zone", "preferred", "health"),
+            (
+                (
+                    *(shard.index, shard.path, shard.drive[:12], shard.node, shard.host),
+                    *(shard.zone, "yes" if shard.home else "no", shard.health),
+                )
+                for shard in blob.shards
+            ),
+        )
+
+
+@command(app, "lost")
+def list_lost(
+    options: AdminOptions,
+    bucket: Annotated[str, typer.Argument(metavar="BUCKET", help="Default: all buckets.")] = "",
+    prefix: Annotated[str, typer.Option(help="Check only keys with this prefix.")] = "",
+) -> None:
+    """List the objects and versions that cannot be read, and the offline drives that they need.
+
+    This looks up the shards of every object on the nodes, so it can take a long time.
+    """
+    query = {"bucket": bucket, "prefix": prefix}
+    pages = _fetch_pages(options, LostPage, "/api/v1/lost-objects", query, TIMEOUT_SECONDS)
+    (_print_lost_as_json if options.as_json else _print_lost)(pages)
+
+
+def _fetch_pages(
+    options: AdminOptions,
+    model: type[Page],
+    path: str,
+    query: dict[str, str],
+    timeout_seconds: float,
+) -> Iterator[Page]:
+    after = ""
+    while True:
+        target = with_query(path, query | {"after": after})
+        page = options.request(model, "GET", target, None, timeout_seconds)
+        yield page
+        if not (after := page.after):
+            return
+
+
+async def _locate_directly(settings: ClusterSettings, query: dict[str, str]) -> list[BlobPlaces]:
+    async with cluster_session(settings) as clients:
+        shards = ObjectShards(clients, lambda: cluster_reports(clients))
+        blobs: list[BlobPlaces] = []
+        after = ""
+        while True:
+            try:
+                page = await shards.page(**query, after=after)
+            except AdminError as error:
+                raise OperationFailed(str(error)) from error
+            blobs += page.blobs
+            if not (after := page.after):
+                return blobs
+
+
+def _print_lost_as_json(pages: Iterator[LostPage]) -> None:
+    """Print one JSON document piece by piece, because the list may be very long."""
+    examined = count = 0
+    silent: set[str] = set()
+    opening = '{"objects": ['
+    for page in pages:
+        for each in page.objects:
+            typer.echo(f"{',' if count else opening}\n{json.dumps(asdict(each))}", nl=False)
+            count += 1
+        examined += page.examined
+        silent.update(page.silent)
+    end = json.dumps({"examined": examined, "lost": count, "silent": sorted(silent)})
+    typer.echo(f"{'' if count else opening}], {end[1:]}")
+
+
+def _print_lost(pages: Iterator[LostPage]) -> None:
+    examined = count = 0
+    silent: set[str] = set()
+    drives: dict[str, AbsentDrive] = {}
+    objects_by_drive: Counter[str] = Counter()
+    with Console(stderr=True).status("") as status:
+        for page in pages:
+            for each in page.objects:
+                typer.echo(_lost_line(each))
+                drives |= {drive.id: drive for drive in each.drives}
+                objects_by_drive.update(drive.id for drive in each.drives)
+                count += 1
+            examined += page.examined
+            silent.update(page.silent)
+            status.update(f"{examined:,} objects checked, {count:,} lost")
+    if drives:
+        rows = []
+        for drive_id, objects in objects_by_drive.most_common():
+            drive = drives[drive_id]
+            rows.append(
+                (
+                    drive.path,
+                    drive_id[:12],
+                    drive.node,
+                    drive.host,
+                    drive.condition,
+                    f"{objects:,} objects",
+                )
+            )
+        print_table(("drive", "id", "node", "host", "condition", "may hold shards of"), rows)
+    for node in sorted(silent):
+        typer.echo(f"warning: node {node} did not respond, so its shards were counted as missing")
+    typer.echo(f"{examined:,} objects and versions checked, {count:,} lost")
+
+
+def _lost_line(lost: LostObject) -> str:
+    """Describe a lost object in one line. A key with control characters is quoted."""
+    name = f"{lost.bucket}/{lost.key}"
+    is_multipart = lost.blobs_lost > 1
+    shards = f"{lost.shards_left} of {lost.shards_needed} required shards are left"
+    drives = [drive.path or f"{drive.node}:{drive.id[:12]}" for drive in lost.drives]
+    needed = f"{lost.shards_needed - lost.shards_left}{' or more' if is_multipart else ''}"
+    return ", ".join(
+        (
+            name if name.isprintable() else json.dumps(name),
+            f"version {lost.version_id}{'' if lost.is_latest else ' (not current)'}",
+            size_text(lost.size_bytes, binary=True),
+            f"{lost.blobs_lost} parts lost, in the worst part {shards}" if is_multipart else shards,
+            f"needs {needed} of {', '.join(drives)}"
+            if drives
+            else "no offline drive holds the missing shards",
+        )
+    )

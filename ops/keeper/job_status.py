@@ -1,0 +1,297 @@
+"""The progress that the keeper reports for each background job.
+
+In a cluster each job's leader publishes its record in etcd as JSON, and processes of other releases
+read it. So fields are only added, and every field has a default.
+"""
+
+import logging
+from collections.abc import Iterator
+
+import msgspec
+from msgspec import UNSET, UnsetType
+
+from ops.keeper.repair.drive_last_seen import KEY as LAST_SEEN_KEY
+from placement.membership.records import PROGRESS
+from placement.metastore.interface import Metastore, Range, prefix_end
+
+log = logging.getLogger("ostraka.keeper")
+
+
+class JobStatus(msgspec.Struct):
+    """A job's failures since its keeper started. `last_error_seconds` is a Unix time."""
+
+    failures: int = 0
+    last_error: str = ""
+    last_error_seconds: float | None = None
+
+
+class RatedStatus(JobStatus):
+    """The status of a job that counts its work in a `unit`. Unknown values are null.
+
+    `left` is the remaining work, and `part` is the fraction done of the largest backlog so far.
+    """
+
+    unit: str = ""
+    per_second: float = 0.0
+    left: int | float | None = None
+    part: float | None = None
+    eta_seconds: float | None = None
+
+
+class BlobAmount(msgspec.Struct):
+    """A number of blobs and their total size without parity."""
+
+    blobs: int = 0
+    bytes: int = 0
+
+
+class RedundancyCount(msgspec.Struct):
+    """The stored blobs by the number of drives that they can still lose, or "lost" if unreadable.
+
+    For `coarse` of these blobs the number is only a lower bound.
+    """
+
+    began_at_seconds: float = 0.0
+    coarse: int = 0
+    by_tolerance: dict[str, BlobAmount] = {}
+
+
+class DamagedRecordsStatus(msgspec.Struct):
+    """Metadata records that cannot be decoded: `count` remain, and `mended` were repaired."""
+
+    count: int = 0
+    repaired: int = msgspec.field(default=0, name="mended")
+    keys: list[str] = []
+
+
+class FormerMetadata(msgspec.Struct):
+    """The database file that `serve` renamed when it restored its metadata from the drives."""
+
+    path: str
+    since_seconds: float
+
+
+class RepairStatus(RatedStatus):
+    """The results of the shard scan. `epoch` is that of the last complete scan, or 0 before it."""
+
+    epoch: int = 0
+    tolerance: int | None = None
+    pending: int = 1
+    unrepairable: int = 0
+    covered_slots: list[int] = []
+    written_off_slots: list[int] = []
+    stored: RedundancyCount | None = None
+    damaged_records: DamagedRecordsStatus = msgspec.field(default_factory=DamagedRecordsStatus)
+    rebuilt_shards: int = 0
+    misplaced_shards: int | None = None
+    former_metadata: FormerMetadata | UnsetType = UNSET
+    due: bool = False
+    unseen: int = 0
+    away: int = 0
+    missing: int = 0
+    reported: int = 0
+    rebuilt: int = 0
+    unreadable: int = 0
+    unlisted: int = 0
+    misplaced: int = 0
+    moved: int = 0
+    moved_bytes: int = 0
+    examined: int = 0
+    walked: int = 0
+    expected: int | None = None
+    known: int = 0
+
+
+class MovesStatus(RatedStatus):
+    """Shard moves after a map change. `waits_for` lists the offline drives that block them."""
+
+    closed: int = 0
+    waits_for: list[str] = []
+
+
+class GarbageStatus(RatedStatus):
+    """The deletion of replaced blobs. `read_bytes` are kept because a download still reads them."""
+
+    pending: int = 0
+    read_bytes: int = 0
+
+
+class ReencodingStatus(RatedStatus):
+    """The re-encoding of objects that were written at reduced width."""
+
+    pending: int = 0
+    done: int = 0
+
+
+class SweepStatus(RatedStatus):
+    """The search for shards that no record refers to."""
+
+    passes: int = 0
+    orphans: int = 0
+    removed: int = 0
+    corrected: int = 0
+    disputed: list[str] = []
+    set_aside_blobs: int = 0
+    set_aside_bytes: int = 0
+    halted_orphans: int = 0
+    reclaimed_early_blobs: int = 0
+
+
+class ScrubStatus(RatedStatus):
+    """The verification of stored shards. Pass `number` has reached `partition` of `partitions`."""
+
+    bytes: int = 0
+    shards: int = 0
+    damaged: int = 0
+    decoded: int = 0
+    different: int = 0
+    skipped: int = 0
+    number: int = 0
+    partition: int = 0
+    partitions: int = 0
+    oldest_age_seconds: float = 0.0
+
+
+class SnapshotStatus(RatedStatus):
+    """The copy of the metadata on the drives. `number` is absent until the keeper has read it.
+
+    `running`, `unconfirmed` (a rebuild awaits confirmation) and `behind` (the metadata is older than
+    the drives) are 0 or 1.
+    """
+
+    age_seconds: float = 0.0
+    parts: float = 0.0
+    number: float | UnsetType = UNSET
+    bytes: float = 0.0
+    keys: float = 0.0
+    running: float = 0.0
+    unconfirmed: float = 0.0
+    behind: float = 0.0
+
+
+class LifecycleStatus(RatedStatus):
+    """The numbers of records that lifecycle rules have acted on, by outcome."""
+
+    passes: int = 0
+    expired: int = 0
+    noncurrent: int = 0
+    markers: int = 0
+    uploads: int = 0
+    transitioned: int = 0
+    transitioned_noncurrent: int = 0
+    transitioned_bytes: int = 0
+    skipped: int = 0
+    unreadable: int = 0
+
+
+class DeliveryCounts(msgspec.Struct):
+    """The event notifications for one destination."""
+
+    waiting: int = 0
+    delivered: int = 0
+    failed: int = 0
+    dropped: int = 0
+
+
+class NotificationsStatus(RatedStatus):
+    """The delivery of event notifications, by destination."""
+
+    destinations: dict[str, DeliveryCounts] = {}
+
+
+class ReplicationCounts(msgspec.Struct):
+    """The replication from one bucket to one destination."""
+
+    bucket: str = ""
+    destination: str = ""
+    waiting: int = 0
+    refused: int = 0
+    sent: int = 0
+    sent_bytes: int = 0
+    failed: int = 0
+
+
+class ReplicationStatus(RatedStatus):
+    """The replication of buckets to remote stores."""
+
+    replicated: list[ReplicationCounts] = []
+
+
+class AccountingStatus(JobStatus):
+    """The tracking of bucket sizes."""
+
+    buckets: int = 0
+    reading: int = 0
+    recounts: int = 0
+
+
+class DeparturesStatus(JobStatus):
+    """The marking of offline drives as out. `away` holds the seconds that each has been offline."""
+
+    away: dict[str, float] = {}
+    put_out: int = 0
+    taken_back: int = 0
+    held_back: str | None = None
+
+
+class JobStatuses(msgspec.Struct, omit_defaults=True):
+    """The status of each background job. A job is absent while no keeper reports on it.
+
+    The jobs from `census` on have no progress to report, and appear only after a failure.
+    """
+
+    repair: RepairStatus | None = None
+    moves: MovesStatus | None = None
+    garbage: GarbageStatus | None = None
+    reencoding: ReencodingStatus | None = msgspec.field(default=None, name="re-encoding")
+    sweep: SweepStatus | None = None
+    scrub: ScrubStatus | None = None
+    snapshot: SnapshotStatus | None = None
+    lifecycle: LifecycleStatus | None = None
+    inventories: RatedStatus | None = None
+    replication: ReplicationStatus | None = None
+    notifications: NotificationsStatus | None = None
+    accounting: AccountingStatus | None = None
+    departures: DeparturesStatus | None = None
+    census: JobStatus | None = None
+    uploads: JobStatus | None = None
+    sightings: JobStatus | None = msgspec.field(default=None, name="last-seen")
+    """Renamed because the key "sightings" in etcd holds the record of when drives were seen."""
+    sizes: JobStatus | None = None
+    history: JobStatus | None = None
+    progress: JobStatus | None = None
+    drive_watch: JobStatus | None = msgspec.field(default=None, name="drive watch")
+
+    def items(self) -> Iterator[tuple[str, JobStatus]]:
+        """Yield the name in JSON and the status of each job that is present."""
+        for name, field in zip(self.__struct_encode_fields__, self.__struct_fields__, strict=True):
+            if (status := getattr(self, field)) is not None:
+                yield name, status
+
+    def add_failures(self, job: str, failures: JobStatus) -> None:
+        """Copy the runner's record of failures into the status of the job with this name."""
+        field = _FIELDS.get(job, job)
+        status = getattr(self, field) or JobStatus()
+        setattr(self, field, msgspec.structs.replace(status, **msgspec.structs.asdict(failures)))
+
+
+_FIELDS = dict(
+    zip(JobStatuses.__struct_encode_fields__, JobStatuses.__struct_fields__, strict=True)
+)
+
+
+async def read_job_statuses(metastore: Metastore) -> JobStatuses:
+    """Read what a cluster's keepers have published. Raises MetastoreUnavailable."""
+    page = await metastore.range(Range(PROGRESS, prefix_end(PROGRESS)))
+    jobs = JobStatuses()
+    for kv in page.kvs:
+        name = kv.key[len(PROGRESS) :].decode()
+        if kv.key == LAST_SEEN_KEY or name not in _FIELDS:
+            continue
+        try:
+            one = msgspec.convert({name: msgspec.json.decode(kv.value)}, JobStatuses, strict=False)
+        except msgspec.DecodeError as error:
+            log.warning("ignoring the published status of job %s: %s", name, error)
+        else:
+            setattr(jobs, _FIELDS[name], getattr(one, _FIELDS[name]))
+    return jobs

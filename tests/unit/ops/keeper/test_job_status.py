@@ -1,0 +1,64 @@
+"""The job statuses that keepers publish, and the failures that the runner records in them."""
+
+import asyncio
+
+import msgspec
+
+from ops.cli.admin.status import failure_line
+from ops.keeper import runner
+from ops.keeper.job_status import JobStatus, JobStatuses, ScrubStatus, read_job_statuses
+from ops.keeper.runner import Duty, Keeper
+from placement.membership.records import PROGRESS
+from placement.metastore.interface import Put, Txn
+from placement.metastore.memory import MemoryMetastore
+from placement.runtime.clock import SystemClock
+
+
+def test_records_of_other_releases_are_read_as_far_as_they_are_understood():
+    published = {
+        b"repair": b'{"epoch": 3.0, "of_a_later_release": 1}',
+        b"re-encoding": b'{"pending": 2}',
+        b"scrub": b'{"damaged": []}',
+        b"unknown": b"{}",
+        b"sightings": b"not JSON",
+    }
+
+    async def read():
+        metastore = MemoryMetastore(SystemClock())
+        await metastore.txn(Txn((), tuple(Put(PROGRESS + k, v) for k, v in published.items())))
+        return await read_job_statuses(metastore)
+
+    jobs = msgspec.to_builtins(asyncio.run(read()))
+    assert list(jobs) == ["repair", "re-encoding"]
+    assert (jobs["repair"]["epoch"], jobs["repair"]["pending"]) == (3, 1)
+    assert jobs["re-encoding"]["pending"] == 2
+
+
+def test_status_shows_a_jobs_failures_and_last_error(monkeypatch):
+    monkeypatch.setattr(runner, "FAILURE_PAUSE_SECONDS", 0.0)
+    failures: dict[str, JobStatus] = {}
+    errors = [ValueError("second"), ValueError("first")]
+
+    async def run():
+        recovered = asyncio.Event()
+
+        async def work():
+            if errors:
+                raise errors.pop()
+            recovered.set()
+
+        task = asyncio.create_task(Keeper([Duty("scrub", work, 60)], SystemClock(), failures).run())
+        await recovered.wait()
+        task.cancel()
+        await asyncio.wait([task])
+
+    asyncio.run(run())
+    jobs = JobStatuses(scrub=ScrubStatus(shards=5))
+    for name in ("scrub", "sightings", "drive watch"):
+        jobs.add_failures(name, failures["scrub"])
+    assert [name for name, _ in jobs.items()] == ["scrub", "last-seen", "drive watch"]
+    assert jobs.scrub is not None
+    assert jobs.scrub.shards == 5
+    line = failure_line("scrub", jobs.scrub, 0.0)
+    assert line == "scrub: failed 2 times, last 0 seconds ago: ValueError: second"
+    assert failure_line("scrub", ScrubStatus(), 0.0) == ""
