@@ -12,10 +12,6 @@ import msgspec
 from gateway.http.message import HttpRequest
 from placement.runtime.clock import Clock
 
-WATCH_VERB: Final = 98
-"""The gateway's RPC verb for polling a trace. It takes a `TracePoll` and returns a
-`TraceSample`.
-"""
 WATCHER_TIMEOUT_SECONDS: Final = 10.0
 """A watcher that has not polled for this long is removed."""
 WATCHERS_MAX: Final = 8

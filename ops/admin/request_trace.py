@@ -5,7 +5,6 @@ from collections.abc import Awaitable, Callable
 import msgspec
 
 from gateway.http.request_watch import (
-    WATCH_VERB,
     OperationStats,
     TracedRequest,
     TraceFilter,
@@ -13,6 +12,7 @@ from gateway.http.request_watch import (
     TraceSample,
 )
 from ops.monitoring.metrics import DriveCounts
+from ops.runtime.verbs import WorkerVerb
 
 
 class TracedRequests(msgspec.Struct, frozen=True):
@@ -75,5 +75,5 @@ class RequestTrace:
         return RequestTallies(list(totals.values()), await self._drive_counts())
 
     async def _collect(self, query: TracePoll) -> list[TraceSample]:
-        responses = await self._call_workers(WATCH_VERB, msgspec.msgpack.encode(query))
+        responses = await self._call_workers(WorkerVerb.TRACE, msgspec.msgpack.encode(query))
         return [msgspec.msgpack.decode(response, type=TraceSample) for response in responses]

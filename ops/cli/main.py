@@ -10,9 +10,7 @@ from typing import Annotated, Any
 
 import typer
 
-from ops.cli import cluster as cluster_cli
-from ops.cli import console as console_cli
-from ops.cli import machine as machine_cli
+from ops.cli import cluster, console, machine
 from ops.cli.option_groups import with_option_groups
 from ops.cli.usage_errors import UsageError, format_usage_error
 from ops.config.credentials import credentials_from_environment
@@ -103,7 +101,7 @@ def serve(
 ) -> None:
     """Run a whole store on this machine, in the foreground."""
     from ops.config.sign_in_file import read_sign_in_file
-    from ops.processes.serve import serve as run  # slow to import
+    from ops.processes.serve import run_store  # slow to import
 
     configure_logging(logs, "serve")
     try:
@@ -120,18 +118,18 @@ def serve(
             gateway=s3.to_config(bind, port, admin_port),
         )
     except (ConfigError, ValueError) as error:
-        raise cluster_cli.exit_with_error(error) from None
-    raise typer.Exit(run(config, credentials))
+        raise cluster.exit_with_error(error) from None
+    raise typer.Exit(run_store(config, credentials))
 
 
-app.command("up")(machine_cli.up)
-app.command("invite")(machine_cli.invite)
-app.command("leave")(machine_cli.leave)
-app.command("root-keys")(machine_cli.root_keys)
-app.command("node")(cluster_cli.node)
-app.command("gateway")(cluster_cli.gateway)
-app.command("keeper")(cluster_cli.keeper)
-app.command("console")(console_cli.console)
+app.command("up")(machine.up)
+app.command("invite")(machine.invite)
+app.command("leave")(machine.leave)
+app.command("root-keys")(machine.root_keys)
+app.command("node")(cluster.node)
+app.command("gateway")(cluster.gateway)
+app.command("keeper")(cluster.keeper)
+app.command("console")(console.console)
 
 
 def _parse_directory(directory: str) -> Path:

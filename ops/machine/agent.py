@@ -6,6 +6,7 @@ it does not matter in which order machines start, or when one is killed.
 """
 
 import asyncio
+import contextlib
 import hashlib
 import json
 import logging
@@ -16,6 +17,7 @@ from functools import partial
 
 import msgspec
 
+from gateway.http_client.client import REQUEST_ERRORS, HttpClient
 from ops.admin import cluster as cluster_admin
 from ops.admin.drives.plans import map_warnings, max_shards_per_domain
 from ops.config.cluster_ports import machine_addresses
@@ -58,6 +60,7 @@ from placement.membership.records import (
 from placement.membership.view import MembershipView
 from placement.metastore.etcd import EtcdMember, EtcdMetastore
 from placement.metastore.interface import DeleteRange, Put, Range, Txn, prefix_end
+from placement.rpc.handshake import format_address
 from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.runtime.supervised_tasks import gather_all
 from placement.runtime.tls import TlsFiles, client_context
@@ -510,15 +513,11 @@ async def find_ready_url(settings: MachineSettings) -> str:
 async def _is_ready_at(settings: MachineSettings, host: str) -> bool:
     """Return whether the gateway at `host` passes its readiness check."""
     certificate = settings.s3.tls_cert
-    writer = None
+    url = f"{'https' if certificate else 'http'}://{format_address(host, settings.admin_port)}"
     try:
         tls = client_context(TlsFiles(str(certificate)), pinned=True) if certificate else None
-        async with asyncio.timeout(2.0):
-            reader, writer = await asyncio.open_connection(host, settings.admin_port, ssl=tls)
-            writer.write(b"GET /health/ready HTTP/1.0\r\nHost: localhost\r\n\r\n")
-            return b" 200 " in await reader.readline()
-    except (OSError, ValueError, TimeoutError):
+        client = HttpClient(timeout_seconds=2.0, body_size_bytes_max=4096, tls=tls)
+        with contextlib.closing(client):
+            return (await client.request("GET", f"{url}/health/ready", {})).status == 200
+    except REQUEST_ERRORS:
         return False
-    finally:
-        if writer is not None:
-            writer.close()

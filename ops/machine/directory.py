@@ -92,7 +92,7 @@ class EtcdBootstrap(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class MachineState(msgspec.Struct, frozen=True, kw_only=True):
-    """What the agent has learned, in DIR/state.json. `etcd` is None if the machine has no etcd
+    """The agent's state, stored in DIR/state.json. `etcd` is None if the machine has no etcd
     member.
     """
 

@@ -27,9 +27,9 @@ async def run_keeper(
     """Run the background jobs and the admin port until `stop` is set."""
     clients = await connect(settings, buffers=BUFFERS)
     if settings.scheme is not None:
-        asked = Scheme(*settings.scheme)
+        scheme = Scheme(*settings.scheme)
         await apply_scheme(
-            MapStore(clients.metastore), asked, less_redundancy=settings.less_redundancy
+            MapStore(clients.metastore), scheme, less_redundancy=settings.less_redundancy
         )
     duties = Duties(clients, encryption=settings.encryption, cpu_pressure=RunQueueDelay())
     canary = Canary(clients, settings.encryption)

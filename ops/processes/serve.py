@@ -34,7 +34,7 @@ from ops.store.running_store import RunningStore, write_ports
 from placement.runtime.clock import SystemRandomness
 
 
-def serve(config: ServeConfig, given_credentials: Credentials | None) -> int:
+def run_store(config: ServeConfig, given_credentials: Credentials | None) -> int:
     """Run the store in the foreground until SIGINT or SIGTERM, and return the exit status."""
     randomness = SystemRandomness()
     ports: ListeningPorts

@@ -85,7 +85,7 @@ class Child:
 
 @dataclass(slots=True)
 class _ChildState:
-    """What a supervisor tracks about one child, across its restarts."""
+    """The process, status pipe and restart back-off of one child."""
 
     child: Child
     process: Fork | None = None

@@ -13,7 +13,7 @@ from gateway.http.access_log import AccessLog
 from gateway.http.audit_log import AuditLog
 from gateway.http.connection_balancing import ConnectionBalancer
 from gateway.http.message import Application, HttpRequest
-from gateway.http.request_watch import WATCH_VERB, RequestWatch, TracePoll
+from gateway.http.request_watch import RequestWatch, TracePoll
 from gateway.http.server import serve_http
 from gateway.http.settings import HttpSettings
 from gateway.http.trusted_proxies import TrustedProxies
@@ -22,12 +22,12 @@ from gateway.operations.registry import OPERATIONS
 from gateway.website import WebsiteEndpoint
 from ops.config.process_settings import ProcessSettings
 from ops.processes.audit import open_audit_log, reopen_on_sighup
-from ops.runtime.process_metrics import PROCESS_VERB, ProcessWatch
+from ops.runtime.process_metrics import ProcessWatch
+from ops.runtime.verbs import WorkerVerb
 from ops.store.clients import Clients, build_context, connect
 from placement.rpc.server import Request, RpcServer
 from placement.runtime.descriptors import raise_descriptor_limit
 
-COUNTS_VERB = 96
 DRAIN_SECONDS = 25.0
 BUFFERS = 8
 """The number of 2 MiB buffers for a worker's large uploads. It is more than one core can encode at
@@ -51,11 +51,11 @@ async def run_worker(
     watched = RequestWatch(clients.clock)
     control = RpcServer(
         {
-            COUNTS_VERB: _counts_handler(
+            WorkerVerb.REQUEST_COUNTS: _counts_handler(
                 counts, clients, bucket_logs, *[log for log in (access_log, audit_log) if log]
             ),
-            PROCESS_VERB: watch.handler(clients.commits),
-            WATCH_VERB: _watch_handler(watched),
+            WorkerVerb.PROCESS_STATS: watch.handler(clients.commits),
+            WorkerVerb.TRACE: _watch_handler(watched),
         },
         name="worker",
     )

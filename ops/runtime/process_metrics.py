@@ -9,7 +9,6 @@ import msgspec
 
 from placement.rpc.server import Request
 
-PROCESS_VERB = 97
 LAG_SAMPLE_SECONDS = 0.5
 LAG_WINDOW_SAMPLES = 120
 """The samples per window. The reported lag is the maximum of the current and the previous
@@ -104,7 +103,7 @@ class ProcessWatch:
         commits: Callable[[], dict[str, CommitStats]] = dict,
         metadata: Callable[[], MetadataStats | None] = lambda: None,
     ) -> Callable[[Request], None]:
-        """Return the RPC handler for `PROCESS_VERB`."""
+        """Return the RPC handler that responds with this process's `ProcessCounts`."""
 
         def handle(request: Request) -> None:
             counted = self.counts(commits(), metadata())

@@ -12,9 +12,6 @@ from placement.ids import DriveId, Epoch, Slot
 from placement.map_changes import LINEAGE_MAX, weight_of
 from placement.schemes import Scheme, default_scheme
 
-DRIVES_VERB = 98
-"""The RPC that tells the storage process to apply a changed list of drives. The response is an
-error message, or "" on success."""
 HOST = "local"
 ZONE = "local"
 

@@ -21,11 +21,11 @@ from ops.monitoring.drive_counts import commit_counts, drive_counts, shard_commi
 from ops.monitoring.metrics import CommitCounts, DriveCounts, StoreCounts
 from ops.monitoring.process_counters import Growing
 from ops.runtime.process_metrics import (
-    PROCESS_VERB,
     CommitStats,
     ProcessCounts,
     ProcessWatch,
 )
+from ops.runtime.verbs import StorageVerb
 from ops.store.clients import Clients
 from ops.store.empty_directories import EmptyDirectories
 from placement.cluster_map import DriveState
@@ -95,7 +95,7 @@ class ServeDeployment:
 
     async def _storage_counts(self) -> ProcessCounts:
         reply = await self._clients.rpc.call(
-            PROCESS_VERB, b"", timeout_seconds=STORAGE_TIMEOUT_SECONDS
+            StorageVerb.PROCESS_STATS, b"", timeout_seconds=STORAGE_TIMEOUT_SECONDS
         )
         return msgspec.msgpack.decode(reply.header, type=ProcessCounts)
 

@@ -9,13 +9,12 @@ from gateway.metrics import RequestCounts
 from ops.config.process_settings import ProcessSettings
 from ops.monitoring.process_counters import RequestTotals
 from ops.runtime.process_metrics import (
-    PROCESS_VERB,
     ProcessCounts,
 )
+from ops.runtime.verbs import WorkerVerb
 from placement.errors import PeerUnavailable
 from placement.rpc.client import RpcClient
 
-COUNTS_VERB = 96
 WORKER_TIMEOUT_SECONDS = 2.0
 T = TypeVar("T")
 
@@ -34,17 +33,23 @@ class GatewayWorkers:
 
     async def any_responds(self) -> bool:
         """Return whether a worker responds, or this process is meant to have none."""
-        return bool(await self.call_all(COUNTS_VERB, b"")) or not self._settings.workers
+        return (
+            bool(await self.call_all(WorkerVerb.REQUEST_COUNTS, b"")) or not self._settings.workers
+        )
 
     async def request_counts(self) -> RequestCounts:
         """Return the request counters of all workers, including those that have exited."""
-        for number, counts in enumerate(await self._query_each(COUNTS_VERB, RequestCounts)):
+        for number, counts in enumerate(
+            await self._query_each(WorkerVerb.REQUEST_COUNTS, RequestCounts)
+        ):
             self._totals.take(number, counts)
         return self._totals.total()
 
     async def process_counts(self) -> list[ProcessCounts]:
         return [
-            one for one in await self._query_each(PROCESS_VERB, ProcessCounts) if one is not None
+            one
+            for one in await self._query_each(WorkerVerb.PROCESS_STATS, ProcessCounts)
+            if one is not None
         ]
 
     async def call_all(self, verb: int, request: bytes) -> list[memoryview]:

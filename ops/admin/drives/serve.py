@@ -23,10 +23,11 @@ from ops.admin.drives.shares import with_another_drive
 from ops.admin.drives.views import DriveView, find_drives
 from ops.errors import OperationFailed
 from ops.keeper.job_status import JobStatuses
+from ops.runtime.verbs import StorageVerb
 from ops.store.clients import Clients
 from ops.store.directory import StoreDirectory, load_directory, write_marker
 from ops.store.drive_list import with_drive, without_drives
-from ops.store.serve_map import DRIVES_VERB, DriveSize, next_map
+from ops.store.serve_map import DriveSize, next_map
 from placement.cluster_map import ClusterMap, DriveState
 from placement.errors import PeerUnavailable
 from placement.ids import DriveId, Slot
@@ -164,7 +165,9 @@ class ServeDriveService(DriveService):
         """
         await asyncio.to_thread(write_marker, store)
         try:
-            reply = await self._clients.rpc.call(DRIVES_VERB, b"", timeout_seconds=FOLLOW_SECONDS)
+            reply = await self._clients.rpc.call(
+                StorageVerb.RELOAD_DRIVES, b"", timeout_seconds=FOLLOW_SECONDS
+            )
         except PeerUnavailable as error:
             raise OperationFailed(
                 f"the storage process does not respond ({error}): the change takes effect when it"

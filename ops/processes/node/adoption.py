@@ -25,7 +25,7 @@ def adopt_handler(
 ) -> Callable[[Request], Awaitable[None]]:
     """Return the handler of `Verb.ADOPT`, which responds with an error message or "" on success.
 
-    The handler only marks the new drive. The node then detects the drive by itself.
+    The handler only marks the new drive. The node then detects the drive automatically.
     """
 
     async def adopt(dead: DriveId, *, no_mount: bool) -> None:

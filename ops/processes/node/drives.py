@@ -41,7 +41,7 @@ log = logging.getLogger("ostraka.node")
 
 @dataclass(frozen=True, slots=True)
 class PreviousDrives:
-    """What the cluster remembers about a node's drives.
+    """The cluster's records of the drives that a node served before this start.
 
     `by_path` has the drive that the node last served at each path, if the cluster still needs it.
     `mapped` has all drives of the cluster map.

@@ -33,9 +33,10 @@ from ops.processes.storage.store_drives import (
     unneeded_slots,
 )
 from ops.processes.storage.store_run import begin_run, finish_choice
-from ops.runtime.process_metrics import PROCESS_VERB, CommitStats, MetadataStats, ProcessWatch
+from ops.runtime.process_metrics import CommitStats, MetadataStats, ProcessWatch
+from ops.runtime.verbs import StorageVerb
 from ops.store.directory import StoreDirectoryError, upgrade_marker_format
-from ops.store.serve_map import DRIVES_VERB, next_map
+from ops.store.serve_map import next_map
 from ops.store.survey import survey_store
 from placement.cluster_map import ClusterMap, DriveState
 from placement.errors import MetastoreUnavailable
@@ -114,18 +115,15 @@ async def run_storage(
             admission.flushed = drives.metadata_log.flushed
             finish_choice(settings, survey)
             watch = ProcessWatch("storage").start()
-            metrics_verbs = {
-                PROCESS_VERB: watch.handler(
-                    lambda: {"metadata": _commit_stats(owner)}, lambda: _metadata_stats(owner)
-                )
-            }
             server = RpcServer(
                 {
                     **serve_node(node),
                     **serve_metastore(owner),
                     **serve_put_and_commit(node, owner),
-                    **metrics_verbs,
-                    DRIVES_VERB: drives.handler(),
+                    StorageVerb.PROCESS_STATS: watch.handler(
+                        lambda: {"metadata": _commit_stats(owner)}, lambda: _metadata_stats(owner)
+                    ),
+                    StorageVerb.RELOAD_DRIVES: drives.handler(),
                 },
                 name="storage",
             )

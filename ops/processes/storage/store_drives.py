@@ -150,7 +150,7 @@ class StoreDrives:
             await self._clock.sleep(1.0)
 
     def handler(self) -> Callable[[Request], Awaitable[None]]:
-        """Return the handler of `DRIVES_VERB`."""
+        """Return the handler of `StorageVerb.RELOAD_DRIVES`."""
 
         async def handle(request: Request) -> None:
             async with self._lock:

@@ -24,7 +24,7 @@ def test_commands_print_their_help(names, capsys):
 def test_a_usage_error_is_one_line(capsys):
     for words, culprit in (
         (["serve", "dir", "--prot", "1"], "--prot"),
-        (["serve", "dir", "--port", "many"], "--port: this takes a whole number"),
+        (["serve", "dir", "--port", "many"], "--port: must be a whole number"),
         (["serve"], "serve needs DIR"),
         (["sevre"], "sevre"),
     ):

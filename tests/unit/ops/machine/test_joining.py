@@ -68,7 +68,7 @@ def test_a_token_lets_one_machine_in_and_that_again(tmp_path: Path) -> None:
     assert answer.authority_key == folder.ca_key.read_bytes()
     assert answer.endpoints == [settings.etcd_url()]
     assert asked(folder, settings, token, "m2") == answer
-    with pytest.raises(TokenRejected, match="has let m2"):
+    with pytest.raises(TokenRejected, match="already used by m2"):
         asked(folder, settings, token, "m3")
 
 
@@ -107,7 +107,7 @@ def test_a_machine_that_was_not_let_in_leaves_the_token_to_another(tmp_path: Pat
     with pytest.raises(JoinDeferred):
         asked(folder, settings, token, "late")
     assert asked(folder, settings, token, "m2").cluster_key
-    with pytest.raises(TokenRejected, match="has let m2"):
+    with pytest.raises(TokenRejected, match="already used by m2"):
         asked(folder, settings, token, "taken")
 
 
@@ -265,7 +265,7 @@ def test_a_start_takes_back_a_machine_whose_leave_was_broken_off(
         async def is_leaving(here: agent.Agent) -> bool:
             leaving = encode(msgspec.structs.replace(record, leaving=True))
             await metastore.txn(Txn((), (Put(key, leaving),)))
-            for duty in ("_keep_member", "_place_drives", "_tell_ready"):
+            for duty in ("_reconcile_member", "_reconcile_drives", "_announce_ready"):
                 monkeypatch.setattr(here, duty, nothing)
             await here._reconcile()
             return (await agent.read_machines(metastore))["m1"].leaving

@@ -63,7 +63,7 @@ def test_contradictions_are_refused_before_anything_starts(options: dict[str, ob
 
 
 def test_drives_by_number_and_by_path_exclude_each_other(tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match="all http or all https"):
+    with pytest.raises(ConfigError, match="either"):
         drive_settings(tmp_path, 3, ("/mnt/a",))
     with pytest.raises(ConfigError):
         drive_settings(tmp_path, 0, ())

@@ -199,7 +199,7 @@ def test_a_quota_that_cannot_work_is_refused(tmp_path):
     database.touch()
     os.truncate(database, 100 << 20)
     for size, words in (
-        ("much", "no size"),
+        ("much", "not a size"),
         ("8", "between 4MiB"),
         ("8MiB", "already has 100 MiB"),
     ):
