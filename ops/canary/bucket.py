@@ -2,7 +2,7 @@
 
 It has no bucket record, so no gateway can list or address it. Its object records are stored under
 `keys.CANARY` instead of `keys.OBJECTS`, so listings, accounting, repair, events and rebuilds never
-come across them. The sweep follows a shard's owner key wherever it points, so it needs no exception.
+see them. The sweep follows any owner key, so it needs no exception.
 """
 
 from collections.abc import Mapping

@@ -44,7 +44,7 @@ TIMEOUT_SECONDS = 10.0
 CLEANUP_TIMEOUT_SECONDS = 2.0
 """Longest wait for the deletion of shards, and for the running round when the process stops."""
 LEFTOVER_SECONDS = 60.0
-"""A record that is unchanged for this long belongs to a canary that was killed. No round is as long."""
+"""A record unchanged for this long belongs to a killed canary, since no round takes as long."""
 LEFTOVERS_AT_ONCE = 100
 SIZE_BYTES = 1024
 _OPERATIONS: Final = {operation.name: operation for operation in OPERATIONS}
@@ -54,7 +54,7 @@ log = logging.getLogger("ostraka.canary")
 
 
 def canary_interval(environ: Mapping[str, str]) -> float:
-    """Return the seconds between rounds, or 0 if the canary is off. Raises Refused."""
+    """Return the seconds between rounds, or 0 if the canary is off. Raises OperationFailed."""
     text = environ.get(CANARY_SECONDS) or str(INTERVAL_SECONDS)
     with contextlib.suppress(ValueError):
         seconds = float(text)
@@ -78,12 +78,12 @@ class _Finished:
 
 
 class Canary:
-    """Periodically writes, reads and deletes a hidden object, to check that the store serves
-    requests.
-    """
+    """Periodically writes, reads and deletes a hidden object to check that the store works."""
 
     def __init__(self, clients: Clients, encryption: EncryptionSettings = NO_ENCRYPTION) -> None:
-        """Create a stopped canary. Raises Refused if the interval in the environment is invalid."""
+        """Create a stopped canary. Raises OperationFailed if the interval in the environment is
+        invalid.
+        """
         self._clients = clients
         self._clock = clock = clients.clock
         self._interval_seconds = canary_interval(os.environ)
@@ -151,7 +151,6 @@ class Canary:
                     await self.run_round()
 
     async def run_round(self) -> None:
-        """Write, read and delete the canary object once."""
         async with self._in_round:
             self._copy_store_state()
             data = self._clients.randomness.token(SIZE_BYTES)
@@ -177,7 +176,7 @@ class Canary:
             await self._clock.sleep(pause_seconds)
 
     def _copy_store_state(self) -> None:
-        """Apply the store's settings and its garbage backlog, which both affect clients' requests."""
+        """Apply the store's settings and garbage backlog, which both affect client requests."""
         real = self._clients.metadata
         self._context.metadata.quotas.settings = real.quotas.settings
         self._transactions.backlog = real.transactions.backlog.copy_of_published()

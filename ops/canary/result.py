@@ -16,7 +16,6 @@ class StepResult:
 
     @property
     def ok(self) -> bool:
-        """Whether the request succeeded."""
         return not self.error
 
 

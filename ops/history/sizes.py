@@ -15,9 +15,7 @@ STEP_SECONDS: Final = 3 * 3600
 FORECAST_FACTOR: Final = 6
 """The forecast horizon, as a multiple of the length of the history."""
 UNSTEADY_FACTOR: Final = 3
-"""Growth is too unsteady to forecast if a quartile differs from the median rate by more than this
-factor.
-"""
+"""No forecast is made if a quartile of the growth rates is this factor away from the median."""
 FORECAST_SECONDS_MAX: Final = 2 * 365 * DAY_SECONDS
 
 
@@ -61,16 +59,12 @@ def thin_samples(samples: Sequence[SizeSample], now_seconds: int) -> tuple[SizeS
 
 
 def is_due(last_seconds: int, now_seconds: int) -> bool:
-    """Return whether a new sample is due after the one at `last_seconds`, also if the clock was set
-    back.
-    """
+    """Return whether a sample is due after the last one, also if the clock was set back."""
     return last_seconds // STEP_SECONDS != now_seconds // STEP_SECONDS
 
 
 def size_at(samples: Sequence[SizeSample], created_seconds: float, at_seconds: float) -> int | None:
-    """Return a bucket's size at `at_seconds`: 0 before its creation, or None if it was not yet
-    sampled.
-    """
+    """Return a bucket's size at `at_seconds`: 0 before its creation, None if not sampled yet."""
     if at_seconds < created_seconds:
         return 0
     known = [sample for sample in samples if sample.at_seconds <= at_seconds]

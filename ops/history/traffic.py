@@ -34,9 +34,7 @@ FINEST: Final = SPANS["hour"]
 
 
 class Traffic(Record, frozen=True, kw_only=True):
-    """The request counts of one time slot. `latencies` is a histogram with the bounds of
-    `gateway.metrics`.
-    """
+    """One time slot's request counts. `latencies` uses the histogram of `gateway.metrics`."""
 
     requests: int = 0
     failures: int = 0
@@ -46,9 +44,7 @@ class Traffic(Record, frozen=True, kw_only=True):
 
 
 class TrafficRates(NamedTuple):
-    """Per-second rates and p50 and p99 latencies in seconds, with one value per slot, oldest
-    first.
-    """
+    """Per-second rates and p50 and p99 latencies, with one value per slot, oldest first."""
 
     requests: list[float]
     failures: list[float]
@@ -72,7 +68,6 @@ def traffic_of(counts: RequestCounts) -> Traffic:
 
 
 def traffic_between(before: Traffic, now: Traffic) -> Traffic:
-    """Return the traffic between two cumulative counts."""
     return Traffic(
         requests=now.requests - before.requests,
         failures=now.failures - before.failures,
@@ -83,7 +78,6 @@ def traffic_between(before: Traffic, now: Traffic) -> Traffic:
 
 
 def add_traffic(one: Traffic, other: Traffic) -> Traffic:
-    """Return the sum of two traffic counts."""
     return Traffic(
         requests=one.requests + other.requests,
         failures=one.failures + other.failures,
@@ -99,9 +93,7 @@ def _sums(rows: Iterable[Sequence[int]]) -> tuple[int, ...]:
 
 
 def rates_of(span: TrafficSpan, found: Mapping[int, Traffic], now_seconds: float) -> TrafficRates:
-    """Compute the span's rates from its slots, which are keyed by number. The last slot may be
-    partial.
-    """
+    """Compute a span's rates from its slots, keyed by number. The last slot may be partial."""
     end = int(now_seconds - WRITTEN_WITHIN_SECONDS) // FINEST.slot_seconds * FINEST.slot_seconds
     last = (end - 1) // span.slot_seconds
     rates = TrafficRates([], [], [], [], [], [])
@@ -118,9 +110,7 @@ def rates_of(span: TrafficSpan, found: Mapping[int, Traffic], now_seconds: float
 
 
 def latency_quantile(part: float, latencies: Sequence[int]) -> float:
-    """Estimate a latency quantile in seconds by interpolating as Prometheus does. Return 0 without
-    requests.
-    """
+    """Interpolate a latency quantile in seconds as Prometheus does. It is 0 without requests."""
     wanted = part * sum(latencies)
     if not wanted:
         return 0.0

@@ -38,9 +38,7 @@ from placement.runtime.clock import Clock, Randomness
 from placement.runtime.supervised_tasks import cancel_and_wait, start_supervised
 
 POLL_SECONDS: Final = 5.0
-"""How often the workers' counts are polled. Workers exit first, so counts since the last poll are
-lost.
-"""
+"""How often the workers' counts are polled. Counts since the last poll are lost at shutdown."""
 ATTEMPTS: Final = 8
 RETRY_SECONDS: Final = 0.2
 FINISH_SECONDS: Final = 2.0
@@ -49,9 +47,7 @@ log = logging.getLogger("ostraka.history")
 
 
 class TrafficLog:
-    """Records one gateway's traffic in the metadata. `counts` returns its workers' cumulative
-    counts.
-    """
+    """Records a gateway's traffic in the metadata. `counts` returns its workers' totals."""
 
     def __init__(
         self,
@@ -70,13 +66,10 @@ class TrafficLog:
         self._running: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Start recording in the background."""
         self._running = start_supervised(self._run, self._clock, "request history")
 
     async def close(self) -> None:
-        """Stop recording, and write the remaining counts if that takes less than
-        `FINISH_SECONDS`.
-        """
+        """Stop recording, and write the remaining counts within `FINISH_SECONDS`."""
         if self._running is None:
             return
         await cancel_and_wait(self._running)
@@ -102,9 +95,7 @@ class TrafficLog:
             log.debug("writing the request history is postponed: %s", error)
 
     async def take(self) -> None:
-        """Poll the counts, and add the increase since the last poll to the slot in which it
-        happened.
-        """
+        """Poll the counts, and add the increase to the slot in which it happened."""
         now = traffic_of(await self._counts())
         before, self._before = self._before, now
         if before is None or now.requests == before.requests:
@@ -116,9 +107,7 @@ class TrafficLog:
             del self._unwritten[min(self._unwritten)]
 
     async def write(self) -> None:
-        """Add the unwritten counts to the stored slots. On MetastoreUnavailable, the rest stay
-        buffered.
-        """
+        """Add the buffered counts to the stored slots. Raises MetastoreUnavailable."""
         for number in sorted(self._unwritten):
             await self._add(number * FINEST.slot_seconds, self._unwritten[number])
             del self._unwritten[number]
@@ -161,9 +150,7 @@ def _decode_traffic(kv: KeyValue | None) -> Traffic:
 
 
 def _expired_slot_deletions(span: TrafficSpan, number: int) -> tuple[DeleteRange, DeleteRange]:
-    """Return the deletions of expired slots, and of slots that a wrong clock put into the
-    future.
-    """
+    """Return the deletions of expired slots, and of future slots that a wrong clock wrote."""
     prefix = keys.traffic_of(span.letter)
     oldest, newest = max(number - span.slots, 0), number + span.slots
     return (

@@ -13,7 +13,6 @@ from storage_node.formats.shard import ShardEnvelope
 
 
 def ref_of(envelope: ShardEnvelope) -> BlobRef:
-    """Return a reference to the blob that a shard's envelope describes."""
     return BlobRef(
         blob=BlobId(envelope.blob),
         k=envelope.k,
@@ -38,9 +37,7 @@ async def usage_of(
     now_ms: int,
     table_names: uploads.PartTableCheck | None = None,
 ) -> BlobUsage:
-    """Look up a blob's usage with linearizable reads. A blob whose record is damaged counts as
-    used.
-    """
+    """Look up a blob's usage linearizably. A blob whose record is damaged counts as used."""
     try:
         return await _usage_of(metastore, envelope, now_ms, table_names)
     except RecordError:
@@ -83,9 +80,7 @@ async def _usage_of_part(metastore: Metastore, envelope: ShardEnvelope) -> BlobU
 
 
 async def claim_snapshot_part(metastore: Metastore, envelope: ShardEnvelope) -> bool:
-    """Claim an orphaned snapshot part, so that it can never be committed. Return False if it may be
-    in use.
-    """
+    """Prevent an orphaned snapshot part from being committed. Return False if it may be in use."""
     claim = await _part_claim_txn(metastore, envelope)
     return claim is not None and (await metastore.txn(claim)).succeeded
 

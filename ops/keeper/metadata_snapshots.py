@@ -7,7 +7,6 @@ leaders succeeds. Memory use is one part and one watch batch.
 
 import asyncio
 import logging
-import os
 from collections.abc import Sequence
 from dataclasses import dataclass
 
@@ -44,6 +43,7 @@ from gateway.objects.commit import commit_blob
 from gateway.objects.errors import ObjectsError
 from gateway.objects.interface import Objects
 from ops.config.environment import SNAPSHOT_SECONDS
+from ops.keeper.intervals import seconds_from_environment
 from placement.errors import Compacted, OutcomeUnknown, PlacementError
 from placement.ids import GroupId
 from placement.membership.records import CLUSTER, ClusterRecord
@@ -95,11 +95,7 @@ log = logging.getLogger("ostraka.keeper.snapshot")
 
 def every_seconds() -> float:
     """Return the interval between snapshots: one day, unless the environment overrides it."""
-    try:
-        seconds = float(os.environ.get(SNAPSHOT_SECONDS, EVERY_SECONDS))
-    except ValueError:
-        return EVERY_SECONDS
-    return seconds if 1.0 <= seconds <= 366 * EVERY_SECONDS else EVERY_SECONDS
+    return seconds_from_environment(SNAPSHOT_SECONDS, EVERY_SECONDS, 1.0, 366 * EVERY_SECONDS)
 
 
 class _SnapshotTakenOver(Exception):
@@ -209,9 +205,7 @@ class SnapshotWriter:
             more = await self._step(ends=True)
 
     async def _step(self, *, ends: bool = False) -> bool:
-        """Do one unit of work. With `ends`, the process is stopping, so nothing is started or
-        pruned.
-        """
+        """Do one unit of work. With `ends` (at shutdown), nothing is started or pruned."""
         state, revision = await self._load()
         if state is None:
             state, revision = await self._begin(None, revision, gap=True)
@@ -278,9 +272,7 @@ class SnapshotWriter:
     async def _begin(
         self, before: SnapshotState | None, revision: int, *, gap: bool
     ) -> tuple[SnapshotState, int]:
-        """Start a new snapshot. Unless there is a `gap`, its changes continue those of the previous
-        one.
-        """
+        """Start a snapshot. Without a `gap`, its changes continue the previous snapshot's."""
         present = (await self._metastore.range(Range(keys.SNAPSHOT))).revision
         now_ms = self._clock.now_ms()
         if before is None:
@@ -331,9 +323,7 @@ class SnapshotWriter:
     async def _save_checkpoint(
         self, state: SnapshotState, revision: int, pending: _PendingChanges
     ) -> None:
-        """Save that there was nothing to copy up to the latest revision, so that its compaction
-        causes no gap.
-        """
+        """Save that recent revisions had nothing to copy, so compacting them causes no gap."""
         now = self._clock.monotonic()
         if pending.changes or now < self._checkpoint_at + CHECKPOINT_SECONDS:
             return
@@ -346,9 +336,7 @@ class SnapshotWriter:
     # -- changes --------------------------------------------------------------------------------
 
     async def _poll(self, state: SnapshotState, revision: int) -> None:
-        """Read new changes into the pending buffer, up to the size of one part. Raises
-        Compacted.
-        """
+        """Read new changes into the pending buffer, up to one part's size. Raises Compacted."""
         now = self._clock.monotonic()
         pending = self._pending
         if pending is None or pending.first != state.logged:
@@ -463,9 +451,7 @@ class SnapshotWriter:
     # -- pages ----------------------------------------------------------------------------------
 
     async def _write_page(self, state: SnapshotState, revision: int, *, ends: bool) -> None:
-        """Write the next part of the key scan, throttling between reads unless the process is
-        stopping.
-        """
+        """Write the next part of the key scan, throttling between reads except at shutdown."""
         found: list[KeyChange] = []
         cursor, size_bytes, more = state.cursor or _FIRST_KEY, 0, True
         read_at = state.logged
@@ -504,7 +490,7 @@ class SnapshotWriter:
     ) -> None:
         """Store one part, and commit it together with the new snapshot state.
 
-        Raises ObjectsError, OutcomeUnknown and _Overtaken.
+        Raises ObjectsError, OutcomeUnknown and _SnapshotTakenOver.
         """
         data = encode_changes(changes)
         origin = self._origin

@@ -1,5 +1,4 @@
-"""Publishes counts of the keeper by compare-and-swap, so that a late write by an earlier leader
-cannot replace a newer count."""
+"""Publishes the keeper's counts by compare-and-swap, so an old leader cannot overwrite them."""
 
 from collections.abc import Iterable
 from typing import NamedTuple
@@ -20,9 +19,7 @@ class Publication(NamedTuple):
 
 
 async def publish_counts(metastore: Metastore, publications: Iterable[Publication]) -> bool:
-    """Publish all counts atomically. Return False if any key has changed. Raises
-    MetastoreUnavailable.
-    """
+    """Publish all counts atomically, or return False if a key has changed since it was read."""
     compares, puts = [], []
     for key, found, counted in publications:
         assert published_revision(type(counted), found) <= counted.revision

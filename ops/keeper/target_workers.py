@@ -23,9 +23,7 @@ class _Pause:
 
 
 class TargetWorkers:
-    """Runs a background job's delivery rounds, one task per target name, with back-off after
-    failures.
-    """
+    """Runs a job's delivery rounds, one task per target, with back-off after failures."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock

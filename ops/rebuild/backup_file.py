@@ -57,15 +57,15 @@ class BackupManifest(msgspec.Struct, frozen=True, kw_only=True):
     parts: list[BackupPart]
     format_version: int = FORMAT_VERSION
     machines: dict[str, str] = {}
-    """The addresses of the `ostraka up` machines, by name. A restore first checks whether they
-    still run.
-    """
+    """Addresses of `ostraka up` machines by name. A restore checks whether they still run."""
 
 
 def write_backup(
     file: Path, manifest: BackupManifest, parts: Iterable[bytes], key_files: Mapping[str, bytes]
 ) -> None:
-    """Write a backup file atomically and durably, with mode 0600. Raises Refused and OSError."""
+    """Write a backup file atomically and durably, with mode 0600. Raises OperationFailed and
+    OSError.
+    """
     new = file.with_name(f"{file.name}.new")
     descriptor = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
     try:
@@ -100,7 +100,7 @@ def _part_key(record: bytes) -> bytes:
 
 
 class BackupFile:
-    """An open backup archive. Its methods raise Refused if the archive is damaged."""
+    """An open backup archive. Its methods raise OperationFailed if the archive is damaged."""
 
     def __init__(self, file: Path) -> None:
         try:
@@ -127,11 +127,9 @@ class BackupFile:
         self._archive.close()
 
     def names(self) -> list[str]:
-        """Return the names of all files in the archive."""
         return self._archive.getnames()
 
     def read(self, name: str) -> bytes:
-        """Return the content of the named file in the archive."""
         try:
             found = self._archive.extractfile(name)
             if found is None or self._archive.getmember(name).size > _MEMBER_SIZE_BYTES_MAX:
@@ -145,9 +143,7 @@ class BackupFile:
             ) from error
 
     def changes(self) -> Iterator[list[KeyChange]]:
-        """Yield batches of changes to apply in order: the metadata, then the records of its
-        parts.
-        """
+        """Yield batches of changes in order: the metadata, then the records of its parts."""
         try:
             for index, part in enumerate(self.manifest.parts):
                 data = self.read(f"parts/{index}")
@@ -160,7 +156,7 @@ class BackupFile:
             raise OperationFailed(f"the metadata in the backup cannot be read: {error}") from error
 
     def read_cluster_key(self) -> bytes:
-        """Return the cluster key, verified against the backup's metadata: the archive has no checksum for it."""
+        """Return the cluster key, verified against the metadata because it has no checksum."""
         key = self.read(KEY_NAME)
         for changes in self.changes():
             for name, value in changes:

@@ -55,7 +55,7 @@ class FoundParts:
     holders: dict[bytes, list[ShardAddress]] = field(default_factory=dict)
 
     def reachable_from(self, drives: Set[DriveId] | None) -> "FoundParts":
-        """Return the parts with a shard on one of `drives`, and their predecessors. None stands for all drives."""
+        """Return the parts with a shard on `drives` (None for all), and their predecessors."""
         if drives is None:
             return self
         known = FoundParts()
@@ -158,7 +158,6 @@ class _PartCollector:
         self._holders.setdefault(envelope.blob, []).append(holder)
 
     def result(self) -> FoundParts:
-        """Return the parts collected so far."""
         parts = {blob: max(parts, key=parts.count) for blob, parts in self._variants.items()}
         return FoundParts(parts, self._holders)
 
@@ -174,7 +173,7 @@ def _envelope_of(info: ShardInfo) -> ShardEnvelope | None:
 async def read_part(
     part: SnapshotPart, holders: list[ShardAddress], nodes: Mapping[str, NodeInterface]
 ) -> bytes:
-    """Read a snapshot part and verify its digest. Raises Unreadable."""
+    """Read a snapshot part and verify its digest. Raises UnreadableBlob."""
     data = await read_blob(part.data, holders, nodes)
     if digest_of(data) != part.digest:
         raise UnreadableBlob(
@@ -186,7 +185,7 @@ async def read_part(
 async def read_blob(
     ref: BlobRef, holders: list[ShardAddress], nodes: Mapping[str, NodeInterface]
 ) -> bytes:
-    """Read a blob from any k shards whose fragments pass their checksums. Raises Unreadable."""
+    """Read a blob from any k shards whose fragments pass their checksums. Raises UnreadableBlob."""
     geometry = StripeGeometry(ref.k, ref.stripe_size_bytes, ref.size_bytes)
     parts: list[Buffer] = []
     bad: set[ShardAddress] = set()

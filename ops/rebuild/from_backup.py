@@ -6,20 +6,16 @@ from gateway.metadata.snapshots import RebuiltRecord
 from ops.config.process_settings import ClusterSettings
 from ops.errors import OperationFailed
 from ops.rebuild.backup_file import KEY_NAME, BackupFile
-from ops.rebuild.restore import RebuildIdentity, claim_store, put_changes
+from ops.rebuild.restore import RESERVED_KEYS, RebuildIdentity, claim_store, put_changes
 from ops.store.cluster_settings import open_cluster_store
-from placement.membership.records import CLUSTER
 from placement.metastore.interface import Metastore, Put, Txn
 from placement.runtime.clock import SystemClock, SystemRandomness
-
-_RESERVED_KEYS = (CLUSTER, keys.REBUILT, keys.MAP_CURRENT)
-"""Keys that the restore writes itself. The current map comes last, because gateways wait for it."""
 
 
 async def restore_cluster(backup: BackupFile, settings: ClusterSettings) -> int:
     """Restore a backup into etcd, and return the number of keys written.
 
-    Raises Refused and MetastoreUnavailable.
+    Raises OperationFailed and MetastoreUnavailable.
     """
     if backup.read(KEY_NAME) != settings.cluster_key:
         raise OperationFailed(
@@ -47,7 +43,7 @@ async def put_backup(backup: BackupFile, metastore: Metastore, cluster_key: byte
         for key, value in changes:
             if key == keys.MAP_CURRENT and value is not None:
                 current = value
-        own = [one for one in changes if one[0] not in _RESERVED_KEYS]
+        own = [one for one in changes if one[0] not in RESERVED_KEYS]
         await put_changes(metastore, own)
         written += len(own)
     if not current:

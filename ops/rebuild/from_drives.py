@@ -24,9 +24,7 @@ REPORT_EVERY_PARTS = 100
 
 @dataclass(frozen=True, slots=True)
 class FilledDraft:
-    """The result of filling a draft: the last snapshot part applied, and the draft's cluster
-    map.
-    """
+    """The last snapshot part that was applied to a draft, and the draft's cluster map."""
 
     end: SnapshotPart
     map: ClusterMap
@@ -41,7 +39,7 @@ async def fill_draft(
 ) -> FilledDraft:
     """Apply all parts of the newest snapshot to the draft, at the snapshot's last revision.
 
-    Raises Refused, Unreadable, RecordError and MetastoreUnavailable.
+    Raises OperationFailed, UnreadableBlob, RecordError and MetastoreUnavailable.
     """
     plan, found = newest.plan, newest.found
     revision = plan.end.last_revision
@@ -57,7 +55,9 @@ async def fill_draft(
 
 
 def read_draft_map(draft: MetadataDraft) -> ClusterMap:
-    """Return the draft's current cluster map. Raises Refused if it is missing or unreadable."""
+    """Return the draft's current cluster map. Raises OperationFailed if it is missing or
+    unreadable.
+    """
     current = draft.get(keys.MAP_CURRENT)
     if current is not None:
         try:

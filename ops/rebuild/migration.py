@@ -79,9 +79,7 @@ _FIRST_KEY = b"\x00"
 
 
 class MigrationRecord(Record, frozen=True, kw_only=True):
-    """A migration's progress: the store `cluster_id`, at `revision`, is copied up to key
-    `cursor`.
-    """
+    """A migration's progress: store `cluster_id`, at `revision`, is copied up to `cursor`."""
 
     cluster_id: bytes
     revision: int
@@ -113,9 +111,7 @@ class MigrationResult:
 async def migrate(
     path: Path, settings: ClusterSettings, domains: FailureDomains, report: Reporter
 ) -> MigrationResult:
-    """Copy the metadata of a `serve` directory into an empty etcd, or resume the copy. Raises
-    Refused.
-    """
+    """Copy a store's metadata into an empty etcd, or resume the copy. Raises OperationFailed."""
     clock, randomness = SystemClock(), SystemRandomness()
     directory = _open_store(path)
     try:
@@ -140,7 +136,9 @@ async def migrate(
 
 
 async def cancel_migration(path: Path, settings: ClusterSettings) -> None:
-    """Cancel an unfinished migration: empty etcd, and let `serve` run again. Raises Refused."""
+    """Cancel an unfinished migration: empty etcd, and let `serve` run again. Raises
+    OperationFailed.
+    """
     directory = _open_store(path)
     try:
         target = await _connect_etcd(settings, SystemClock())
@@ -156,7 +154,7 @@ async def cancel_migration(path: Path, settings: ClusterSettings) -> None:
 
 
 async def _connect_etcd(settings: ClusterSettings, clock: Clock) -> EtcdMetastore:
-    """Connect to etcd within `CONNECT_SECONDS`. Raises Refused and MetastoreDenied."""
+    """Connect to etcd within `CONNECT_SECONDS`. Raises OperationFailed and MetastoreDenied."""
     try:
         async with asyncio.timeout(CONNECT_SECONDS):
             return await open_cluster_store(settings, clock, SystemRandomness())
@@ -174,9 +172,7 @@ def _interruption_error(error: MetastoreUnavailable) -> OperationFailed:
 
 
 async def _delete_copy(target: Metastore, directory: StoreDirectory) -> None:
-    """Delete the copied keys from etcd. The cluster record goes last, because it identifies the
-    copy.
-    """
+    """Delete the copied keys from etcd. The cluster record identifies them, so it goes last."""
     cluster, current = await target.get_many([CLUSTER, keys.MAP_CURRENT])
     if current is not None or directory.stage is MigrationStage.MOVED:
         raise OperationFailed(
@@ -198,9 +194,7 @@ def _open_store(path: Path) -> StoreDirectory:
 
 
 def _is_behind(directory: StoreDirectory, file: Path) -> bool:
-    """Return whether the drives' log may be ahead of the metadata file, as after a crash or a
-    restore.
-    """
+    """Return whether the drives' log may be ahead of the metadata file, as after a crash."""
     own_log = file.with_name(file.name + "-wal")
     if own_log.exists() and own_log.stat().st_size:
         return True
@@ -286,7 +280,7 @@ class _Migration:
     async def _complete_finished_copy(self, cluster: KeyValue | None) -> MigrationResult:
         """Complete a migration that was interrupted after its last transaction.
 
-        Raises Refused if etcd holds another cluster.
+        Raises OperationFailed if etcd holds another cluster.
         """
         record = None if cluster is None else decode_membership(ClusterRecord, cluster.value)
         same = record is not None and record.cluster_id == self._directory.cluster_id
@@ -304,9 +298,7 @@ class _Migration:
         return MigrationResult(count, epoch, drives, resumed)
 
     async def _begin(self, migration: KeyValue | None) -> MigrationRecord:
-        """Claim etcd for this migration, and rename the marker to lock out `serve`. Raises
-        Refused.
-        """
+        """Claim etcd, and rename the marker to lock out `serve`. Raises OperationFailed."""
         fresh = MigrationRecord(
             cluster_id=self._directory.cluster_id, revision=self._source.revision
         )
@@ -342,9 +334,7 @@ class _Migration:
         return fresh
 
     async def _next_cluster_record(self) -> bytes:
-        """Encode the cluster record with the next incarnation, so that drives reject the old
-        metadata.
-        """
+        """Encode the cluster record with a new incarnation, so drives reject the old metadata."""
         (found,) = await self._source.get_many([CLUSTER])
         assert found is not None
         before = decode_membership(ClusterRecord, found.value)
@@ -393,9 +383,7 @@ class _Migration:
     async def _put(
         self, before: MigrationRecord, after: MigrationRecord, puts: Sequence[Put]
     ) -> None:
-        """Write one batch exactly once. If a response is lost, the progress record shows the
-        outcome.
-        """
+        """Write one batch exactly once, using the progress record if a response is lost."""
 
         async def once() -> bool:
             (found,) = await self._target.get_many([MIGRATION])
@@ -418,9 +406,7 @@ class _Migration:
             pass
 
     async def _with_retries(self, call: Callable[[], Awaitable[T]]) -> T:
-        """Run an idempotent call, retrying while etcd is briefly unavailable. Raises
-        MetastoreUnavailable.
-        """
+        """Retry an idempotent call during a brief etcd outage. Raises MetastoreUnavailable."""
         deadline = self._clock.monotonic() + METASTORE_WAIT_SECONDS
         while True:
             try:
@@ -433,7 +419,9 @@ class _Migration:
                 await self._clock.sleep(RETRY_SECONDS)
 
     async def _compare(self) -> None:
-        """Raise Refused unless every copied key has the same value in the source and in etcd."""
+        """Raise OperationFailed unless every copied key has the same value in the source and in
+        etcd.
+        """
         async for start, end, kvs in self._ranges():
             wanted = [(kv.key, kv.value) for kv in kvs if _is_migrated(kv)]
             found = await self._with_retries(partial(self._target.range, Range(start, end)))

@@ -9,7 +9,6 @@ import itertools
 import logging
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any
 
 import msgspec
 
@@ -71,7 +70,7 @@ class UnrecordedWrite:
     envelope: ShardEnvelope
     part: int = 0
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> dict[str, str | int]:
         return {
             "kind": self.kind,
             "bucket": self.bucket,
@@ -89,8 +88,8 @@ async def find_unrecorded_writes(
 ) -> AsyncIterator[UnrecordedWrite]:
     """Yield the unreferenced objects and parts written since `since_ms`, in no order.
 
-    The default is the time of the rebuilt metadata; Refused is raised if there is none. Memory use
-    is about 32 bytes for each result.
+    The default is the time of the rebuilt metadata; OperationFailed is raised if there is none.
+    Memory use is about 32 bytes for each result.
 
     Shard listings return unverified headers, which only select the candidates. The results come
     from shards that were read and verified.
@@ -118,9 +117,7 @@ async def find_unrecorded_writes(
 async def _check_candidate(
     clients: Clients, listed: ShardEnvelope, since_ms: int, names: dict[bytes, str]
 ) -> UnrecordedWrite | None:
-    """Verify a candidate's shards and describe it. Return None if the blob is not an unused new
-    write.
-    """
+    """Verify and describe a candidate blob. Return None unless it is an unused new write."""
     verified, readable = await _verify_blob(clients, BlobId(listed.blob))
     if verified is not None and _envelope_digest(verified) != _envelope_digest(listed):
         if not _is_later(verified, since_ms):
@@ -233,9 +230,7 @@ def ordered_batches(items: Sequence[UnrecordedWrite]) -> Iterator[list[Unrecorde
 
 
 async def recover_write(clients: Clients, item: UnrecordedWrite) -> str:
-    """Commit the record of one object or part. Return the reason why that failed, or "" on
-    success.
-    """
+    """Commit the record of one object or part. Return why that failed, or "" on success."""
     if not item.readable:
         return "too few of its shards are intact"
     if not item.bucket:
@@ -268,9 +263,7 @@ async def _recover_object(clients: Clients, bucket: BucketEntry, item: Unrecorde
 
 
 async def _recover_part(clients: Clients, bucket: BucketEntry, item: UnrecordedWrite) -> str:
-    """Add a part to its upload, recreating the upload if needed so that it can be completed or
-    aborted.
-    """
+    """Add a part to its upload, recreating a missing upload so that a client can finish it."""
     part = decode(PartRecord, item.envelope.record)
     upload_key = item.envelope.owner_key
     upload_id = UploadId(item.envelope.group)
@@ -310,9 +303,7 @@ async def _recover_part(clients: Clients, bucket: BucketEntry, item: UnrecordedW
 
 
 def _has_reduced_width(clients: Clients, named: RecordedScheme | None, data: BlobRef) -> bool:
-    """Return whether the blob was written at reduced width, which the record in a shard does not
-    say.
-    """
+    """Return whether the blob was written at reduced width, which its shards do not record."""
     blob = BlobLayout(Scheme(data.k, data.m, data.stripe_size_bytes), data.size_bytes)
     return has_reduced_width(named, blob, clients.objects.schemes)
 
@@ -320,9 +311,7 @@ def _has_reduced_width(clients: Clients, named: RecordedScheme | None, data: Blo
 def _describe_write(
     envelope: ShardEnvelope, names: dict[bytes, str], *, readable: bool
 ) -> UnrecordedWrite | None:
-    """Describe the object or part in an envelope. Return None for other blobs, such as part
-    tables.
-    """
+    """Describe the object or part in an envelope. Return None for blobs such as part tables."""
     owner_key = envelope.owner_key
     bucket = names.get(owner_key[2:10], "")
     if owner_key.startswith((keys.OBJECTS, keys.VERSIONS)):

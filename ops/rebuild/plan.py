@@ -21,9 +21,7 @@ class RestorePlan:
     required_parts: int
 
     def up_to(self, unreadable: int) -> "RestorePlan | None":
-        """Return the plan cut off before the part at index `unreadable`, or None if that is
-        incomplete.
-        """
+        """Return the plan cut off before index `unreadable`, or None if that is incomplete."""
         return (
             RestorePlan(self.parts[:unreadable], self.required_parts)
             if unreadable >= self.required_parts

@@ -63,7 +63,8 @@ BATCH_KEYS = 100
 BATCH_SIZE_BYTES = 512 << 10
 """Batch limits, well below etcd's 128 operations and 1.5 MiB per request."""
 _KEPT_PREFIXES = (DRIVES, LEADERS, MACHINES, NODES, PROGRESS, SERVED)
-_RESERVED_KEYS = (CLUSTER, keys.REBUILT, keys.MAP_CURRENT)
+RESERVED_KEYS = (CLUSTER, keys.REBUILT, keys.MAP_CURRENT)
+"""Keys that a restore writes itself. The current map comes last, because gateways wait for it."""
 
 DELETION_HELD_MESSAGE: Final = (
     "nothing is deleted from the drives until you confirm: first recover the objects that exist "
@@ -95,9 +96,7 @@ class RestoreResult:
     keys: int
     incarnation: int
     unreadable: int
-    """The number of unreadable parts. If nonzero, an older snapshot was used or later changes are
-    lost.
-    """
+    """The number of unreadable parts. If nonzero, recent changes may be lost."""
 
     def to_json(self) -> dict[str, int]:
         return {
@@ -113,7 +112,7 @@ class RestoreResult:
 async def claim_store(metastore: Metastore, identity: RebuildIdentity) -> None:
     """Write the cluster record, so that nodes accept the store, and mark the rebuild as running.
 
-    Raises Refused if the store already holds metadata.
+    Raises OperationFailed if the store already holds metadata.
     """
     await require_empty(metastore)
     record = cluster_record(identity.cluster_id, identity.incarnation, identity.cluster_key)
@@ -127,9 +126,7 @@ async def claim_store(metastore: Metastore, identity: RebuildIdentity) -> None:
 
 
 async def require_empty(metastore: Metastore) -> None:
-    """Raise Refused unless the store is empty, or holds an unfinished rebuild or outdated
-    metadata.
-    """
+    """Raise OperationFailed unless the store is empty, half rebuilt, or known to be outdated."""
     current, rebuilt = await metastore.get_many([keys.MAP_CURRENT, keys.REBUILT])
     if current is None:
         return
@@ -155,7 +152,9 @@ async def restore(
     identity: RebuildIdentity,
     report: Reporter,
 ) -> RestoreResult:
-    """Find the newest metadata on the drives and write it to `metastore`. Raises Refused."""
+    """Find the newest metadata on the drives and write it to `metastore`. Raises
+    OperationFailed.
+    """
     newest = await find_newest(nodes, identity, report)
     return await write_snapshot(metastore, nodes, identity, newest, report)
 
@@ -168,7 +167,7 @@ async def find_newest_on_node(
     report: Reporter,
     trusted: Set[DriveId] | None = None,
 ) -> NewestSnapshot:
-    """Find the newest readable snapshot on an in-process node. Raises Refused.
+    """Find the newest readable snapshot on an in-process node. Raises OperationFailed.
 
     All shards are scanned only if the marked parts are not enough. With `trusted`, only a snapshot
     that reached one of those drives counts.
@@ -184,9 +183,7 @@ async def find_newest_on_node(
 async def find_newest(
     nodes: Mapping[str, NodeInterface], identity: RebuildIdentity, report: Reporter
 ) -> NewestSnapshot:
-    """Scan all shards for the newest snapshot, and verify that its parts are readable. Raises
-    Refused.
-    """
+    """Scan all shards for the newest snapshot that is readable. Raises OperationFailed."""
     counted = 0
 
     def seen(count: int) -> None:
@@ -211,7 +208,7 @@ async def write_snapshot(
     *,
     behind: bool = False,
 ) -> RestoreResult:
-    """Replace the content of `metastore` with the snapshot. Raises Refused.
+    """Replace the content of `metastore` with the snapshot. Raises OperationFailed.
 
     `behind` is stored in the `RebuiltRecord`.
     """
@@ -244,7 +241,7 @@ async def write_snapshot(
 async def confirm_rebuild(metastore: Metastore) -> RebuiltRecord:
     """Lift the deletion hold, so that garbage collection and the sweep resume.
 
-    Raises Refused if there is no hold or the rebuild is unfinished.
+    Raises OperationFailed if there is no hold or the rebuild is unfinished.
     """
     (found,) = await metastore.get_many([keys.REBUILT])
     if found is None:
@@ -259,9 +256,7 @@ async def confirm_rebuild(metastore: Metastore) -> RebuiltRecord:
 async def _readable_plan(
     found: FoundParts, nodes: Mapping[str, NodeInterface], report: Reporter
 ) -> tuple[RestorePlan, int]:
-    """Return the best plan whose parts are all readable, and the number of unreadable parts
-    found.
-    """
+    """Return the best plan whose parts are all readable, and the number of unreadable parts."""
     bad: set[bytes] = set()
     good: set[bytes] = set()
     for plan in candidate_plans(found.parts.values()):
@@ -296,9 +291,7 @@ def _require_newer_incarnation(found: FoundParts, identity: RebuildIdentity) -> 
 
 
 async def clear_metadata(metastore: Metastore) -> None:
-    """Delete all metadata except the cluster record, the rebuild record and process
-    registrations.
-    """
+    """Delete all metadata except the cluster and rebuild records and process registrations."""
     start = b"\x00"
     bounds = sorted(
         [(key, key + b"\x00") for key in (CLUSTER, keys.REBUILT)]
@@ -323,16 +316,14 @@ async def _apply(
     identity: RebuildIdentity,
     report: Reporter,
 ) -> tuple[int, bytes]:
-    """Write all keys except the reserved ones. Return the number of writes and the value of
-    `m/current`.
-    """
+    """Write all but the reserved keys. Return the write count and the value of `m/current`."""
     reserved: dict[bytes, bytes | None] = {}
     count = 0
     for position, part in enumerate(plan.parts, 1):
         data = await read_part(part, found.holders[part.data.blob], nodes)
         changes = decode_changes(data)
-        reserved.update((key, value) for key, value in changes if key in _RESERVED_KEYS)
-        own = [c for c in changes if c[0] not in _RESERVED_KEYS and is_included(c[0])]
+        reserved.update((key, value) for key, value in changes if key in RESERVED_KEYS)
+        own = [c for c in changes if c[0] not in RESERVED_KEYS and is_included(c[0])]
         await put_changes(metastore, own)
         count += len(own)
         if position % 100 == 0 or position == len(plan.parts):
@@ -350,7 +341,9 @@ async def _apply(
 
 
 def require_cluster_key(value: bytes | None, cluster_key: bytes) -> None:
-    """Raise Refused unless `cluster_key` is the key of the encoded cluster record `value`."""
+    """Raise OperationFailed unless `cluster_key` is the key of the encoded cluster record
+    `value`.
+    """
     if value is None:
         return
     try:

@@ -39,7 +39,7 @@ POLL_SECONDS = 0.2
 
 
 async def rebuild_directory(path: Path, missing: int, report: Reporter) -> RestoreResult:
-    """Rebuild DIR/metadata from the drives of a stopped store. Raises Refused.
+    """Rebuild DIR/metadata from the drives of a stopped store. Raises OperationFailed.
 
     Up to `missing` drives may be unreadable.
     """
@@ -120,7 +120,7 @@ def _mark_unread_as_lost(directory: StoreDirectory, read: Set[str]) -> StoreDire
 def _present_drives(
     directory: StoreDirectory, rejected: Set[str]
 ) -> list[tuple[str, DriveIdentity]]:
-    """Return the path and identity of each present drive of this store. Raises Refused."""
+    """Return the path and identity of each present drive of this store. Raises OperationFailed."""
     found = []
     for drive in directory.drives:
         if drive.path in rejected:
@@ -137,7 +137,7 @@ def _present_drives(
 
 
 def _require_enough_drives(paths: Sequence[str], read: Set[str], missing: int) -> None:
-    """Raise Refused if more than `missing` drives were not read.
+    """Raise OperationFailed if more than `missing` drives were not read.
 
     The newest snapshot may be stored only on those drives, and an older snapshot looks just as
     complete.
@@ -145,14 +145,14 @@ def _require_enough_drives(paths: Sequence[str], read: Set[str], missing: int) -
     unread = [path for path in paths if path not in read]
     if len(unread) > missing:
         raise OperationFailed(
-            f"{len(unread)} of the store's {len(paths)} drives cannot be read: {', '.join(unread)}; "
-            f"reconnect them, or pass --missing {len(unread)} if they are permanently lost"
+            f"{len(unread)} of the store's {len(paths)} drives cannot be read: "
+            f"{', '.join(unread)}; reconnect them, or pass --missing {len(unread)} if they are permanently lost"
         )
 
 
 def next_identity(drive: Path, cluster_key: bytes) -> RebuildIdentity:
     """Return a rebuild identity with an incarnation above any that the drive has seen. Raises
-    Refused.
+    OperationFailed.
 
     An incarnation that began while the node was running is in the drive's mark, not in its identity
     file.
@@ -172,7 +172,7 @@ async def rebuild_cluster(
     settings: ClusterSettings, drive: Path, drives: int, wait_seconds: float, report: Reporter
 ) -> RestoreResult:
     """Fill a new etcd from the drives of the nodes that register. `drive` is any drive of the
-    cluster, for its id. Raises Refused and TimeoutError."""
+    cluster, for its id. Raises OperationFailed and TimeoutError."""
     identity = next_identity(drive, settings.cluster_key)
     clock, randomness = SystemClock(), SystemRandomness()
     try:
@@ -222,9 +222,7 @@ async def wait_for_drives(
 async def connect_store(
     path: Path | None, settings: ClusterSettings | None
 ) -> AsyncIterator[Clients]:
-    """Yield clients for the running `serve` in `path`, or for the cluster if `path` is None. Raises
-    Refused.
-    """
+    """Yield clients for the `serve` in `path`, or else the cluster. Raises OperationFailed."""
     if path is None:
         assert settings is not None
         async with cluster_session(settings) as clients:
@@ -238,7 +236,7 @@ async def connect_store(
 
 
 async def connect_directory(path: Path) -> Clients:
-    """Connect to the `serve` that is running in the directory `path`. Raises Refused."""
+    """Connect to the `serve` that is running in the directory `path`. Raises OperationFailed."""
     try:
         directory = load_directory(path)
     except StoreDirectoryError as error:

@@ -57,7 +57,8 @@ async def repair_vital_records(
     open_nodes: OpenNodes,
     report: Reporter,
 ) -> None:
-    """Repair damaged startup records. Raises Refused if a damaged record cannot be recovered.
+    """Repair damaged startup records. Raises OperationFailed if a damaged record cannot be
+    recovered.
 
     `identity` has the incarnation that the drives have seen. `open_nodes` serves the drives
     temporarily, so that the snapshot can be read.
@@ -121,9 +122,7 @@ async def _read_from_snapshot(
     wanted: Sequence[bytes],
     report: Reporter,
 ) -> dict[bytes, bytes]:
-    """Return the latest values of the `wanted` keys in the snapshot on the drives. Raises
-    Refused.
-    """
+    """Return the values of the `wanted` keys in the newest snapshot. Raises OperationFailed."""
     await wait_for_recovery(nodes, report)
     later = RebuildIdentity(identity.cluster_id, ANY_INCARNATION, identity.cluster_key)
     newest = await find_newest(nodes, later, report)
@@ -152,9 +151,7 @@ def _is_cluster(value: bytes) -> bool:
 
 
 def _is_map(value: bytes) -> bool:
-    """Return whether `value` is an undamaged cluster map. A map in a newer format counts as
-    undamaged.
-    """
+    """Return whether `value` is an undamaged cluster map, possibly in a newer format."""
     try:
         ClusterMap.decode(value)
     except NewerFormat:

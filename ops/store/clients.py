@@ -166,8 +166,8 @@ async def connect_cluster(
     """Connect to a cluster as a client that stores no data.
 
     With `background`, nodes give this client's requests lower priority. With `patient`, wait
-    indefinitely for etcd and the first cluster map. Raises Refused if the cluster key is wrong or
-    the wait times out.
+    indefinitely for etcd and the first cluster map. Raises OperationFailed if the cluster key is
+    wrong or the wait times out.
     """
     # `serve` does not need to import gRPC
     from ops.store.cluster_settings import node_tls_context, open_cluster
@@ -224,7 +224,7 @@ async def _warn_about_etcd_version(metastore: "EtcdMetastore") -> None:
     try:
         version = (await metastore.status()).version
     except MetastoreUnavailable:
-        return  # checked again at the next start
+        return
     if fault := worst_known_bug(version):
         logging.getLogger("ostraka.cluster").warning(
             "etcd %s %s: use %s", version, fault, RECOMMENDED_VERSIONS
@@ -255,9 +255,7 @@ def node_client_factory(
     *,
     background: bool = False,
 ) -> Callable[[NodeRecord], NodeInterface]:
-    """Return a factory for node clients. Clients of nodes on this host read shard files
-    directly.
-    """
+    """Return a factory for node clients. Shards of nodes on this host are read directly."""
     key, boot_id, name = ClusterKey(cluster_key), read_boot_id(), client_name(name)
 
     def dial(node: NodeRecord) -> NodeInterface:

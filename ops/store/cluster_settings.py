@@ -126,7 +126,7 @@ async def open_cluster(
     """Wait indefinitely for etcd, join the cluster, and return the store and the cluster record.
 
     With `cluster_id`, wait for that cluster to exist: a node whose drives belong to a cluster must
-    not create a new one. Raises MembershipRefused if the cluster or its key differs, and
+    not create a new one. Raises MembershipError if the cluster or its key differs, and
     MetastoreDenied.
     """
     while True:

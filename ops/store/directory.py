@@ -100,9 +100,7 @@ class StoreDirectory:
     moved: tuple[DriveSetting, ...] = ()
     """Drives whose path differs from the one in the marker."""
     is_path_assumed: bool = False
-    """True if some drives were found at new paths and a missing drive is assumed to have moved
-    too.
-    """
+    """True if a missing drive is assumed to have moved like others that have new paths."""
     unresponsive: frozenset[str] = frozenset()
     """Paths of the drives that hung when their identity was read."""
 
@@ -122,7 +120,6 @@ class StoreDirectory:
 
     @property
     def metadata(self) -> Path:
-        """The directory of the embedded metadata store."""
         return self.path / "metadata"
 
     @property
@@ -144,9 +141,7 @@ class StoreDirectory:
 
 
 def write_durably(path: Path, data: bytes, mode: int = 0o600) -> None:
-    """Replace a small file atomically: write a temporary file, fsync, rename, fsync the
-    directory.
-    """
+    """Replace a small file atomically and durably, through a temporary file."""
     temporary = path.with_name(path.name + ".tmp")
     descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode)
     try:
@@ -176,8 +171,8 @@ def open_directory(
 ) -> StoreDirectory:
     """Lock DIR and find its drives, or create a new store.
 
-    Raises StoreDirectoryError, OSError, or whatever `last_check` raises. A failure leaves no new file
-    or directory behind.
+    Raises StoreDirectoryError, OSError, or whatever `last_check` raises. A failure leaves no new
+    file or directory behind.
     """
     _reject_migrated(path)
     if not (path / "ostraka.json").exists():
@@ -261,7 +256,8 @@ def _require_formattable(drives: Sequence[DriveSetting], probes: Mapping[str, Dr
     for drive in drives:
         if drive.path in probes and not probes[drive.path].is_responsive:
             raise StoreDirectoryError(
-                f"drive {drive.path} does not respond: check its disk and its mount, or leave it out"
+                f"drive {drive.path} does not respond: check its disk and its mount, or leave it "
+                "out"
             )
         require_usable_drive(drive)
 
@@ -464,7 +460,7 @@ def open_for_migration(path: Path) -> StoreDirectory:
 
 
 def lock_store(path: Path) -> tuple[int, bytes | None]:
-    """Lock DIR without reading its key. Return the lock, and the store's id if the marker is intact.
+    """Lock DIR without reading its key. Return the lock, and the id in an intact marker.
 
     Raises StoreDirectoryError and OSError.
     """
@@ -541,7 +537,7 @@ def upgrade_marker_format(path: Path) -> None:
 def read_checked_json(file: Path) -> dict[str, Any]:
     """Read a JSON object from a file and verify its checksum, if it has one.
 
-    Raises MarkerDamaged if the content is damaged, and StoreDirectoryError if the file cannot be read.
+    Raises DamagedFileError, or StoreDirectoryError if the file cannot be read.
     """
     try:
         content = json.loads(file.read_bytes())
@@ -574,7 +570,7 @@ def lock_directory(path: Path) -> int:
 
 
 def _read_marker(path: Path, marker: Path) -> DriveList:
-    """Parse the marker into a drive list. Raises MarkerDamaged and StoreDirectoryError."""
+    """Parse the marker into a drive list. Raises DamagedFileError and StoreDirectoryError."""
     content = read_checked_json(marker)
     try:
         newer = int(content["min_reader_version"]) > FORMAT_VERSION
@@ -603,7 +599,7 @@ def _open_existing(
     last_check: LastCheck = lambda _: None,
     stage: MigrationStage = MigrationStage.SERVED,
 ) -> StoreDirectory:
-    """Find the recorded drives, wherever they are now. Raises StoreDirectoryError, DriveMismatch and ConfigError."""
+    """Find the recorded drives at any path. Raises StoreDirectoryError and DriveMismatch."""
     probes = probe_drives(d.path for d in (*store.drives, *store.removed, *given) if d.path)
     match = match_drives(store, given, probes)
     if stage is MigrationStage.SERVED:  # in later stages the cluster's nodes hold the drives

@@ -1,8 +1,8 @@
-"""Notices drives of a cluster that are older than etcd, as after restoring them from a snapshot.
+"""Detects drives of a cluster that are older than etcd, as after restoring them from a snapshot.
 
-Each node records in etcd which mark its drives have flushed. A drive that later shows an older mark was restored.
-Repair rebuilds a few such drives. If a partition has more of them than the scheme tolerates, the versions on the
-drives may be the only readable ones, so all deletion is held.
+Each node records in etcd which mark its drives have flushed. A drive that later shows an older mark
+was restored. Repair rebuilds a few such drives. If a partition has more of them than the scheme
+tolerates, the versions on the drives may be the only readable ones, so all deletion is held.
 """
 
 from collections.abc import Mapping, Set
@@ -44,9 +44,7 @@ class RestoredDrive(Record, frozen=True, kw_only=True):
 
 
 def exceeds_tolerance(cluster: ClusterMap, restored: Set[DriveId]) -> bool:
-    """Return whether some partition has more shards on restored drives than it has parity
-    shards.
-    """
+    """Return whether some partition has more than m shards on restored drives."""
     if len(restored) <= cluster.scheme.m:
         return False
     placement, scheme = Placement(cluster), cluster.scheme
@@ -76,7 +74,7 @@ async def publish_marks(metastore: Metastore, marks: Mapping[DriveId, MetadataMa
 async def find_restored(
     metastore: Metastore, marks: Mapping[DriveId, MetadataMark]
 ) -> list[DriveId]:
-    """Return the drives whose mark is older than the one recorded for them. Raises MetastoreUnavailable."""
+    """Return the drives whose mark is older than its record. Raises MetastoreUnavailable."""
     recorded = await metastore.get_many([keys.DRIVE_MARKS + drive for drive in marks])
     restored = []
     for (drive, mark), found in zip(marks.items(), recorded, strict=True):
@@ -90,9 +88,10 @@ async def find_restored(
 
 
 async def report_restored(metastore: Metastore, drives: Set[DriveId], now_ms: int) -> set[DriveId]:
-    """Record restored drives, and return all that any node reported recently. Raises MetastoreUnavailable.
+    """Record restored drives, and return all that any node reported recently.
 
-    The write comes before the read, so of two nodes that start together at least one sees both reports.
+    The write comes first, so of two nodes that start together at least one sees both reports.
+    Raises MetastoreUnavailable.
     """
     value = encode(RestoredDrive(noticed_ms=now_ms))
     await metastore.txn(Txn((), tuple(Put(keys.RESTORED_DRIVES + d, value) for d in drives)))
@@ -105,9 +104,7 @@ async def report_restored(metastore: Metastore, drives: Set[DriveId], now_ms: in
 
 
 async def clear_restored(metastore: Metastore) -> None:
-    """Delete all reports of restored drives, once deletion is on hold. Raises
-    MetastoreUnavailable.
-    """
+    """Delete all reports of restored drives. Raises MetastoreUnavailable."""
     everything = DeleteRange(keys.RESTORED_DRIVES, prefix_end(keys.RESTORED_DRIVES))
     await metastore.txn(Txn((), (everything,)))
 

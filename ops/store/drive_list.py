@@ -13,7 +13,7 @@ from storage_node.io.files import RealFiles
 
 
 def with_drive(store: StoreDirectory, directory: str | Path) -> StoreDirectory:
-    """Return the store with a drive added. Raises DirectoryRefused if the path is not usable.
+    """Return the store with a drive added. Raises StoreDirectoryError if the path is not usable.
 
     Adding a listed drive changes nothing, because the storage process may not have opened it yet.
     """

@@ -1,7 +1,7 @@
-"""Matches the directories given to `serve` with the store's slots, by the identity of the drive in each. Pure.
+"""Matches the directories given to `serve` with the store's slots, by drive identity. Pure.
 
-A drive's identity file names its slot, so paths and their order do not matter. Paths decide only where a slot whose
-drive was not found is expected to come back.
+A drive's identity file names its slot, so paths and their order do not matter. Paths decide only
+where a missing drive is expected to return.
 """
 
 import itertools
@@ -22,7 +22,7 @@ class DriveMismatch(Exception):
 
 @dataclass(frozen=True, slots=True)
 class DriveList:
-    """A store's drives and its removed drives. A removed drive has no path if only its slot is known."""
+    """A store's current and removed drives. A removed drive's path may be unknown and empty."""
 
     cluster_id: bytes
     drives: tuple[DriveSetting, ...] = ()
@@ -135,9 +135,7 @@ class _Matcher:
         return self._probes[drive.path].real_path
 
     def _identity(self, directory: DriveSetting) -> DriveIdentity | None:
-        """Return the identity of the drive in `directory`, or None if it is not this store's
-        drive.
-        """
+        """Return the identity in `directory`, or None if it is not this store's drive."""
         found = self._probes[directory.path].identity
         if found is None or found.cluster_id != self._store.cluster_id or found.slot >= SLOTS_MAX:
             return None
@@ -174,8 +172,8 @@ class _Matcher:
             if len(at_recorded_path or current) != 1:
                 paths = " and ".join(directory.path for directory, _ in claimants)
                 raise DriveMismatch(
-                    f"{paths} have each been drive {slot + 1} of this store: unmount the one that was"
-                    " replaced"
+                    f"{paths} have each been drive {slot + 1} of this store: unmount the one that "
+                    "was replaced"
                 )
             self._place(slot, (at_recorded_path or current)[0], is_identified=True)
 
@@ -184,8 +182,9 @@ class _Matcher:
         for (one, first), (other, second) in itertools.combinations(claimants, 2):
             if first.drive == second.drive:
                 raise DriveMismatch(
-                    f"{one.path} and {other.path} are two copies of drive {first.slot + 1} of this store:"
-                    " keep the one that the store used last, and unmount or move the other"
+                    f"{one.path} and {other.path} are two copies of drive {first.slot + 1} of "
+                    "this store: keep the one that the store used last, and unmount or move the "
+                    "other"
                 )
 
     def _skip_removed(self) -> None:
@@ -200,9 +199,7 @@ class _Matcher:
                 self._skipped.append(directory.path)
 
     def _new_path_for(self, drive: DriveSetting) -> DriveSetting:
-        """Choose the path at which to expect a missing drive whose recorded path is not
-        available.
-        """
+        """Choose where to expect a missing drive whose recorded path is not available."""
         identity = self._identity(drive)
         is_left_out = identity is not None and identity.slot == drive.slot
         # An empty `--drives` directory would be formatted, hiding that the real drive is not
@@ -210,10 +207,10 @@ class _Matcher:
         options = [d for d in self._free if self._real_path(d) in self._recorded or not d.may_adopt]
         if is_left_out or not options:
             raise DriveMismatch(
-                f"this store has {len(self._known)} drives and {drive.path} is not among those given:"
-                " name every drive with --drive, at its present path, even one that has failed. Drives can be"
-                " added, not left out: add a drive with `ostraka admin drive add`, or empty one with"
-                " `ostraka admin drive drain`"
+                f"this store has {len(self._known)} drives and {drive.path} is not among those "
+                "given: name every drive with --drive, at its present path, even one that has "
+                "failed. Drives can be added, not left out: add a drive with `ostraka admin "
+                "drive add`, or empty one with `ostraka admin drive drain`"
             )
         name = drive.path.rpartition("/")[2]
         chosen = min(options, key=lambda option: option.path.rpartition("/")[2] != name)
@@ -234,16 +231,17 @@ class _Matcher:
         for directory in self._free:
             if self._real_path(directory) in self._named:
                 raise DriveMismatch(
-                    f"{directory.path} no longer holds a drive of this store, and all drives were found"
-                    " elsewhere: leave it out. To add a new drive there, use `ostraka admin drive add`"
+                    f"{directory.path} no longer holds a drive of this store, and all drives were "
+                    "found elsewhere: leave it out. To add a new drive there, use `ostraka admin "
+                    "drive add`"
                 )
         return tuple(new)
 
     def _require_no_drive(self, directory: DriveSetting) -> None:
         if (own := self._identity(directory)) is not None:
             raise DriveMismatch(
-                f"drive {directory.path} was drive {own.slot + 1} of this store and has been replaced:"
-                " leave it out, or delete its files to use it as a new drive"
+                f"drive {directory.path} was drive {own.slot + 1} of this store and has been "
+                "replaced: leave it out, or delete its files to use it as a new drive"
             )
         if self._probes[directory.path].identity is not None:
             raise DriveMismatch(

@@ -1,4 +1,4 @@
-"""Reads which drive a directory holds, without changing it and without waiting for a drive that hangs."""
+"""Reads which drive a directory holds, without changing it or waiting for a drive that hangs."""
 
 import contextlib
 import os
@@ -34,10 +34,10 @@ class DriveProbe:
 
 
 def run_on_drives(work: Callable[[str], T], paths: Iterable[str]) -> dict[str, T]:
-    """Call `work` for all paths in parallel, and return the results that arrive within the timeout.
+    """Call `work` for all paths in parallel, and return the results that arrive in time.
 
-    A call to a hung drive cannot be interrupted, so it stays behind in a daemon thread. An exception that `work`
-    raises is raised here.
+    A call to a hung drive cannot be interrupted, so it stays behind in a daemon thread. An
+    exception that `work` raises is raised here.
     """
 
     def run(path: str, result: Future[T]) -> None:
@@ -73,7 +73,7 @@ def _probe(path: str) -> DriveProbe:
 
 
 def _read_trusted_identity(path: str) -> DriveIdentity | None:
-    """Read the identity file, and ignore it if the drive's segments show that it came from another drive."""
+    """Read the identity file, but ignore it if the segments show that it is another drive's."""
     files = RealFiles()
     identity = read_identity(files, path)
     if identity is None:

@@ -1,21 +1,15 @@
 """Collects drive reports from all nodes concurrently."""
 
 import asyncio
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Final
 
 from placement.errors import PeerUnavailable
-from placement.ids import DriveId
 from storage_node.interface import LOST, DriveCondition, DriveReport, NodeInterface
 
 REPORT_TIMEOUT_SECONDS: Final = 3.0
 USABLE_CONDITIONS: Final = frozenset(each.value for each in DriveCondition if each not in LOST)
 """The names of the drive conditions in which a drive is usable."""
-
-
-def lost_drive_ids(reports: Iterable[DriveReport]) -> frozenset[DriveId]:
-    """Return the ids of the reported drives that are lost."""
-    return frozenset(report.drive for report in reports if report.condition in LOST)
 
 
 async def collect_drive_reports(

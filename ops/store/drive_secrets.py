@@ -1,10 +1,10 @@
-"""Copies of the cluster key and root's credentials on the drives (`--key-on-drives`), for when DIR is lost."""
+"""Copies of the cluster key and root credentials on the drives, in case DIR is lost."""
 
 import contextlib
 import json
 import os
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from ops.config.serve import DriveSetting
 from ops.store.drive_probe import run_on_drives
@@ -17,9 +17,7 @@ _SIZE_BYTES_MAX = 64 << 10
 
 
 class StoreSecrets(NamedTuple):
-    """The secrets kept on drives. `credentials` is the content of credentials.json, if it
-    exists.
-    """
+    """The secrets that `--key-on-drives` stores. `credentials` holds credentials.json, if any."""
 
     cluster_key: bytes
     credentials: bytes | None
@@ -28,10 +26,8 @@ class StoreSecrets(NamedTuple):
 def write_secrets(
     drives: Sequence[DriveSetting], cluster_id: bytes, secrets: StoreSecrets
 ) -> list[str]:
-    """Write the secrets to each drive of the store that lacks them. Return the drives that
-    failed.
-    """
-    fields: dict[str, Any] = {
+    """Write the secrets to the store's drives that lack them. Return the drives that failed."""
+    fields = {
         "cluster_id": cluster_id.hex(),
         "cluster_key": secrets.cluster_key.hex(),
         "credentials": None if secrets.credentials is None else secrets.credentials.decode(),

@@ -1,4 +1,4 @@
-"""Explains to an operator that DIR and the drives of `serve` disagree, and stores the operator's choice.
+"""Explains that DIR and the drives of `serve` disagree, and stores the operator's choice.
 
 `ostraka admin rebuild keep` only records the choice. The next start carries it out.
 """
@@ -24,7 +24,7 @@ log = logging.getLogger("ostraka.metadata")
 
 
 def record_choice(directory: Path, drive: Path | None) -> None:
-    """Record that the store continues from `drive`, or from DIR if that is None. Raises Refused and OSError."""
+    """Record that the store continues from `drive`, or DIR if None. Raises OperationFailed."""
     if not (directory / "run").is_dir():
         raise OperationFailed(
             f"{directory} is not a store: give --dir the directory of `ostraka serve`"
@@ -102,15 +102,15 @@ def describe_dispute(
             goal = "To go back to the state of the older drives and discard all later changes"
         else:
             goal = (
-                f"To keep the newer state of {names(option.holders)}, in which objects written since the"
-                " snapshot may be unreadable"
+                f"To keep the newer state of {names(option.holders)}, in which objects written "
+                "since the snapshot may be unreadable"
             )
         return f"{goal}, run `{command}`."
 
     if dispute.reason is DisputeReason.FORKED:
         cause = (
-            "DIR and the drives come from different copies of this store that were each started, and no copy"
-            " has a clear majority"
+            "DIR and the drives come from different copies of this store that were each started, "
+            "and no copy has a clear majority"
         )
     else:
         cause = (
@@ -119,6 +119,6 @@ def describe_dispute(
         )
     offers = " ".join(offer(option) for option in dispute.options)
     return (
-        f"{cause}. Nothing was changed. If you still have the directories that belong together, put them back."
-        f" {offers} Then start again"
+        f"{cause}. Nothing was changed. If you still have the directories that belong together, "
+        f"put them back. {offers} Then start again"
     )

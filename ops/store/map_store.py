@@ -22,7 +22,7 @@ class MapStore:
     async def current(self) -> tuple[ClusterMap | None, int]:
         """Return the current map and the revision of `m/current`, or (None, 0) if none exists.
 
-        Raises Refused if the map is missing or has a newer format.
+        Raises OperationFailed if the map is missing or has a newer format.
         """
         (current,) = await self._metastore.get_many([keys.MAP_CURRENT])
         if current is None:
@@ -68,8 +68,8 @@ class MapStore:
         """Apply `edit` to the current map, retrying after concurrent changes, and return the new
         map.
 
-        Raises whatever `edit` raises, and Refused if the retries run out, as they do if `compares`
-        fail.
+        Raises whatever `edit` raises, and OperationFailed if the retries run out, as they do if
+        `compares` fail.
         """
         for _ in range(ATTEMPTS_MAX):
             cluster_map, revision = await self.current()

@@ -54,9 +54,7 @@ log = logging.getLogger("ostraka.metadata")
 
 
 class MetadataState(NamedTuple):
-    """The metadata's position and deletion hold at one instant. It is at least as new as
-    `as_of_ms`.
-    """
+    """The metadata's position and deletion hold at one instant, no earlier than `as_of_ms`."""
 
     mark: MetadataMark
     record: ClusterRecord
@@ -69,7 +67,7 @@ class MetadataState(NamedTuple):
 async def read_metadata_state(metastore: Metastore) -> MetadataState | None:
     """Read the metadata's state linearizably. Return None if there is no cluster record.
 
-    Raises MembershipRefused and MetastoreUnavailable.
+    Raises MembershipError and MetastoreUnavailable.
     """
     cluster, snapshot_state, rebuilt = await metastore.read(
         [Range(CLUSTER), Range(keys.SNAPSHOT), Range(keys.REBUILT)]
@@ -142,10 +140,10 @@ async def hold_deletion(metastore: Metastore) -> None:
 
 
 async def supersede_incarnations(metastore: Metastore, seen: int) -> int:
-    """Begin an incarnation above `seen` in the metadata of `serve`, hold all deletion, and return the incarnation.
+    """Begin and return an incarnation above `seen` for `serve`, and put deletion on hold.
 
-    The log, the marks and the metadata copies of lower incarnations no longer count, whichever drives they are on.
-    Raises MetastoreUnavailable.
+    The log, the marks and the snapshots of lower incarnations no longer count on any drive. Raises
+    MetastoreUnavailable.
     """
     current = await read_metadata_state(metastore)
     assert current is not None
@@ -173,9 +171,7 @@ async def _begin_incarnation(
     incarnation: int,
     held: RebuiltRecord | None = None,
 ) -> bool:
-    """Begin an incarnation with deletion on hold. Return False if another process got there
-    first.
-    """
+    """Begin an incarnation with deletion on hold. Return False after a concurrent change."""
     held = msgspec.structs.replace(held or _hold_record(current), incarnation=incarnation)
     raised = msgspec.structs.replace(current.record, incarnation=incarnation)
     done = await metastore.txn(
@@ -191,9 +187,7 @@ async def _begin_incarnation(
 
 
 class RollbackDetector:
-    """Detects, for one node, whether etcd or its drives were rolled back, and writes the drives'
-    marks.
-    """
+    """Detects whether etcd or a node's drives were rolled back, and writes the drives' marks."""
 
     def __init__(
         self,
@@ -214,7 +208,7 @@ class RollbackDetector:
         self._task: asyncio.Task[None] | None = None
 
     async def check(self) -> None:
-        """Compare etcd with the drives that came into use since the last call. Raises MetastoreUnavailable."""
+        """Compare etcd with drives that are newly in use. Raises MetastoreUnavailable."""
         in_use = usable_drives_by_path(self._reports())
         self._checked = {p: drive for p, drive in self._checked.items() if in_use.get(p) == drive}
         read = partial(run_on_drives, self._read_mark, in_use.keys() - self._checked.keys())
@@ -244,9 +238,9 @@ class RollbackDetector:
             await hold_deletion(metastore)
             await clear_restored(metastore)
             log.error(
-                "%d drives are older than the metadata, more than scheme %s tolerates: nothing is deleted. Go"
-                " back to the drives' state with `ostraka admin rebuild cluster`, or keep the metadata with"
-                " `ostraka admin rebuild confirm`",
+                "%d drives are older than the metadata, more than scheme %s tolerates: nothing is "
+                "deleted. Go back to the drives' state with `ostraka admin rebuild cluster`, or "
+                "keep the metadata with `ostraka admin rebuild confirm`",
                 len(restored),
                 cluster.scheme,
             )
@@ -309,9 +303,7 @@ class DeletionGuard:
         """True if, in addition, the changes that the metadata lacks have not been recovered."""
 
     async def refresh(self) -> None:
-        """Update the guard's flags. Call this before each job that deletes. Raises
-        MetastoreUnavailable.
-        """
+        """Update the flags, before each job that deletes. Raises MetastoreUnavailable."""
         self.may_delete = False
         newest, current = self._newest, await read_metadata_state(self._metastore)
         if newest is not None and (current is None or current.mark.cluster_id != newest.cluster_id):

@@ -29,9 +29,8 @@ def root_credentials(
 ) -> tuple[Credentials, bool]:
     """Return the given, stored or newly generated root credentials, in that order of preference.
 
-    The second value is True if the credentials were generated and no start has printed them yet
-    (see `mark_credentials_printed`). New credentials are stored with mode 0600. Given credentials are not
-    stored.
+    The second value is True for generated credentials that no start has printed yet. Generated
+    credentials are stored with mode 0600. Given credentials are not stored.
     """
     if given is not None:
         return given, False
@@ -70,7 +69,6 @@ def mark_credentials_printed(directory: StoreDirectory) -> None:
 
 
 def new_credentials(randomness: Randomness) -> Credentials:
-    """Generate a random access key and secret key."""
     return Credentials(
         _random_text(randomness, 20, _ACCESS_KEY_ALPHABET),
         Secret(_random_text(randomness, 40, _SECRET_ALPHABET)),

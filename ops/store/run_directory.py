@@ -1,6 +1,4 @@
-"""Temporary directories for gateway sockets. Those of killed gateways are removed at the next
-start.
-"""
+"""Temporary directories for gateway sockets. Abandoned ones are removed at the next start."""
 
 import contextlib
 import fcntl
@@ -33,9 +31,7 @@ def temporary_run_directory() -> Iterator[str]:
 
 
 def _lock(directory: str | Path) -> int:
-    """Lock a directory and return the descriptor. Raises OSError if it is locked or
-    inaccessible.
-    """
+    """Lock a directory and return the descriptor. Raises OSError, also if it is locked."""
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)

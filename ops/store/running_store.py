@@ -31,7 +31,7 @@ class RunningStore(msgspec.Struct, frozen=True, kw_only=True):
     """The inode of the directory in which this was written. 0 if an earlier release wrote it."""
 
     def was_copied_to(self, directory: Path) -> bool:
-        """Return whether this file came into `directory` by copying, so that it describes the original."""
+        """Return whether this file was copied into `directory`, and so describes the original."""
         return self.run_inode not in (0, (directory / "run").stat().st_ino)
 
 
@@ -51,9 +51,7 @@ def write_ports(run: Path, store: RunningStore) -> None:
 
 
 def read_ports(directory: Path) -> RunningStore | None:
-    """Return the URLs that the store last listened on, or None if ports.json is missing or
-    damaged.
-    """
+    """Return the URLs that the store last used, or None if ports.json is missing or damaged."""
     with contextlib.suppress(OSError, ValueError, msgspec.DecodeError):
         data = (directory / "run" / PORTS_NAME).read_bytes()
         fields = json.loads(data)

@@ -10,12 +10,12 @@ from ops.store.drive_reports import REPORT_TIMEOUT_SECONDS
 from placement.errors import PeerUnavailable
 
 NODE_WAIT_SECONDS = 2.0
-"""How long a command waits for the registered nodes to respond before it goes on without them."""
+"""How long a command waits for the registered nodes to respond before it continues without them."""
 
 
 @asynccontextmanager
 async def cluster_session(settings: ClusterSettings) -> AsyncIterator[Clients]:
-    """Connect to an initialized cluster and yield its clients. Raises Refused."""
+    """Connect to an initialized cluster and yield its clients. Raises OperationFailed."""
     clients = await connect_cluster(settings, "admin", buffers=1, patient=False)
     try:
         loop = asyncio.get_running_loop()

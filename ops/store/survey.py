@@ -48,11 +48,11 @@ log = logging.getLogger("ostraka.metadata")
 
 @dataclass(frozen=True, slots=True)
 class StoreSurvey:
-    """The result of comparing DIR and the drives, with the drives' locks. Call `files.release()` once the drives are open.
+    """The result of comparing DIR and the drives. Call `files.release()` once the drives are open.
 
-    `drives` is the store's list, in which those that must not be read are marked. `is_chosen` means that an operator
-    settled a dispute: the rejected drives are then taken over. `incarnation` is the highest that any drive has seen.
-    `log` holds only the last records of each drive.
+    `drives` marks the drives that must not be read. `is_chosen` means that an operator settled a
+    dispute, so the rejected drives are taken over. `incarnation` is the highest that any drive has
+    seen. `log` holds only the last records of each drive.
     """
 
     files: PrelockedFiles
@@ -83,7 +83,7 @@ class _DriveInspection(NamedTuple):
 def survey_store(
     directory: Path, cluster_id: bytes, cluster_key: bytes, drives: Sequence[DriveEntry]
 ) -> StoreSurvey:
-    """Lock and compare the drives of a store whose DIR is locked already. Blocks. Raises Refused."""
+    """Lock and compare the drives of an already locked DIR. Blocks. Raises OperationFailed."""
     state = _read_metadata(directory, cluster_id, verifies=False)
     own = None if state is None else _copy_of(state, cluster_id)
     # Without a lineage, a fork shows only in the records around DIR's revision.
@@ -98,7 +98,8 @@ def survey_store(
     found = {path: inspected for path, inspected in results.items() if inspected is not None}
     paths = {copy: path for path, one in found.items() if (copy := one.copy) is not None}
     redundancy = _redundancy([record for one in found.values() for record in one.records], drives)
-    # A file with pages of different ages can look like another history. It is rebuilt from the drives as usual.
+    # A file with pages of different ages can look like another history. It is rebuilt from the
+    # drives as usual.
     if own is not None and (
         isinstance(reconcile_copies([*paths, own], redundancy), HistoryAgreement)
         or _read_metadata(directory, cluster_id, verifies=True) is not None
@@ -137,14 +138,14 @@ def survey_store(
 
 
 def survey_directory(directory: StoreDirectory) -> StoreSurvey:
-    """Survey a locked store for an offline command. Raises Refused if only a start of `serve` can settle it."""
+    """Survey a store for an offline command. Raises OperationFailed if `serve` must run first."""
     drives = drive_entries(directory.drives)
     survey = survey_store(directory.path, directory.cluster_id, directory.cluster_key, drives)
     if survey.is_chosen:
         survey.files.release()
         raise OperationFailed(
-            f"the choice of `ostraka admin rebuild keep` has not been carried out: run `ostraka serve` for"
-            f" {directory.path} once"
+            "the choice of `ostraka admin rebuild keep` has not been carried out: run `ostraka "
+            f"serve` for {directory.path} once"
         )
     return survey
 
@@ -152,7 +153,9 @@ def survey_directory(directory: StoreDirectory) -> StoreSurvey:
 def _resolve_history(
     directory: Path, paths: Mapping[MetadataCopy, str], redundancy: LogRedundancy
 ) -> tuple[HistoryAgreement, bool]:
-    """Return the copies to continue from, and whether an operator chose them. Raises Refused."""
+    """Return the copies to continue from, and whether an operator chose them. Raises
+    OperationFailed.
+    """
     decision = reconcile_copies(list(paths), redundancy)
     wanted = read_choice(directory)
     chosen = next((copy for copy, path in paths.items() if os.path.realpath(path) == wanted), None)
@@ -164,9 +167,7 @@ def _resolve_history(
 
 
 def _redundancy(records: Sequence[LogRecord], drives: Sequence[DriveEntry]) -> LogRedundancy:
-    """Derive the store's redundancy from the log, which is readable even if DIR's metadata is
-    not.
-    """
+    """Derive the store's redundancy from the log, since DIR's metadata may be unreadable."""
     slots = sorted(drive.slot for drive in drives)
     if not records:
         return LogRedundancy(frozenset(slots), 0)
@@ -204,9 +205,7 @@ def _copy_of(state: FileState, cluster_id: bytes) -> MetadataCopy:
 
 
 class _Inspector:
-    """Locks and reads drives, each in its own thread. A drive that responds too late is unlocked
-    again.
-    """
+    """Locks and reads drives in threads. A drive that responds too late is unlocked again."""
 
     def __init__(
         self, cluster_id: bytes, secret: bytes, since: int, drives: Sequence[DriveEntry]
@@ -222,7 +221,7 @@ class _Inspector:
     def inspect(self, path: str) -> _DriveInspection | None:
         """Lock and read a drive. Return None if it is unreadable or not the expected drive.
 
-        Raises Refused if another process holds the drive's lock.
+        Raises OperationFailed if another process holds the drive's lock.
         """
         files, slot = self._files, self._slots[path]
         lock = DriveLock(files, path)

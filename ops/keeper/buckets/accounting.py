@@ -49,9 +49,7 @@ class BucketToCount:
 
 @dataclass(slots=True)
 class AccountingProgress:
-    """The numbers of buckets counted, of buckets still being scanned, and of recounts since the
-    start.
-    """
+    """The numbers of counted buckets, of buckets still being scanned, and of recounts."""
 
     buckets: int = 0
     reading: int = 0
@@ -96,9 +94,7 @@ class BucketAccounting:
             self._watches_buckets = False
 
     async def work(self) -> bool:
-        """Scan one page and publish the counts that are due. Return whether there is more to
-        scan.
-        """
+        """Scan one page and publish due counts. Return whether there is more to scan."""
         self._worked_at = self._clock.monotonic()
         quotas = self._metadata.quotas
         if not quotas.mirror.is_loaded:

@@ -49,16 +49,12 @@ class ScanCoverage:
         self._revisions.append(page.revision)
 
     def must_count(self, key: bytes, revision: int) -> bool:
-        """Return whether a change must be counted, because its key was scanned at an earlier
-        revision.
-        """
+        """Return whether a change is newer than the scan of its key, and so must be counted."""
         place = bisect_left(self._ends, key + b"\x00")
         return place < len(self._ends) and revision > self._revisions[place]
 
     def settle(self, revision: int) -> None:
-        """Merge the pages of a finished scan, given that all changes up to `revision` have
-        arrived.
-        """
+        """Merge the pages of a finished scan once all changes up to `revision` have arrived."""
         if self.is_done and len(self._ends) > 1 and max(self._revisions) <= revision:
             self._ends, self._revisions = [self.end], [revision]
 
@@ -132,7 +128,7 @@ class BucketCount:
             yield upload.coverage
 
     def read(self, page: RangeResult) -> None:
-        """Count the page that `begin` requested, then the held changes. Raises NotCountable."""
+        """Count the page that `begin` requested, then the held changes. Raises RecountNeeded."""
         coverage = self._reading
         assert coverage is not None
         values = [kv.value for kv in page.kvs]
@@ -155,9 +151,7 @@ class BucketCount:
     # Following changes
 
     def take(self, event: Event) -> None:
-        """Count a change to a record of this bucket or to a part of its uploads. Raises
-        NotCountable.
-        """
+        """Count a change to an object, upload or part of this bucket. Raises RecountNeeded."""
         key, revision = event.kv.key, event.kv.mod_revision
         self.is_changed = True
         if self._reading is not None:

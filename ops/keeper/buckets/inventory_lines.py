@@ -1,6 +1,6 @@
-"""The lines of S3 Inventory reports, column by column.
+"""Formats the lines of S3 Inventory reports. Values are quoted, and keys URL-encoded.
 
-Source: S3 User Guide, "Amazon S3 Inventory list", "Object ACL field". Values are quoted, keys URL-encoded.
+Source: S3 User Guide, "Amazon S3 Inventory list", "Object ACL field".
 """
 
 from base64 import b64encode
@@ -27,9 +27,7 @@ _ENCRYPTION: Final = {
     EncryptionKind.SSE_KMS.value: "SSE-KMS",
     EncryptionKind.SSE_C.value: "SSE-C",
 }
-"""The reported encryption types. As in S3 responses, the store's own encryption at rest is not
-reported.
-"""
+"""The reported encryption types. As in S3 responses, encryption at rest is not reported."""
 _ACL_VERSION: Final = "2022-11-10"
 
 

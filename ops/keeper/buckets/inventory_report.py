@@ -70,9 +70,7 @@ class _GzipBuffer:
 
 
 class InventoryReportWriter:
-    """Writes one S3 Inventory report. `record` is its progress, stored at `revision` (0 if
-    unsaved).
-    """
+    """Writes one S3 Inventory report. `record` is its progress, stored at `revision` (or 0)."""
 
     def __init__(
         self,
@@ -94,7 +92,7 @@ class InventoryReportWriter:
     async def write(self) -> AsyncIterator[int]:
         """Write the report, yielding the number of records in each page.
 
-        Raises Overtaken, and any error that a PUT can fail with.
+        Raises ReportTakenOver, and any error that a PUT can fail with.
         """
         lines = InventoryFormatter(self._source.name, self._rule, self._source.lifecycle)
         file, last = _GzipBuffer(), b""
@@ -111,9 +109,7 @@ class InventoryReportWriter:
         await self._save_progress(ReportRecord(started_ms=self._record.started_ms, is_done=True))
 
     async def _pages(self, after: bytes) -> AsyncIterator[list[ObjectEntry]]:
-        """Yield pages of current objects and, if the rule asks for them, delete markers and old
-        versions.
-        """
+        """Yield pages of current objects and, if requested, delete markers and old versions."""
         key_prefix = keys.escape((self._rule.filter or "").encode())
         objects = keys.objects_of(self._source.bucket_id) + key_prefix
         families = [objects]
@@ -141,9 +137,7 @@ class InventoryReportWriter:
                 start = found.kvs[-1].key + b"\x00"
 
     async def _canonical_ids(self, page: list[ObjectEntry]) -> dict[str, str]:
-        """Return the canonical ids of owners and grantees by account id, if the report needs
-        them.
-        """
+        """Return the canonical ids of owners and grantees by account id, if they are needed."""
         if _ACCOUNT_COLUMNS.isdisjoint(self._rule.fields):
             return {}
         accounts = {entry.record.owner for entry in page}
@@ -156,9 +150,7 @@ class InventoryReportWriter:
         return found
 
     async def _store(self, file: _GzipBuffer, last: bytes) -> None:
-        """Store a finished report file and save the progress. `last` is the key of its last
-        record.
-        """
+        """Store a report file and save the progress. `last` is the key of its last record."""
         data = file.finish()
         name = UUID(bytes=self._context.randomness.token(16), version=4)
         key = f"{self._prefix}/data/{name}.csv.gz"
@@ -168,9 +160,7 @@ class InventoryReportWriter:
         await self._save_progress(msgspec.structs.replace(self._record, files=files, after=last))
 
     async def _publish(self) -> None:
-        """Write the manifest. It follows the files that it lists, and only its checksum comes
-        later.
-        """
+        """Write the manifest after the files that it lists, and then its checksum."""
         rule, files, at_ms = self._rule, self._record.files, self._record.started_ms
         manifest = {
             "sourceBucket": self._source.name,

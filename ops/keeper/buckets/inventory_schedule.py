@@ -88,9 +88,7 @@ class InventoryReports:
     async def _report(
         self, source: BucketEntry, rule: InventoryRule, last: KeyValue | None
     ) -> AsyncIterator[None]:
-        """Write a report if one is due, resuming an unfinished report with the same rule and
-        target.
-        """
+        """Write a report if one is due, or resume one with the same rule and target."""
         now_ms = self._context.metadata.now_ms()
         before = _decode_progress(last)
         if before is not None and before.is_done:
@@ -109,9 +107,7 @@ class InventoryReports:
             yield
 
     async def _target(self, source: BucketEntry, rule: InventoryRule) -> BucketEntry:
-        """Return the rule's destination bucket. Raises NoSuchBucket, also if it has another
-        owner.
-        """
+        """Return the destination bucket. Raises NoSuchBucket, also if it has another owner."""
         target = await self._context.metadata.buckets.read_unchecked(rule.bucket)
         if target.record.owner != source.record.owner:
             raise NoSuchBucket(rule.bucket)
@@ -119,9 +115,7 @@ class InventoryReports:
 
 
 def _decode_progress(last: KeyValue | None) -> ReportRecord | None:
-    """Decode a report's progress. Return None if it is missing or damaged, which starts a new
-    report.
-    """
+    """Decode a report's progress, or return None if it is missing or damaged."""
     if last is None:
         return None
     try:

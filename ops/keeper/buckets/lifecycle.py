@@ -10,7 +10,6 @@ counted, and evaluated again in the next pass.
 """
 
 import logging
-import os
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -50,6 +49,7 @@ from gateway.metadata.store import Metadata
 from gateway.metadata.transactions import blob_groups
 from gateway.objects.errors import ObjectsError
 from ops.config.environment import LIFECYCLE_DAY_SECONDS
+from ops.keeper.intervals import seconds_from_environment
 from ops.keeper.repair.scheme_change import SchemeChange
 from placement.errors import MetastoreUnavailable, OutcomeUnknown
 from placement.metastore.interface import (
@@ -75,14 +75,8 @@ log = logging.getLogger("ostraka.keeper.lifecycle")
 
 
 def day_seconds() -> float:
-    """Return the length of a day for lifecycle rules, which tests shorten through the
-    environment.
-    """
-    try:
-        seconds = float(os.environ.get(LIFECYCLE_DAY_SECONDS, DAY_SECONDS))
-    except ValueError:
-        return DAY_SECONDS
-    return seconds if 0.1 <= seconds <= DAY_SECONDS else DAY_SECONDS
+    """Return the length of a lifecycle day, which tests shorten through the environment."""
+    return seconds_from_environment(LIFECYCLE_DAY_SECONDS, DAY_SECONDS, 0.1, DAY_SECONDS)
 
 
 @dataclass(slots=True)
@@ -119,7 +113,7 @@ class LifecyclePosition(Record, frozen=True, kw_only=True):
 
 
 class _NoncurrentVersion(NamedTuple):
-    """A noncurrent version with the inputs for `gateway.domain.lifecycle.noncurrent_ends`."""
+    """A noncurrent version with the inputs for `is_noncurrent_expired`."""
 
     found: ObjectEntry
     succeeded_ms: int
@@ -209,9 +203,7 @@ class Lifecycle:
         self._checkpoint_at = now
 
     def _start_of(self, family: bytes) -> bytes | None:
-        """Return the first key to process under the prefix `family`, or None if the pass is already
-        past it.
-        """
+        """Return the first key to process under `family`, or None if the pass is past it."""
         begun = self._resume_key
         if begun[2:10] != family[2:10]:  # the saved position is in another bucket
             return family
@@ -240,9 +232,7 @@ class Lifecycle:
             yield
 
     async def _pages(self, entry: BucketEntry, family: bytes) -> AsyncIterator[_Page]:
-        """Yield pages of the records under `family`. Stop early if the bucket or its rules are
-        deleted.
-        """
+        """Yield pages of the records under `family`, while the bucket and its rules exist."""
         start, end = self._start_of(family), prefix_end(family)
         if start is None:
             return
@@ -370,9 +360,7 @@ class Lifecycle:
         return moved
 
     async def _add_delete_marker(self, entry: BucketEntry, found: ObjectEntry) -> bool:
-        """Put a delete marker on top of the object, unless it has changed. Return whether that
-        succeeded.
-        """
+        """Add a delete marker unless the object has changed. Return whether that succeeded."""
         commits, now_ms = self._metadata.commits.versions, self._clock.now_ms()
         _, slot = await commits.read_key_state(entry, found.record_key)
         if slot.object_revision != found.mod_revision:
@@ -434,9 +422,7 @@ class Lifecycle:
         )
 
     async def _current_since(self, object_key: bytes) -> int:
-        """Return when the current version was created, or the current time if there is none, so
-        nothing expires.
-        """
+        """Return when the current version was created. Without one, return the present time."""
         found = await self._metadata.metastore.get_many((object_key, keys.marker(object_key)))
         for kv in found:
             entry = None if kv is None else self._read(kv)
@@ -504,7 +490,5 @@ class Lifecycle:
 
 
 def _became_current_ms(record: ObjectRecord) -> int:
-    """Return when a version became current. For uploads and renames, that is later than
-    `modified_ms`.
-    """
+    """Return when a version became current, which for uploads and renames is after its date."""
     return max(record.modified_ms, record.order // 1_000_000)

@@ -19,9 +19,7 @@ PAGE_KEYS: Final = 500
 
 
 class SizeSamples:
-    """The background job that samples drive and bucket sizes. `placed` returns the drives in
-    use.
-    """
+    """The background job that samples drive and bucket sizes. `placed` lists drives in use."""
 
     def __init__(
         self,
@@ -90,9 +88,7 @@ class SizeSamples:
             await self._metastore.txn(Txn((), tuple(deletions[start : start + BUCKETS_PER_TXN])))
 
     async def _sample_drives(self, now: int) -> None:
-        """Sample the drives' total usage, unless a drive is offline, which would distort the
-        total.
-        """
+        """Sample the drives' total usage, unless an offline drive would distort it."""
         placed = self._placed()
         reports = [
             report

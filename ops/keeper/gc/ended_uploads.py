@@ -19,7 +19,6 @@ class EndedUploads:
         self._seen: dict[tuple[bytes, int], float] = {}
 
     async def work(self) -> None:
-        """Scan all uploads once."""
         now = self._clock.monotonic()
         seen: dict[tuple[bytes, int], float] = {}
 

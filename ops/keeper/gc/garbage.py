@@ -37,13 +37,9 @@ from placement.runtime.clock import Clock
 from storage_node.interface import NodeInterface, ShardId
 
 GRACE_SECONDS = 30.0
-"""The wait before deletion. It exceeds a gateway's time from reading a record to opening its
-shards.
-"""
+"""The wait before deletion, which lets a gateway that has read a record open its shards."""
 RETENTION_SECONDS = 90.0
-"""The minimum lifetime of a queue entry. It protects older gateways that do not use write
-windows.
-"""
+"""The minimum lifetime of a queue entry, for older gateways that do not use write windows."""
 PAGE_ENTRIES = 500
 BLOBS_PER_CALL = 256
 ENTRIES_AT_ONCE = 64
@@ -65,9 +61,7 @@ class GarbageEntryState:
 
 
 class GarbageCollector:
-    """The background job that deletes queued garbage. `pending` counts entries that may still have
-    shards.
-    """
+    """The background job that deletes queued garbage. `pending` counts uncollected entries."""
 
     def __init__(
         self,

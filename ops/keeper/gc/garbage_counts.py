@@ -18,7 +18,7 @@ from placement.runtime.clock import Clock
 COUNT_SECONDS = 2.0
 """The minimum interval between counts of the garbage queue."""
 PUBLISH_DIVISOR = 16
-"""The count is published again after `ENTRIES_SLOWED / PART` entries were queued or collected."""
+"""The count is published after this fraction of the write throttling threshold has changed."""
 
 
 class GarbageCounts:

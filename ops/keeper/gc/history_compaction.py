@@ -16,9 +16,7 @@ KEPT_SECONDS = 300.0
 
 
 class HistoryCompaction:
-    """The background job that compacts old metadata revisions. It samples the revision over
-    time.
-    """
+    """The background job that compacts old revisions of the metadata store."""
 
     def __init__(
         self, metastore: Metastore, clock: Clock, *, kept_seconds: float = KEPT_SECONDS

@@ -57,9 +57,7 @@ class SweepState(Record, frozen=True, kw_only=True):
 
 @dataclass(slots=True)
 class OrphanLedger:
-    """The orphan ledger as one sweep pass read it. `quarantined` maps blobs to their quarantine
-    time.
-    """
+    """The orphan ledger as a sweep pass read it, with each blob's time of quarantine."""
 
     state: SweepState
     revision: int
@@ -68,7 +66,6 @@ class OrphanLedger:
 
 
 def retention_hours(settings: StoreSettings) -> float:
-    """Return how long orphans are kept."""
     hours = settings.orphan_retention_hours
     return orphan_rules.RETENTION_HOURS if hours is None else hours
 
@@ -94,9 +91,7 @@ async def write_sweep_state(metastore: Metastore, state: SweepState, revision: i
 
 
 async def read_ledger(metastore: Metastore) -> OrphanLedger:
-    """Read the sweep's state, the retention time and all ledger entries. Invalid entries are
-    deleted.
-    """
+    """Read the sweep's state, the retention time and all entries, deleting invalid ones."""
     state, revision = await read_sweep_state(metastore)
     (found,) = await metastore.get_many([keys.STORE_SETTINGS])
     settings = StoreSettings() if found is None else decode(StoreSettings, found.value)
@@ -113,7 +108,6 @@ async def read_ledger(metastore: Metastore) -> OrphanLedger:
 
 
 async def add_entries(metastore: Metastore, blobs: Iterable[BlobId], at_seconds: float) -> None:
-    """Record in the ledger that the blobs were quarantined at `at_seconds`."""
     value = encode(QuarantineRecord(at_seconds=at_seconds))
     await _apply(metastore, [Put(keys.QUARANTINE + blob, value) for blob in blobs])
 
@@ -124,9 +118,7 @@ async def remove_entries(metastore: Metastore, blobs: Iterable[BlobId]) -> None:
 
 
 async def resume_sweep(metastore: Metastore) -> None:
-    """Let a halted sweep quarantine the orphans that it found. Raises Refused if it is not
-    halted.
-    """
+    """Let a halted sweep quarantine its orphans. Raises OperationFailed if it is not halted."""
     while True:
         state, revision = await read_sweep_state(metastore)
         if not state.halted_orphans:

@@ -17,8 +17,9 @@ SET_ASIDE_MAX = 100_000
 RECENT_PER_DRIVE = 200
 """How many orphans per drive, written since the previous pass, failed writes can explain."""
 OLD_PER_DRIVE = 5
-"""Older orphans that are tolerated, per drive. The previous pass saw these in use, so only rare events
-explain them, such as the deletion of an object whose record is damaged."""
+"""How many older orphans are tolerated per drive. The previous pass saw them in use, so only rare
+events explain them, such as the deletion of an object whose record is damaged.
+"""
 RECENT_MARGIN_MS = 15 * 60_000
 """Allows for clock skew and for writes that were in progress during the previous pass."""
 LOW_SPACE_FRACTION = 0.01
@@ -52,7 +53,6 @@ class OrphanCount:
 
     @property
     def total(self) -> int:
-        """The number of orphaned blob groups counted."""
         return len(self._recent) + len(self._old)
 
     @property

@@ -37,9 +37,7 @@ class NoOrphan(Enum):
     SETTLED = "settled"
     """The blob is in use, queued as garbage, or already deleted."""
     UNDECIDED = "undecided"
-    """The blob is too young, or its shards are unreadable or disagree. The next pass checks it
-    again.
-    """
+    """The blob is too young, or its shards are unreadable or disagree. It is checked again."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +58,7 @@ class OrphanSearch:
         clock: Clock,
         objects: Objects | None,
     ) -> None:
-        """Without `objects`, part tables are not read and all parts of such an object count as used."""
+        """Without `objects`, part tables are not read and all their parts count as used."""
         self._metastore = metastore
         self._tables = None if objects is None else PartTables(objects)
         self._nodes = nodes
@@ -73,9 +71,7 @@ class OrphanSearch:
         """Blobs whose shards name different owners, with no majority."""
 
     async def suspects(self, node: NodeInterface, page: Iterable[ShardInfo]) -> list[SuspectShard]:
-        """Return the shards that their owner's record does not refer to, and report damaged
-        shards.
-        """
+        """Return the shards that their owner's record does not use, and report damaged ones."""
         mislabeled: list[SuspectShard] = []
         candidates: dict[ShardEnvelope, ShardInfo] = {}
         for info in page:
@@ -154,9 +150,7 @@ class OrphanSearch:
         return True
 
     async def _correct(self, found: BlobEnvelopes, usages: Sequence[BlobUsage]) -> None:
-        """Rewrite the shards that disagree with the majority, preferring owners that use the
-        blob.
-        """
+        """Rewrite shards that disagree with the majority, preferring owners that use the blob."""
         groups = found.by_owner
         used = [
             group for group, usage in zip(groups, usages, strict=True) if usage is BlobUsage.USED
@@ -241,8 +235,6 @@ class OrphanSearch:
 
 
 def _likely_owner_key(envelope: ShardEnvelope) -> bytes:
-    """Return the key of the record most likely to refer to the blob. For a part, that is the final
-    object.
-    """
+    """Return the key of the record that most likely refers to the envelope's blob."""
     owner_key = envelope.owner_key
     return keys.object_of_upload(owner_key) if owner_key.startswith(keys.UPLOADS) else owner_key

@@ -102,9 +102,7 @@ class _Scan:
 
 
 class Sweep:
-    """The background job that quarantines and deletes orphans. Call `work` when `is_due` is
-    true.
-    """
+    """The background job that quarantines and deletes orphans, one pass per `work` call."""
 
     def __init__(
         self,
@@ -130,7 +128,7 @@ class Sweep:
         """The revision and monotonic time of the state that this process saved last."""
 
     async def is_due(self) -> bool:
-        """Return whether to run a pass: on schedule, after a resume, or because a drive needs it."""
+        """Return whether a pass is due: on schedule, after a resume, or for a drive's sake."""
         if self._ended_at is None:
             return True
         waited = self._clock.monotonic() - self._ended_at
@@ -249,9 +247,7 @@ class Sweep:
             await write_sweep_state(self._metastore, state, scan.ledger.revision)
 
     async def _finish(self, scan: _Scan, began: float, began_ms: int) -> None:
-        """Update the ledger, delete the orphans that are due, and move the rest off leaving
-        drives.
-        """
+        """Update the ledger, delete expired orphans, and move the rest off leaving drives."""
         ledger = scan.ledger
         if not await self._advance_clock(scan, began, began_ms):
             return

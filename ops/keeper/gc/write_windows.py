@@ -32,7 +32,6 @@ class WriteWindowManager:
         self._seen_at = clock.monotonic()
 
     async def read(self) -> None:
-        """Reload the open windows from the metadata."""
         found = await self._metastore.range(Range(keys.WINDOWS, prefix_end(keys.WINDOWS)))
         if found.kvs[-1:] != self._open[-1:]:
             self._seen_at = self._clock.monotonic()

@@ -53,16 +53,12 @@ WAITING_MAX: Final = 100_000
 _DROPPED_AT_ONCE: Final = 10_000
 _PAGE_KEYS: Final = 100
 _REVISION_BITS: Final = 48
-"""The low bits of an event's sequencer hold the revision, and the high bits the metadata's
-incarnation.
-"""
+"""The low bits of an event's sequencer hold the revision, and the high bits the incarnation."""
 
 log = logging.getLogger("ostraka.keeper.notifications")
 
 SendEvent = Callable[[EventTarget, str, bytes], Awaitable[None]]
-"""Sends a message to a target, given the name of the object that it concerns. Raises
-DeliveryFailed.
-"""
+"""Sends a message about the named object to a target. Raises DeliveryFailed."""
 
 
 class _QueuedEvent(NamedTuple):
@@ -78,9 +74,7 @@ class _QueuedEvent(NamedTuple):
 
 @dataclass(slots=True)
 class DeliveryCounts:
-    """Delivery counters for one destination since the process started. `dropped` events were
-    discarded.
-    """
+    """Event delivery counters for one destination, since the process started."""
 
     waiting: int = 0
     delivered: int = 0
@@ -97,9 +91,7 @@ class EventDelivery:
         self._send = send
         self._rounds = TargetWorkers(clock)
         self._rejected: dict[str, dict[str, float]] = {}
-        """For each destination, the objects with a rejected event and the time of the last
-        attempt.
-        """
+        """The time of the last attempt for objects with a rejected event, by destination."""
         self._incarnation = 0
         self.deliveries: dict[str, DeliveryCounts] = {}
 
@@ -118,9 +110,7 @@ class EventDelivery:
         return {"destinations": {name: asdict(each) for name, each in self.deliveries.items()}}
 
     async def work(self) -> bool:
-        """Start the rounds that are due. Return whether a round is running or more events are
-        ready.
-        """
+        """Start due rounds. Return whether a round is running or more events are ready."""
         waiting = await self._destinations_with_events()
         for name in self.deliveries.keys() - waiting:
             self.deliveries[name].waiting = 0
@@ -178,9 +168,7 @@ class EventDelivery:
     def _record_failure(
         self, name: str, delivery: DeliveryCounts, why: str, *, progressed: bool
     ) -> bool:
-        """Count a failed round, back off, and return False because nothing more is due
-        immediately.
-        """
+        """Count a failed round and back off. Return False, as nothing more is due."""
         delivery.failed += 1
         if self._rounds.pause(name, progressed=progressed):
             log.warning(
@@ -227,9 +215,7 @@ class EventDelivery:
     async def _deliver(
         self, destination: DestinationRecord, events: list[_QueuedEvent]
     ) -> tuple[list[bytes], list[bytes], str | None]:
-        """Send events. Return the keys of the accepted and the rejected events, and the last
-        error.
-        """
+        """Send events. Return the accepted keys, the rejected keys, and the last error."""
         try:
             authorization = self._metadata.destinations.authorization_of(destination)
         except UnsealFailed as error:
@@ -293,9 +279,7 @@ class EventDelivery:
         return keys.events_of(name) + max(oldest_ms, 0).to_bytes(8, "big")
 
     async def _drop_excess(self, name: str, delivery: DeliveryCounts, dropped: int = 0) -> None:
-        """Drop the oldest events of a full queue. `dropped` is the number already dropped for their
-        age.
-        """
+        """Drop the oldest events of a full queue. `dropped` counts those dropped for age."""
         events = keys.events_of(name)
         waiting = await self._metadata.metastore.range(
             Range(events, prefix_end(events), count_only=True)
@@ -318,7 +302,6 @@ class EventDelivery:
         delivery.dropped += dropped
 
     async def _delete(self, start: bytes, end: bytes) -> int:
-        """Delete a key range, and return the number of keys deleted."""
         done = await self._metadata.metastore.txn(Txn((), (DeleteRange(start, end),)))
         (result,) = done.results
         assert isinstance(result, DeleteResult)

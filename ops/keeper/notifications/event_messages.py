@@ -1,8 +1,9 @@
 """The messages that webhooks receive: the S3 event format, with two fields of MinIO's.
 
-Sources: S3 User Guide, "Event message structure" (version 2.1; 2.2 of replication, 2.3 of lifecycle, tags
-and lists) and "Receiving replication failure events with Amazon S3 Event Notifications"; MinIO's
-documentation of bucket notifications (`EventName` and `Key`, which its consumers look at).
+Sources: S3 User Guide, "Event message structure" (version 2.1; 2.2 for replication; 2.3 for
+lifecycle, tags and ACLs) and "Receiving replication failure events with Amazon S3 Event
+Notifications"; MinIO's documentation of bucket notifications (`EventName` and `Key`, which its
+consumers read).
 """
 
 import hashlib
@@ -30,9 +31,7 @@ _EMPTY_ETAG = hashlib.md5(usedforsecurity=False).hexdigest()
 
 
 def encode_event_message(event: EventRecord, order: int) -> bytes:
-    """Return the JSON message for an event. `order` is its sequencer, which grows with each change
-    of a key.
-    """
+    """Return an event's JSON message. `order` is its sequencer, which grows with each change."""
     if event.event == TEST_EVENT:
         fields: dict[str, Any] = {
             "Service": "Amazon S3",
@@ -94,9 +93,7 @@ def _family_fields(event: EventRecord) -> dict[str, Any]:
 
 
 def _object(event: EventRecord, order: int) -> dict[str, Any]:
-    """Return the `object` field. The key is form-encoded, and as in S3 only writes report a
-    size.
-    """
+    """Return the `object` field. The key is form-encoded, and only writes report a size."""
     fields: dict[str, Any] = {"key": quote_plus(event.key, safe="/*")}
     family, _, kind = event.event.partition(":")
     if family in _ATTRIBUTE_FAMILIES:

@@ -25,10 +25,8 @@ class EventTargets:
             await self._webhooks.post(Webhook(target.url, target.authorization), message)
 
     async def close_idle(self) -> None:
-        """Close the broker connections that were not used recently."""
         await self._brokers.close_idle()
 
     async def close(self) -> None:
-        """Close all connections."""
         self._webhooks.close()
         await self._brokers.close()

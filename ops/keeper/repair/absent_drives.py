@@ -58,7 +58,6 @@ class DriveStateTimer:
 
     @property
     def seconds(self) -> dict[DriveId, float]:
-        """How long each drive has been in the tracked state, in seconds."""
         return dict(self._seconds)
 
 
@@ -171,9 +170,7 @@ class OfflineDrives:
     async def _change(
         self, cluster_map: ClusterMap, build: Callable[[], ClusterMap]
     ) -> ClusterMap | None:
-        """Publish the map that `build` returns, or return None if the map has changed since
-        `cluster_map`.
-        """
+        """Publish the map that `build` returns, or return None if `cluster_map` is outdated."""
 
         def edit(current: ClusterMap) -> ClusterMap:
             if current != cluster_map:

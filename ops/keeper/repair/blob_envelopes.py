@@ -64,7 +64,6 @@ class BlobEnvelopes:
 
     @property
     def age_seconds(self) -> float:
-        """The age of the youngest shard."""
         return min((held.age_seconds for held in self.shards), default=0.0)
 
 
@@ -114,7 +113,7 @@ async def _decode_stat(
 async def correct_envelopes(right: ShardEnvelope, all_shards: Sequence[StoredShard]) -> int:
     """Rewrite in place the shards whose envelope disagrees with `right`, and return their number.
 
-    Raises NotRebuilt and PeerUnavailable.
+    Raises ShardRebuildError and PeerUnavailable.
     """
     sources = {
         held.shard.index: ShardSource(held.node, held.drive, held.shard.index)

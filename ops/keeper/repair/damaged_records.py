@@ -89,7 +89,6 @@ class DamagedRecords:
         self._found, self._found_count = [], 0
 
     def note(self, kv: KeyValue) -> None:
-        """Remember a record that cannot be decoded."""
         if any(kv.key == known.key for known in self._found):
             return  # found twice: by its key and through its reference
         self._found_count += 1
@@ -232,9 +231,7 @@ def _try_decode(key: bytes, value: bytes) -> Record | None:
 
 
 def _may_be_original(record: Record, damaged: bytes) -> bool:
-    """Return whether `record` can be the original of `damaged`, which must contain all but one of
-    its ids.
-    """
+    """Return whether the `damaged` bytes contain all, or all but one, of the record's ids."""
     match record:
         case ObjectRecord():
             data = b"" if record.data is None else record.data.blob

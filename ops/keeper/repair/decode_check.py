@@ -100,7 +100,7 @@ async def _decode(
     first: int,
     last: int,
 ) -> tuple[list[bytes], int]:
-    """Decode stripes [first, last) from each set of shards. Raises _Unread.
+    """Decode stripes [first, last) from each set of shards. Raises _ShardUnreadable.
 
     Return the decoded data of each set and the number of bytes read.
     """

@@ -70,9 +70,7 @@ class LastSeenRecorder:
         self._written_at = -WRITE_SECONDS
 
     async def known(self) -> LastSeenDrives:
-        """Return the latest last-seen states, including unsaved ones. Raises
-        MetastoreUnavailable.
-        """
+        """Return the last-seen states, including unsaved ones. Raises MetastoreUnavailable."""
         return await read_last_seen(self._metastore) if self._last is None else self._last
 
     async def poll(self) -> None:
@@ -100,9 +98,7 @@ class LastSeenRecorder:
         return frozenset(seen)
 
     async def work(self) -> None:
-        """Poll the drives. Save the result periodically, and whenever the set of online drives
-        changes.
-        """
+        """Poll the drives. Save the result periodically, and when the online drives change."""
         online = await self._poll_drives()
         now = self._clock.monotonic()
         if online == self._online and now - self._written_at < WRITE_SECONDS:

@@ -34,9 +34,7 @@ log = logging.getLogger("ostraka.keeper.moves")
 _UNWRITABLE_CONDITIONS = frozenset(
     (DriveCondition.FULL.value, DriveCondition.FAILED.value, DriveCondition.MISSING.value)
 )
-"""Drive conditions that do not keep an epoch open. Shards stay elsewhere until the drive
-recovers.
-"""
+"""Drive conditions that keep no epoch open. Shards stay elsewhere until the drive recovers."""
 _PARTLY_INDEXED = DriveCondition.RECOVERING.value
 _OFFLINE = "away"
 
@@ -98,9 +96,7 @@ class EpochClosing:
         progress: Callable[[], RepairProgress],
         leadership_compares: Callable[[], Sequence[Compare]],
     ) -> None:
-        """`leadership_compares` returns compares that hold while no other keeper has led repair since `progress`
-        began.
-        """
+        """`leadership_compares` hold while no other keeper has led since `progress` began."""
         self._conditions = conditions
         self._maps = maps
         self._progress = progress
@@ -109,9 +105,7 @@ class EpochClosing:
         self.closed = 0
 
     def told(self) -> dict[str, Any]:
-        """Return the status for the admin API. `waits_for` lists offline drives that keep an epoch
-        open.
-        """
+        """Return the job's status. `waits_for` lists offline drives that keep an epoch open."""
         return {"closed": self.closed, "waits_for": self._waits_for}
 
     async def work(self) -> None:

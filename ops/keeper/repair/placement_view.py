@@ -26,9 +26,7 @@ class PlacementView:
 
     @property
     def writable_count(self) -> int:
-        """The number of live drives that receive new shards, which excludes draining and out
-        drives.
-        """
+        """The number of live drives that receive new shards, so not draining or out drives."""
         drives = self.placement.map.drives
         return sum(takes_writes(drive) and drive.drive_id in self.live for drive in drives)
 
@@ -41,9 +39,7 @@ def drive_order(view: PlacementView, blob: LocatedBlob) -> Sequence[MapDrive]:
 def target_drives(
     view: PlacementView, blob: LocatedBlob, order: Sequence[MapDrive]
 ) -> dict[int, MapDrive]:
-    """Return, by shard index, the preferred drives that accept writes or already hold their
-    shard.
-    """
+    """Return by shard index the preferred drives that accept writes or hold their shard."""
     drives_by_index = blob.drives_by_index
     return {
         index: drive

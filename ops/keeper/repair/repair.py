@@ -56,9 +56,7 @@ from storage_node.interface import (
 
 DAMAGED_PER_ROUND = 64
 SKIPPED_MAX = 1 << 16
-"""The most unrepairable shards that are skipped per node. The list must fit into one RPC
-message.
-"""
+"""The most unrepairable shards skipped per node. Their list must fit into one RPC message."""
 MARKS_PER_TXN = 64
 MARKS_PER_PAGE = 1000
 SMALL_AT_ONCE = 8
@@ -113,9 +111,7 @@ class RepairProgress:
     walked: int = 0
     """The number of blobs examined by all scans."""
     expected: int | None = None
-    """The estimated number of blobs in the running scan. None without a running or an earlier
-    scan.
-    """
+    """The running scan's estimated number of blobs, or None if there is no estimate."""
     known: int = 0
     """The number of blobs in the last complete scan."""
 
@@ -185,18 +181,12 @@ class Repair:
         self._writable_at_previous_scan: frozenset[DriveId] = frozenset()
         """The drives that accepted writes when the second-to-last complete scan began."""
         self.unrepairable: set[BlobId] = set()
-        """Blobs with a quarantined shard and too few shards left. A failed read shows here before
-        any scan.
-        """
+        """Blobs with a quarantined shard and too few shards left, known before any scan."""
         self.written_off: frozenset[DriveId] = frozenset()
-        """Drives that were lost during all of the last complete scan and have not returned
-        since.
-        """
+        """Drives that were lost during the whole last scan and have not returned since."""
 
     async def work(self) -> bool:
-        """Repair quarantined shards, then run a full shard scan if one is due. Return True if there
-        was work.
-        """
+        """Repair quarantined shards, then scan all shards if due. Return True after any work."""
         self._term = self._term_now()
         self._fenced_nodes.clear()  # a restarted node has forgotten the term
         busy = await self._repair_quarantined()
@@ -247,9 +237,7 @@ class Repair:
             start = found.kvs[-1].key + b"\x00"
 
     def _awaited_slots(self) -> frozenset[bytes]:
-        """Return the encoded slots of awaited drives, whose marks stay until they return or are
-        out.
-        """
+        """Return the encoded slots of awaited drives. Their marks stay while they are awaited."""
         view = self._view()
         return encode_slots(view, view.waits)
 
@@ -269,9 +257,7 @@ class Repair:
         )
 
     async def _delete_damage_marks(self) -> None:
-        """Delete the damage marks in one pass. Marks written concurrently stay for the next
-        scan.
-        """
+        """Delete the damage marks. Marks written concurrently stay for the next scan."""
         start, end = keys.DAMAGE, prefix_end(keys.DAMAGE)
         waited_for = self._awaited_slots()
         while True:
@@ -387,9 +373,7 @@ class Repair:
             self._fenced_nodes.clear()  # the node may have restarted
 
     def _observe_view(self) -> PlacementView:
-        """Return the current view, and remember the drives that are offline or lost during this
-        scan.
-        """
+        """Return the current view, and note which drives are offline or lost in this scan."""
         view = self._view()
         self._offline_during_scan |= view.waits
         self._lost_during_scan |= view.lost
@@ -479,9 +463,7 @@ class Repair:
         self.progress.moved_bytes += size_bytes
 
     def _count_misplaced(self, blob: LocatedBlob) -> int:
-        """Count the blob's shards that are on a drive the map excludes, or could move to their
-        preferred drive.
-        """
+        """Count the shards that are on an excluded drive or could move to their preferred one."""
         view = self._view()
         order = drive_order(view, blob)
         if blob.is_settled(order):
@@ -496,9 +478,7 @@ class Repair:
         return count
 
     async def _try_rebuild(self, blob: LocatedBlob, index: int) -> None:
-        """Rebuild one shard on a drive that holds no shard of the blob, then delete its other
-        copies.
-        """
+        """Rebuild a shard on a drive without shards of the blob, then delete its other copies."""
         is_moved = bool(blob.shards.get(index))
         try:
             drive = self._free_drive(blob, index)
@@ -519,7 +499,7 @@ class Repair:
         return drive
 
     async def _rebuild(self, blob: LocatedBlob, index: int, drive: MapDrive) -> int:
-        """Rebuild shard `index` on `drive`, and return its size in bytes. Raises NotRebuilt."""
+        """Rebuild a shard on `drive`, and return its size in bytes. Raises ShardRebuildError."""
         sources = {
             i: ShardSource(self._nodes[held[0].node], held[0].drive, i)
             for i, held in blob.shards.items()
@@ -625,9 +605,7 @@ class Repair:
             await node.delete_surplus(self._term, [(drive, shard)])
 
     async def _find_used_envelope(self, blob: BlobId) -> ShardEnvelope | None:
-        """Return the blob's most common envelope whose owner still uses it, or None if there is
-        none.
-        """
+        """Return the blob's most common envelope whose owner still uses it, or None."""
         now_ms = self._clock.now_ms()
         for group in (await read_blob_envelopes(self._nodes, blob)).by_owner:
             envelope = group[0].envelope
@@ -639,9 +617,7 @@ class Repair:
 
 
 def _concurrent_batches(found: Sequence[LocatedBlob]) -> list[list[LocatedBlob]]:
-    """Split blobs, in order, into batches to repair concurrently. A large blob is a batch of its
-    own.
-    """
+    """Split blobs, in order, into batches to repair concurrently. Large blobs go alone."""
     groups: list[list[LocatedBlob]] = []
     was_small = False
     for blob in found:

@@ -47,9 +47,7 @@ from placement.schemes import Scheme
 
 LEASE_SECONDS = 600
 RENEW_SECONDS = 60.0
-"""How often the lease is renewed, between blobs. The largest blob fits into the rest of the
-lease.
-"""
+"""How often the lease is renewed between blobs. The rest of the lease covers the largest blob."""
 
 MARKS_COMPARED_MAX = 64
 """The most damage marks that a swap compares individually."""
@@ -95,9 +93,7 @@ class SchemeChange:
     def with_storage_class(
         self, record: ObjectRecord, storage_class: str, bucket_scheme: RecordedScheme | None
     ) -> ObjectRecord:
-        """Return the record with another storage class and the same blobs. Raises
-        ClassNotMapped.
-        """
+        """Return the record in another storage class, blobs unchanged. Raises ClassNotMapped."""
         kept = choose_storage(storage_class, bucket_scheme, self._objects.schemes)
         return msgspec.structs.replace(
             record, storage_class=kept.storage_class, scheme=kept.recorded_scheme
@@ -181,9 +177,7 @@ class SchemeChange:
         return (reference, *(c for c in preconditions if not is_window(c)))
 
     async def _run(self, txn: Txn, wanted: ObjectRecord) -> bool:
-        """Run the transaction and return whether it was applied, reading the record if the response
-        is lost.
-        """
+        """Return whether the transaction was applied. After a lost response, read the record."""
         try:
             return (await self._metastore.txn(txn)).succeeded
         except OutcomeUnknown:

@@ -7,7 +7,6 @@ resume the pass.
 """
 
 import logging
-import os
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
@@ -15,6 +14,7 @@ from gateway.metadata import keys
 from gateway.metadata.records import RecordError, decode, encode
 from ops.config.environment import SCRUB_PASS_SECONDS
 from ops.keeper.blob_usage import ref_of
+from ops.keeper.intervals import seconds_from_environment
 from ops.keeper.repair import scrub_plan
 from ops.keeper.repair.decode_check import DecodeResult, decode_and_compare, expected_md5
 from ops.keeper.repair.scrub_plan import PASS_SECONDS, ScrubRecord, ScrubThrottle
@@ -55,11 +55,7 @@ log = logging.getLogger("ostraka.keeper.scrub")
 
 def pass_seconds() -> float:
     """Return the duration of a scrub pass: 14 days, unless the environment overrides it."""
-    try:
-        seconds = float(os.environ.get(SCRUB_PASS_SECONDS, PASS_SECONDS))
-    except ValueError:
-        return PASS_SECONDS
-    return seconds if 1.0 <= seconds <= 366 * 24 * 60 * 60 else PASS_SECONDS
+    return seconds_from_environment(SCRUB_PASS_SECONDS, PASS_SECONDS, 1.0, 366 * 24 * 60 * 60)
 
 
 @dataclass(slots=True)
@@ -83,9 +79,7 @@ class ScrubProgress:
 
 
 class Scrub:
-    """The background job that verifies all shards. `partitions` returns the map's partition
-    count.
-    """
+    """The background job that verifies all shards. `partitions` returns the partition count."""
 
     def __init__(
         self,
@@ -291,9 +285,7 @@ class Scrub:
     # -- decoding -------------------------------------------------------------------------------
 
     async def _decode_sample(self, call: Sequence[ShardInfo], number: int) -> None:
-        """Decode the blobs in this pass's sample. Only shard 0 triggers this, so it happens once
-        per pass.
-        """
+        """Decode the blobs in this pass's sample, once each: only shard 0 triggers it."""
         for info in call:
             drawn = scrub_plan.is_sampled(info.shard.blob, number, self._decode_every)
             if info.shard.index == 0 and drawn:
@@ -340,9 +332,7 @@ class Scrub:
 
 
 def _verification_batches(infos: Sequence[ShardInfo]) -> list[list[ShardInfo]]:
-    """Split shards into batches for one verification call each. A large shard is a batch of its
-    own.
-    """
+    """Split shards into batches for one verification call each. Large shards go alone."""
     calls: list[list[ShardInfo]] = []
     size_bytes = 0
     for info in infos:

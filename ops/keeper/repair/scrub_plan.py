@@ -94,9 +94,7 @@ def next_position(state: ScrubRecord, drives: Sequence[DriveId]) -> ScrubPositio
 
 
 def _shard_before(partition: int, partitions: int) -> ShardId | None:
-    """Return the highest possible shard id before the partition, or None for the first
-    partition.
-    """
+    """Return the highest shard id before the partition, or None for the first partition."""
     first = partition * ((1 << 128) // partitions)
     return ShardId(BlobId((first - 1).to_bytes(16, "big")), 255) if first else None
 
@@ -107,12 +105,10 @@ def in_batch(state: ScrubRecord, blob: BlobId) -> bool:
 
 
 def mark_verified(state: ScrubRecord, drive: DriveId, shard: ShardId) -> ScrubRecord:
-    """Return the state with everything up to `shard` on `drive` marked as verified."""
     return msgspec.structs.replace(state, after=drive + shard.blob + bytes((shard.index,)))
 
 
 def finish_drive(state: ScrubRecord, drive: DriveId) -> ScrubRecord:
-    """Return the state with `drive` marked as done for the current batch."""
     return msgspec.structs.replace(state, drive=drive, after=b"")
 
 
@@ -165,9 +161,7 @@ class ScrubThrottle:
     usual: float = 0.0
 
     def pause_seconds(self, size_bytes: int, took_seconds: float, rate_bytes: float) -> float:
-        """Return the pause after a call, in seconds. `rate_bytes` is the limit in bytes per
-        second.
-        """
+        """Return the pause after a call. `rate_bytes` is the limit in bytes per second."""
         cost = took_seconds / (size_bytes + _CALL_COST_BYTES)
         self.usual = min(cost, self.usual * _USUAL_GROWTH) if self.usual else cost
         slower = cost / self.usual if self.usual else 1.0

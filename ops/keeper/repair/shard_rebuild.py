@@ -25,9 +25,7 @@ STRIPES_PER_STEP = 8
 
 
 class ShardRebuildError(Exception):
-    """A shard cannot be rebuilt at present, for the reason in the message. A later attempt may
-    succeed.
-    """
+    """A shard cannot be rebuilt at present. A later attempt may succeed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,14 +48,13 @@ class ShardDestination:
 
 
 def geometry_of(ref: BlobRef) -> StripeGeometry:
-    """Return the blob's stripe geometry."""
     return StripeGeometry(ref.k, ref.stripe_size_bytes, ref.size_bytes)
 
 
 async def rebuild_shard(
     ref: BlobRef, sources: Mapping[int, ShardSource], destination: ShardDestination
 ) -> int:
-    """Rebuild a shard at `destination`, and return the bytes written. Raises NotRebuilt.
+    """Rebuild a shard at `destination`, and return the bytes written. Raises ShardRebuildError.
 
     `sources` is keyed by shard index. Damaged sources are skipped as long as k remain. A source
     with the destination's index is simply copied.
@@ -163,9 +160,7 @@ async def _rebuild_stripes(
 def verified_fragments(
     geometry: StripeGeometry, body: Buffer, first: int, last: int, shard: ShardId
 ) -> list[memoryview] | None:
-    """Return the fragments of stripes [first, last) in `body`, or None if one fails its
-    checksum.
-    """
+    """Return the fragments of stripes [first, last), or None if one fails its checksum."""
     place, of_many = shard_seed(shard.blob, shard.index, geometry.k), geometry.stripes > 1
     view = memoryview(body)
     fragments = []

@@ -66,7 +66,6 @@ class LocatedBlob:
 
     @property
     def drives(self) -> set[DriveId]:
-        """The drives that hold any shard of the blob."""
         return {holding.drive for held in self.shards.values() for holding in held}
 
     @property
@@ -90,9 +89,7 @@ class LocatedBlob:
         return True
 
     def has_exclusive_drive(self, index: int) -> bool:
-        """Return whether a copy of shard `index` is on a drive that holds no other shard of the
-        blob.
-        """
+        """Return whether shard `index` is on a drive that holds no other shard of the blob."""
         others = {h.drive for i, held in self.shards.items() if i != index for h in held}
         return any(holding.drive not in others for holding in self.shards.get(index, ()))
 
@@ -137,7 +134,6 @@ async def scan_blobs(
 async def _records(
     metastore: Metastore, prefix: bytes, kind: type[Record], damaged: OnDamagedRecord
 ) -> AsyncIterator[list[Record]]:
-    """Yield pages of the decoded records under `prefix`."""
     async for page in pages_under(metastore, prefix, page_keys=PAGE_RECORDS):
         yield list(_decode_records(kind, page.kvs, damaged))
 
@@ -293,9 +289,7 @@ async def _holders(node: NodeInterface, wanted: Sequence[BlobId]) -> list[Sequen
 def merge_locations(
     refs: Sequence[BlobRef], responses: Mapping[str, Sequence[Sequence[ShardHolder]]]
 ) -> list[LocatedBlob]:
-    """Combine the nodes' responses into the shard locations of each blob. `refs` has no
-    duplicates.
-    """
+    """Combine the nodes' responses into each blob's shard locations. `refs` must be unique."""
     places: list[dict[int, list[ShardLocation]]] = [{} for _ in refs]
     for name, response in responses.items():
         for ref, held, holders in zip(refs, places, response, strict=True):

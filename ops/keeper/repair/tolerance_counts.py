@@ -60,9 +60,7 @@ class DriveMasks(NamedTuple):
     others: tuple[int, ...]
 
     def tolerance(self, live: int) -> int:
-        """Return how many more of the `live` drives the blob can lose, or `LOST` if it is
-        unreadable.
-        """
+        """Return how many `live` drives the blob can still lose, or `LOST` if unreadable."""
         alone, drives = (self.alone & live).bit_count(), self.alone
         for places in self.others:
             drives |= places
@@ -114,7 +112,6 @@ class RedundancyCounter:
         self._m = 0
 
     def add(self, blob: LocatedBlob) -> None:
-        """Count a blob with its current shard locations."""
         self._m = max(self._m, blob.ref.m)
         one = BlobTotal(1, blob.ref.size_bytes)
         places = self._masks_of(blob)

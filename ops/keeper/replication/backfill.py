@@ -27,9 +27,7 @@ from placement.metastore.interface import (
 )
 
 PAGE_RECORDS: Final = 60
-"""Small enough that one transaction can queue a page of delete markers and a version behind
-each.
-"""
+"""The page size. One transaction can queue this many delete markers and a version for each."""
 
 log = logging.getLogger("ostraka.keeper.replication")
 

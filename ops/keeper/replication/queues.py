@@ -29,13 +29,9 @@ from placement.metastore.pages import all_under, groups_under, pages_under
 _PAGE_BUCKETS: Final = 500
 _PAGE_TASKS: Final = 1000
 _FEW_TASKS: Final = 32
-"""In a very long queue, etcd reads this many tasks faster than a single one
-(`placement.metastore.etcd.paging`).
-"""
+"""In a very long queue, etcd reads this many tasks faster than a single one, due to its paging."""
 _NOWHERE: Final = destination_id("")
-"""A destination that no bucket has. Tasks moved to it are discarded like those of a removed
-rule.
-"""
+"""A destination that no bucket has, so that tasks moved to it are discarded."""
 
 
 class QueuedTask(NamedTuple):
@@ -46,7 +42,6 @@ class QueuedTask(NamedTuple):
 
 
 def decode_tasks(kvs: Iterable[KeyValue]) -> list[QueuedTask]:
-    """Decode queued replication tasks. Raises RecordError."""
     return [QueuedTask(kv, decode(ReplicationTask, kv.value)) for kv in kvs]
 
 
@@ -82,9 +77,7 @@ async def read_cursor_and_bucket(metastore: Metastore, queue: bytes) -> tuple[Ke
 
 
 async def repair_queue(metastore: Metastore, queue: bytes) -> None:
-    """Delete a queue's damaged tasks, and start a backfill to find the unreplicated objects
-    again.
-    """
+    """Delete a queue's damaged tasks, and start a backfill to find their objects again."""
     existing = keys.backfill(queue)
     bucket = await _bucket_name(metastore, keys.bucket_of_queue(queue))
     backfill = (
@@ -114,9 +107,7 @@ def _is_readable(task: KeyValue) -> bool:
 
 
 async def move_tasks(metastore: Metastore, bucket: bytes, destinations: Collection[bytes]) -> None:
-    """Move a page of old-format tasks under the prefix `bucket` into the queues of all
-    `destinations`.
-    """
+    """Move a page of old-format tasks under the prefix `bucket` into all `destinations`."""
     destinations = destinations or (_NOWHERE,)
     limit = OPERATIONS_MAX // (1 + len(destinations))
     cursors, waiting, rejected = await metastore.read(

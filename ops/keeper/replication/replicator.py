@@ -82,9 +82,7 @@ SLOW_ROUND_SECONDS: Final = 10.0
 SLOW_KEYS_MAX: Final = 4
 """The most slow keys of a queue that may continue alongside its next round."""
 ROUNDS_PER_STORE: Final = 64
-"""The most concurrent rounds per remote store. After an outage, thousands of buckets may be
-waiting.
-"""
+"""The most concurrent rounds per remote store. After an outage, thousands of buckets may wait."""
 REJECTED_RETRY_SECONDS: Final = 900.0
 """The delay before a rejected version is retried."""
 WAITING_MAX: Final = 1_000_000
@@ -96,9 +94,7 @@ _LARGE_QUEUE_TASKS: Final = 10_000
 _COUNT_SECONDS: Final = 10.0
 """How often a large queue is counted, because counting costs more than sending a page."""
 _ATTEMPTS_MAX: Final = 8 + DESTINATIONS_MAX
-"""Attempts to update a version's status. Every other destination may be updating it
-concurrently.
-"""
+"""The attempts to update a version's status, which other destinations update concurrently."""
 _FAILED: Final = EventCause("Replication:OperationFailedReplication", SERVICE, SERVICE)
 _REASONS: Final = {
     "AccessDenied": "DstPutObjectNotPermitted",
@@ -186,9 +182,7 @@ class Replicator:
         return {"replicated": replicated}
 
     async def work(self) -> bool:
-        """Start the rounds that are due. Return whether a round is running or more tasks are
-        ready.
-        """
+        """Start due rounds. Return whether a round is running or more tasks are ready."""
         for queue in await pending_queues(self._metastore):
             name = queue.hex()
             if self._rounds.may_begin(name):
@@ -196,9 +190,7 @@ class Replicator:
         return await self._rounds.wait()
 
     async def close(self) -> None:
-        """Cancel the running rounds and close the clients. The next leader sends their versions
-        again.
-        """
+        """Cancel running rounds, which the next leader repeats, and close the clients."""
         await self._rounds.close()
         for _, store in self._stores.values():
             store.close()
@@ -287,9 +279,7 @@ class Replicator:
     async def _discard_tasks(
         self, entry: BucketEntry | None, tasks: Sequence[QueuedTask], cursor: KeyValue | None
     ) -> None:
-        """Discard the tasks and the backfill of a deleted bucket, or of a destination that no rule
-        names.
-        """
+        """Discard the tasks and the backfill of a deleted bucket or a removed destination."""
         if entry is not None:
             for each in tasks:
                 await self._finish_task(entry, each, await self._version(entry, each.task), "")
@@ -356,9 +346,7 @@ class Replicator:
             await self._defer_oldest(entry, queue)
 
     async def _defer_oldest(self, entry: BucketEntry, queue: bytes) -> None:
-        """Drop the oldest tasks of a full queue, and start a backfill that queues their objects
-        again later.
-        """
+        """Drop the oldest tasks of a full queue, and start a backfill to requeue them later."""
         first = await self._metastore.range(
             Range(queue, prefix_end(queue), limit=_DEFERRED_AT_ONCE, keys_only=True)
         )
@@ -380,9 +368,7 @@ class Replicator:
         return entry if entry.bucket_id == keys.bucket_of_queue(queue) else None
 
     async def _sender(self, entry: BucketEntry, destination: str) -> ReplicaSender:
-        """Return a sender for the destination. Raises RemoteRequestError if its store is not
-        configured.
-        """
+        """Return a sender for the destination. Raises RemoteRequestError for an unknown store."""
         remote = await self._metadata.remotes.read(_store_name(destination))
         if remote is None or not remote.allows_account(entry.record.owner):
             raise RemoteRequestError("the remote store is not configured for this bucket's owner")
@@ -607,14 +593,11 @@ class Replicator:
 
 
 def _store_name(destination: str) -> str:
-    """Return the name of the remote store in a STORE/BUCKET destination."""
     return destination.rpartition("/")[0]
 
 
 def _failure_reason(reason: Exception) -> str:
-    """Return the failure reason for an event: S3's documented reason, else the error code or the
-    message.
-    """
+    """Return an event's failure reason: S3's documented one, the error code, or the message."""
     code = reason.code if isinstance(reason, ReplicaRejected) else ""
     return _REASONS.get(code) or code or str(reason)
 

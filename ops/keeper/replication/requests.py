@@ -63,9 +63,7 @@ def replica_version_id(record: ObjectRecord) -> bytes:
 
 
 def replica_header(record: ObjectRecord) -> dict[str, str]:
-    """Return the header that carries the version's id and time. Stores that ignore it assign their
-    own.
-    """
+    """Return the header with the version's id and time. Stores that ignore it assign new ones."""
     return {REPLICA_HEADER: replica_text(Replica(replica_version_id(record), record.modified_ms))}
 
 
@@ -106,9 +104,7 @@ def headers_of_body(record: ObjectRecord) -> dict[str, str]:
 
 
 def headers_of_upload(record: ObjectRecord, *, is_wanted: bool = False) -> dict[str, str]:
-    """Return the checksum headers for CreateMultipartUpload. See `part_checksum` for
-    `is_wanted`.
-    """
+    """Return the checksum headers for CreateMultipartUpload (`is_wanted`: `part_checksum`)."""
     checksum = _checksum_of_parts(record, is_wanted=is_wanted)
     if checksum is None:
         return {}
@@ -119,9 +115,7 @@ def headers_of_upload(record: ObjectRecord, *, is_wanted: bool = False) -> dict[
 
 
 def is_locked(record: ObjectRecord) -> bool:
-    """Return whether the version has a retention or a legal hold, so that each part needs a
-    checksum.
-    """
+    """Return whether the version has a retention or legal hold, which requires part checksums."""
     return record.legal_hold or record.retention is not None
 
 
@@ -152,9 +146,7 @@ def part_checksum(
 
 
 def etags_match(record: ObjectRecord, parts: Sequence[SentPart]) -> bool:
-    """Return whether the ETags of the sent parts match the object's ETag. Encrypted parts always
-    match.
-    """
+    """Return whether the parts' ETags match the object's ETag. Encrypted parts always match."""
     if any(part.is_encrypted for part in parts):
         return True
     try:
@@ -165,7 +157,6 @@ def etags_match(record: ObjectRecord, parts: Sequence[SentPart]) -> bool:
 
 
 def completion_body(parts: Iterable[SentPart]) -> bytes:
-    """Return the body of a CompleteMultipartUpload request."""
     return document(
         "CompleteMultipartUpload",
         (
@@ -184,7 +175,6 @@ def content_md5_header(body: bytes) -> dict[str, str]:
 
 
 def tagging_body(tags: Tags) -> bytes:
-    """Return the body of a PutObjectTagging request."""
     elements = (f"<Tag>{element('Key', key)}{element('Value', value)}</Tag>" for key, value in tags)
     return document("Tagging", ("<TagSet>", *elements, "</TagSet>"))
 
@@ -213,5 +203,4 @@ def retention_body(kept: Retention | None) -> bytes:
 
 
 def legal_hold_body(record: ObjectRecord) -> bytes:
-    """Return the body of a PutObjectLegalHold request."""
     return document("LegalHold", (element("Status", format_legal_hold(hold=record.legal_hold)),))

@@ -43,9 +43,7 @@ Any other response without a code probably comes from a proxy, a login page or a
 _DELETED_ERROR_CODES: Final = frozenset({"NoSuchKey", "NoSuchVersion", "MethodNotAllowed"})
 """Error codes for modifying a remote version that was deleted or is behind a delete marker."""
 _PART_PAUSES_SECONDS: Final = (1.0, 4.0, 16.0)
-"""The delays before each retry of a part, so that one failed part does not restart the whole
-upload.
-"""
+"""The delays before each retry of a part, so that one failure does not restart the upload."""
 _AT_ONCE_SIZE_BYTES_MAX: Final = 256 << 10
 """Bodies up to this size are sent with the request headers. Larger ones wait for 100 Continue."""
 Query = tuple[tuple[str, str], ...]
@@ -53,9 +51,7 @@ OnUploadStarted = Callable[[str], Awaitable[None]]
 
 
 class ReplicaRejected(Exception):
-    """The remote store rejected this version, but may accept others. `code` is its error code, if
-    any.
-    """
+    """The remote store rejected this version but may accept others. `code` is its error code."""
 
     def __init__(self, message: str, code: str = "") -> None:
         super().__init__(message)
@@ -110,9 +106,8 @@ class ReplicaSender:
     ) -> bool:
         """Send a version, and return False if the remote store already had it.
 
-        `on_upload` is called with the id of a new multipart upload, so that another keeper can abort it.
-        Raises Refused, RemoteRequestError if the store is unhealthy, and any error from reading the
-        object.
+        `on_upload` gets the id of a new multipart upload, so that another keeper can abort it.
+        Raises ReplicaRejected, RemoteRequestError if the store is unhealthy, and read errors.
         """
         record, key = self._record(version), version.key
         with contextlib.suppress(_AlreadyReplicated):
@@ -187,9 +182,7 @@ class ReplicaSender:
     async def _put_attributes(
         self, record: ObjectRecord, key: str, query: Query, *, bypass_governance: bool
     ) -> None:
-        """Write the remote version's tags, retention and legal hold. `bypass_governance` bypasses governance
-        mode.
-        """
+        """Write the remote version's tags, retention and legal hold."""
         if record.tags:
             await self._request(
                 "PUT", key, (("tagging", ""), *query), requests.tagging_body(record.tags)
@@ -339,7 +332,7 @@ def _require_healthy(response: RemoteResponse) -> None:
 
 
 def _require_success(response: RemoteResponse) -> None:
-    """Raise Refused or RemoteRequestError unless the response is a success."""
+    """Raise ReplicaRejected or RemoteRequestError unless the response is a success."""
     _require_healthy(response)
     if response.status == HTTPStatus.PRECONDITION_FAILED:  # the only condition is `REPLICA_HEADER`
         raise _AlreadyReplicated(f"the remote store returned {response.status}")

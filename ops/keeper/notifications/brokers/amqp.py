@@ -42,7 +42,6 @@ class AmqpPublisher:
 
 
 async def connect(address: BrokerAddress, login: BrokerLogin) -> AmqpPublisher:
-    """Connect to an AMQP broker and open a channel with publisher confirms."""
     scheme = "amqp" if login.tls is None else "amqps"
     user = f"{quote(login.user, safe='')}:{quote(login.password, safe='')}@" if login.user else ""
     virtual_host = quote(address.target.removeprefix("/"), safe="")

@@ -21,7 +21,7 @@ REQUIREMENTS: Final = {
     "redis": "redis>=7",
     "mqtt": "paho-mqtt>=2.2,<3",
 }
-"""The requirement to install for each system. A test compares these with the extras in pyproject.toml."""
+"""The pip requirement for each broker. A test compares these with pyproject.toml's extras."""
 
 
 class ClientMissing(Exception):

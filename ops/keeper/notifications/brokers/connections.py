@@ -25,9 +25,7 @@ log = logging.getLogger("ostraka.keeper.notifications")
 
 
 class _Connection:
-    """A connection to one broker target. It opens on first use, and is not reused after a
-    failure.
-    """
+    """A connection to one broker, opened on first use and not reused after a failure."""
 
     def __init__(self, target: EventTarget, client: BrokerClient) -> None:
         self._target = target
@@ -123,7 +121,6 @@ class BrokerConnections:
                 await connection.close()
 
     async def close(self) -> None:
-        """Close all connections."""
         while self._connections:
             await self._connections.popitem()[1].close()
 

@@ -7,9 +7,7 @@ from typing import NamedTuple, Protocol
 from gateway.domain.broker_addresses import BrokerAddress
 
 CONNECT_SECONDS = 8.0
-"""Shorter than the delivery timeout, so that the client library's more specific error is
-reported.
-"""
+"""The connect timeout. It precedes the delivery timeout, whose error says less."""
 
 
 class EventTarget(NamedTuple):
@@ -53,9 +51,7 @@ class BrokerLogin(NamedTuple):
 
 
 class BrokerClient(NamedTuple):
-    """A broker's connect function, and the errors that its library raises besides OSError and
-    TimeoutError.
-    """
+    """A broker's connect function and its library's errors, besides OSError and TimeoutError."""
 
     connect: Callable[[BrokerAddress, BrokerLogin], Awaitable[Publisher]]
     failures: tuple[type[Exception], ...]

@@ -25,7 +25,6 @@ class KafkaPublisher:
 
 
 async def connect(address: BrokerAddress, login: BrokerLogin) -> KafkaPublisher:
-    """Start a Kafka producer for the topic in the address."""
     transport = "PLAINTEXT" if login.tls is None else "SSL"
     producer = AIOKafkaProducer(
         bootstrap_servers=address.endpoints,

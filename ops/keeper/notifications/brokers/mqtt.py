@@ -84,7 +84,6 @@ class MqttPublisher:
                 del self._sent[sent.mid]
 
     async def close(self) -> None:
-        """Close the connection and stop its thread."""
         self._accepted.cancel()
         self._connection.disconnect()
         await asyncio.to_thread(self._stop_thread)

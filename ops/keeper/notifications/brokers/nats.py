@@ -46,7 +46,7 @@ class NatsPublisher:
 
 
 class JetStreamPublisher:
-    """Counts an event as delivered once a stream has stored it. The stream drops recent duplicates."""
+    """Counts an event as delivered once a stream, which drops recent duplicates, stores it."""
 
     def __init__(self, connection: Connection, subject: str, errors: deque[Exception]) -> None:
         self._connection = connection
@@ -69,7 +69,6 @@ class JetStreamPublisher:
 
 
 async def connect(address: BrokerAddress, login: BrokerLogin) -> NatsPublisher | JetStreamPublisher:
-    """Connect to one of the servers in the address."""
     if login.tls is not None:
         _require_enforced_tls()
     connection = Connection()
@@ -103,7 +102,7 @@ async def connect(address: BrokerAddress, login: BrokerLogin) -> NatsPublisher |
 
 
 def _require_enforced_tls() -> None:
-    """Reject an old nats-py. An upgrade of Ostraka without the extra leaves the old one installed."""
+    """Reject an old nats-py, which an upgrade of Ostraka without the extra leaves installed."""
     installed = version("nats-py")
     if tuple(map(int, re.findall(r"\d+", installed)[:2])) < _ENFORCES_TLS_SINCE:
         raise ConnectionError(

@@ -12,9 +12,7 @@ from ops.keeper.notifications.brokers.interface import CONNECT_SECONDS, BrokerCl
 
 
 class RedisPublisher:
-    """Counts an event as delivered once Redis has appended it to the list or sent it to current
-    subscribers.
-    """
+    """Counts an event as delivered once Redis has added it to the list or published it."""
 
     def __init__(self, redis: Redis, kind: str, name: str) -> None:
         self._redis = redis
@@ -32,7 +30,6 @@ class RedisPublisher:
 
 
 async def connect(address: BrokerAddress, login: BrokerLogin) -> RedisPublisher:
-    """Create a Redis client for the list or channel in the address."""
     redis = Redis(
         host=address.host,
         port=address.port,

@@ -422,7 +422,7 @@ def test_one_of_the_most_destinations_that_there_may_be_can_be_changed(
 
     async def scene(it: Scene) -> None:
         named = it.rig.metadata.destinations
-        with pytest.raises(DestinationInvalid, match="2 destinations already"):
+        with pytest.raises(DestinationInvalid, match="limit of 2 destinations"):
             await named.create("three", "http://three")
         changed = await named.create("two", "http://elsewhere", replace=True)
         assert changed.url == "http://elsewhere"
