@@ -168,7 +168,7 @@ class Duties:
         repair, sweep, reencode = self._repair_status(), self.sweep.progress, self.reencode.progress
         garbage, replications, notifications = self.garbage, self.replications, self.notifications
         scrubbed = Work("bytes", self.scrub.progress.bytes, eta_seconds=self.scrub.eta_seconds)
-        moves = self._status(MovesStatus, Work("bytes", repair.moved_bytes), self.moves.told())
+        moves = self._status(MovesStatus, Work("bytes", repair.moved_bytes), self.moves.status())
         if moves.per_second and repair.left:  # shards are moved as the scan reaches them
             moves.part, moves.eta_seconds = repair.part, repair.eta_seconds
         statuses = JobStatuses(
@@ -194,11 +194,11 @@ class Duties:
                 halted_orphans=sweep.halted_orphans,
                 reclaimed_early_blobs=sweep.reclaimed_early_blobs,
             ),
-            scrub=self._status(ScrubStatus, scrubbed, self.scrub.told()),
+            scrub=self._status(ScrubStatus, scrubbed, self.scrub.status()),
             snapshot=self._status(
                 SnapshotStatus,
                 Work("parts", self.snapshot.parts_written),
-                self.snapshot.told()
+                self.snapshot.status()
                 | {"unconfirmed": float(self.guard.is_held), "behind": float(self.guard.is_behind)},
             ),
             lifecycle=self._status(
@@ -210,12 +210,12 @@ class Duties:
             replication=self._status(
                 ReplicationStatus,
                 Work("versions", replications.sent, replications.waiting),
-                replications.told(),
+                replications.status(),
             ),
             notifications=self._status(
                 NotificationsStatus,
                 Work("events", notifications.delivered, notifications.waiting),
-                notifications.told(),
+                notifications.status(),
             ),
             accounting=AccountingStatus(**asdict(self.accounting.progress)),
             departures=self.departures_status(),
@@ -235,10 +235,10 @@ class Duties:
             covered_slots=self._slots_of(scan.covered),
             written_off_slots=self._slots_of(self.repair.written_off),
             stored=msgspec.convert(
-                self.repair.redundancy.told(self.readable()), RedundancyCount | None
+                self.repair.redundancy.status(self.readable()), RedundancyCount | None
             ),
             damaged_records=msgspec.convert(
-                self.repair.damaged_records.told(), DamagedRecordsStatus
+                self.repair.damaged_records.status(), DamagedRecordsStatus
             ),
             rebuilt_shards=scan.rebuilt,
             misplaced_shards=scan.misplaced if scan.epoch else None,

@@ -151,7 +151,7 @@ class SnapshotWriter:
         self._verified_chain = b""
         """The chain id of the snapshot that the running key verification is for."""
 
-    def told(self) -> dict[str, float]:
+    def status(self) -> dict[str, float]:
         """Return the snapshot's age, size and progress for the admin API.
 
         `age_seconds` is the time since the drives last held all of the metadata, or since this
@@ -202,10 +202,10 @@ class SnapshotWriter:
         more = True
         while more:
             self._polled_at = -1e9  # force a poll
-            more = await self._step(ends=True)
+            more = await self._step(is_stopping=True)
 
-    async def _step(self, *, ends: bool = False) -> bool:
-        """Do one unit of work. With `ends` (at shutdown), nothing is started or pruned."""
+    async def _step(self, *, is_stopping: bool = False) -> bool:
+        """Do one unit of work. With `is_stopping`, nothing is started or pruned."""
         state, revision = await self._load()
         if state is None:
             state, revision = await self._begin(None, revision, gap=True)
@@ -224,15 +224,15 @@ class SnapshotWriter:
         pending = self._pending
         assert pending is not None
         has_all_keys = state.whole or (state.paged and await self._has_all_keys(state, pending))
-        if (ends and pending.changes) or self._is_flush_due(state, pending, has_all_keys):
+        if (is_stopping and pending.changes) or self._is_flush_due(state, pending, has_all_keys):
             await self._write_changes(state, revision, pending, has_all_keys)
             return True
         if not state.paged:
-            await self._write_page(state, revision, ends=ends)
+            await self._write_page(state, revision, is_stopping=is_stopping)
             return True
-        if not (has_all_keys or ends):
+        if not (has_all_keys or is_stopping):
             return True
-        if ends:
+        if is_stopping:
             self._checkpoint_at = -1e9
             await self._save_checkpoint(state, revision, pending)
             return False
@@ -342,9 +342,9 @@ class SnapshotWriter:
         if pending is None or pending.first != state.logged:
             pending = _PendingChanges(state.logged, state.logged, now, state.logged_ms, [])
             self._pending = pending
-        ends = state.paged and not state.whole
+        is_finishing = state.paged and not state.whole
         if pending.size_bytes >= PART_SIZE_BYTES or not (
-            ends or now >= self._polled_at + self._poll_seconds
+            is_finishing or now >= self._polled_at + self._poll_seconds
         ):
             return
         polled_ms = self._clock.now_ms()
@@ -450,7 +450,7 @@ class SnapshotWriter:
 
     # -- pages ----------------------------------------------------------------------------------
 
-    async def _write_page(self, state: SnapshotState, revision: int, *, ends: bool) -> None:
+    async def _write_page(self, state: SnapshotState, revision: int, *, is_stopping: bool) -> None:
         """Write the next part of the key scan, throttling between reads except at shutdown."""
         found: list[KeyChange] = []
         cursor, size_bytes, more = state.cursor or _FIRST_KEY, 0, True
@@ -466,7 +466,7 @@ class SnapshotWriter:
             more, read_at = page.more, page.revision
             if page.kvs:
                 cursor = page.kvs[-1].key + b"\x00"
-            if not ends:
+            if not is_stopping:
                 await self._throttle.pause(began)
         after = msgspec.structs.replace(
             state,

@@ -10,7 +10,7 @@ from placement.metastore.interface import KeyValue, Metastore, Put, Txn, unchang
 Count = UsageRecord | GarbageCountRecord
 
 
-class Publication(NamedTuple):
+class CountUpdate(NamedTuple):
     """A count to publish at `key`, replacing the entry `found` that was read there."""
 
     key: bytes
@@ -18,7 +18,7 @@ class Publication(NamedTuple):
     counted: Count
 
 
-async def publish_counts(metastore: Metastore, publications: Iterable[Publication]) -> bool:
+async def publish_counts(metastore: Metastore, publications: Iterable[CountUpdate]) -> bool:
     """Publish all counts atomically, or return False if a key has changed since it was read."""
     compares, puts = [], []
     for key, found, counted in publications:

@@ -122,7 +122,7 @@ class LedDuties:
             cpu_pressure=cpu_pressure,
         )
         self.duties.departures_status = lambda: msgspec.convert(
-            self.departures.told(), DeparturesStatus
+            self.departures.status(), DeparturesStatus
         )
         self.history = HistoryCompaction(clients.metastore, clients.clock)
 

@@ -70,7 +70,7 @@ class UnrecordedWrite:
     envelope: ShardEnvelope
     part: int = 0
 
-    def to_json(self) -> dict[str, str | int]:
+    def to_json(self) -> dict[str, object]:
         return {
             "kind": self.kind,
             "bucket": self.bucket,

@@ -87,7 +87,7 @@ class RebuildIdentity:
 
 
 @dataclass(frozen=True, slots=True)
-class RestoreResult:
+class RebuildResult:
     """The result of restoring metadata from the drives."""
 
     snapshot: int
@@ -151,7 +151,7 @@ async def restore(
     nodes: Mapping[str, NodeInterface],
     identity: RebuildIdentity,
     report: Reporter,
-) -> RestoreResult:
+) -> RebuildResult:
     """Find the newest metadata on the drives and write it to `metastore`. Raises
     OperationFailed.
     """
@@ -207,7 +207,7 @@ async def write_snapshot(
     report: Reporter,
     *,
     behind: bool = False,
-) -> RestoreResult:
+) -> RebuildResult:
     """Replace the content of `metastore` with the snapshot. Raises OperationFailed.
 
     `behind` is stored in the `RebuiltRecord`.
@@ -228,7 +228,7 @@ async def write_snapshot(
     await metastore.txn(
         Txn((), (Put(keys.MAP_CURRENT, current), Put(keys.REBUILT, encode(finished))))
     )
-    return RestoreResult(
+    return RebuildResult(
         snapshot=plan.parts[0].number,
         parts=len(plan.parts),
         as_of_ms=end.as_of_ms,

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from ops.config.process_settings import NODE, ClusterSettings, ProcessSettings, drive_entries
 from ops.errors import OperationFailed
-from ops.rebuild.restore import RebuildIdentity, Reporter, RestoreResult, claim_store, restore
+from ops.rebuild.restore import RebuildIdentity, RebuildResult, Reporter, claim_store, restore
 from ops.rebuild.served_node import serve_privately, wait_for_recovery
 from ops.store.clients import Clients, connect, node_client_factory
 from ops.store.cluster_settings import node_tls_context, open_cluster_store
@@ -38,7 +38,7 @@ from storage_node.rpc.node_directory import NodeDirectory
 POLL_SECONDS = 0.2
 
 
-async def rebuild_directory(path: Path, missing: int, report: Reporter) -> RestoreResult:
+async def rebuild_directory(path: Path, missing: int, report: Reporter) -> RebuildResult:
     """Rebuild DIR/metadata from the drives of a stopped store. Raises OperationFailed.
 
     Up to `missing` drives may be unreadable.
@@ -61,7 +61,7 @@ async def rebuild_directory(path: Path, missing: int, report: Reporter) -> Resto
 
 async def _rebuild_opened(
     directory: StoreDirectory, survey: StoreSurvey, missing: int, report: Reporter
-) -> RestoreResult:
+) -> RebuildResult:
     drives = _present_drives(directory, {drive.path for drive in survey.rejected})
     read = {path for path, _ in drives}
     _require_enough_drives([drive.path for drive in directory.drives], read, missing)
@@ -146,7 +146,8 @@ def _require_enough_drives(paths: Sequence[str], read: Set[str], missing: int) -
     if len(unread) > missing:
         raise OperationFailed(
             f"{len(unread)} of the store's {len(paths)} drives cannot be read: "
-            f"{', '.join(unread)}; reconnect them, or pass --missing {len(unread)} if they are permanently lost"
+            f"{', '.join(unread)}; reconnect them, or pass --missing {len(unread)} if they are "
+            "permanently lost"
         )
 
 
@@ -170,7 +171,7 @@ def next_identity(drive: Path, cluster_key: bytes) -> RebuildIdentity:
 
 async def rebuild_cluster(
     settings: ClusterSettings, drive: Path, drives: int, wait_seconds: float, report: Reporter
-) -> RestoreResult:
+) -> RebuildResult:
     """Fill a new etcd from the drives of the nodes that register. `drive` is any drive of the
     cluster, for its id. Raises OperationFailed and TimeoutError."""
     identity = next_identity(drive, settings.cluster_key)

@@ -23,13 +23,13 @@ from typing import Any
 from ops.config.mistyped_paths import find_missing_mount, find_similar_directory
 from ops.config.serve import DRIVES_DEFAULT, DRIVES_MAX, DriveSetting, assign_slots, default_drives
 from ops.store.drive_matching import (
-    DriveList,
     DriveMismatch,
+    RecordedDrives,
     find_cluster_id,
     match_drives,
     require_distinct,
 )
-from ops.store.drive_probe import DriveProbe, probe_drives, run_on_drives
+from ops.store.drive_probe import DriveDirectoryProbe, probe_drives, run_on_drives
 from ops.store.drive_secrets import StoreSecrets, delete_secrets, read_secrets, write_secrets
 from placement.errors import CodedError
 from placement.runtime.clock import Randomness
@@ -251,7 +251,9 @@ def _open_locked(
     )
 
 
-def _require_formattable(drives: Sequence[DriveSetting], probes: Mapping[str, DriveProbe]) -> None:
+def _require_formattable(
+    drives: Sequence[DriveSetting], probes: Mapping[str, DriveDirectoryProbe]
+) -> None:
     """Raise StoreDirectoryError unless all these drives can be formatted."""
     for drive in drives:
         if drive.path in probes and not probes[drive.path].is_responsive:
@@ -271,7 +273,7 @@ def _create_drive_directories(drives: Sequence[DriveSetting]) -> None:
 def _restore_marker(
     path: Path,
     given: tuple[DriveSetting, ...],
-    probes: Mapping[str, DriveProbe],
+    probes: Mapping[str, DriveDirectoryProbe],
     lock: int,
     last_check: LastCheck,
 ) -> StoreDirectory | None:
@@ -290,7 +292,7 @@ def _restore_marker(
         else drive
         for drive in given
     )
-    match = match_drives(DriveList(cluster_id), given, probes)
+    match = match_drives(RecordedDrives(cluster_id), given, probes)
     secrets = read_secrets(responsive, cluster_id)
     if secrets is None:
         if not (path / "cluster.key").exists():
@@ -319,7 +321,7 @@ def _restore_marker(
     )
 
 
-def _unresponsive_paths(probes: Mapping[str, DriveProbe]) -> frozenset[str]:
+def _unresponsive_paths(probes: Mapping[str, DriveDirectoryProbe]) -> frozenset[str]:
     return frozenset(path for path, probe in probes.items() if not probe.is_responsive)
 
 
@@ -569,7 +571,7 @@ def lock_directory(path: Path) -> int:
     return descriptor
 
 
-def _read_marker(path: Path, marker: Path) -> DriveList:
+def _read_marker(path: Path, marker: Path) -> RecordedDrives:
     """Parse the marker into a drive list. Raises DamagedFileError and StoreDirectoryError."""
     content = read_checked_json(marker)
     try:
@@ -588,12 +590,12 @@ def _read_marker(path: Path, marker: Path) -> DriveList:
         raise StoreDirectoryError(
             f"{path} was written by a newer version of ostraka: upgrade ostraka to open it"
         )
-    return DriveList(cluster_id, tuple(known), tuple(removed))
+    return RecordedDrives(cluster_id, tuple(known), tuple(removed))
 
 
 def _open_existing(
     path: Path,
-    store: DriveList,
+    store: RecordedDrives,
     given: tuple[DriveSetting, ...],
     lock: int,
     last_check: LastCheck = lambda _: None,

@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from ops.config.serve import DriveSetting
-from ops.store.drive_probe import DriveProbe
+from ops.store.drive_probe import DriveDirectoryProbe
 from storage_node.formats.identity import DriveIdentity
 
 SLOTS_MAX = 1 << 16
@@ -21,7 +21,7 @@ class DriveMismatch(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class DriveList:
+class RecordedDrives:
     """A store's current and removed drives. A removed drive's path may be unknown and empty."""
 
     cluster_id: bytes
@@ -43,7 +43,7 @@ class DriveMatch:
     skipped: tuple[str, ...]
 
 
-def require_distinct(paths: Sequence[str], probes: Mapping[str, DriveProbe]) -> None:
+def require_distinct(paths: Sequence[str], probes: Mapping[str, DriveDirectoryProbe]) -> None:
     """Raise DriveMismatch if two paths lead to one directory, through a link or a second mount."""
     seen: dict[object, str] = {}
     for path in paths:
@@ -55,7 +55,9 @@ def require_distinct(paths: Sequence[str], probes: Mapping[str, DriveProbe]) -> 
             )
 
 
-def find_cluster_id(paths: Sequence[str], probes: Mapping[str, DriveProbe]) -> bytes | None:
+def find_cluster_id(
+    paths: Sequence[str], probes: Mapping[str, DriveDirectoryProbe]
+) -> bytes | None:
     """Return the id of the store whose drives are at these paths, or None if there are no drives.
 
     Raises DriveMismatch if the drives do not all belong to one store of `serve`.
@@ -75,7 +77,7 @@ def find_cluster_id(paths: Sequence[str], probes: Mapping[str, DriveProbe]) -> b
 
 
 def match_drives(
-    store: DriveList, given: Sequence[DriveSetting], probes: Mapping[str, DriveProbe]
+    store: RecordedDrives, given: Sequence[DriveSetting], probes: Mapping[str, DriveDirectoryProbe]
 ) -> DriveMatch:
     """Assign a directory to each slot. Without `given`, only the recorded paths are considered.
 
@@ -88,7 +90,10 @@ class _Matcher:
     """Assigns unassigned directories (`_free`) to slots (`_placed`), strongest evidence first."""
 
     def __init__(
-        self, store: DriveList, given: Sequence[DriveSetting], probes: Mapping[str, DriveProbe]
+        self,
+        store: RecordedDrives,
+        given: Sequence[DriveSetting],
+        probes: Mapping[str, DriveDirectoryProbe],
     ) -> None:
         self._store = store
         self._probes = probes

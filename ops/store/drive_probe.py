@@ -20,7 +20,7 @@ TIMEOUT_SECONDS = 10.0
 
 
 @dataclass(frozen=True, slots=True)
-class DriveProbe:
+class DriveDirectoryProbe:
     """The result of probing one drive directory.
 
     `identity` is None unless the directory has a trustworthy identity file. `inode` (device and
@@ -56,20 +56,20 @@ def run_on_drives(work: Callable[[str], T], paths: Iterable[str]) -> dict[str, T
     return {path: result.result() for path, result in results.items() if result.done()}
 
 
-def probe_drives(paths: Iterable[str]) -> dict[str, DriveProbe]:
+def probe_drives(paths: Iterable[str]) -> dict[str, DriveDirectoryProbe]:
     """Return a probe for each path, including the paths that do not respond."""
-    unresponsive = {path: DriveProbe(path, is_responsive=False) for path in paths}
+    unresponsive = {path: DriveDirectoryProbe(path, is_responsive=False) for path in paths}
     return unresponsive | run_on_drives(_probe, unresponsive)
 
 
-def _probe(path: str) -> DriveProbe:
+def _probe(path: str) -> DriveDirectoryProbe:
     inode = identity = None
     # The process that opens the drive reports why it cannot be read.
     with contextlib.suppress(DriveRejected, OSError):
         status = os.stat(path)
         inode = status.st_dev, status.st_ino
         identity = _read_trusted_identity(path)
-    return DriveProbe(os.path.realpath(path), identity, inode)
+    return DriveDirectoryProbe(os.path.realpath(path), identity, inode)
 
 
 def _read_trusted_identity(path: str) -> DriveIdentity | None:

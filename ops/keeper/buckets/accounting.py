@@ -16,7 +16,7 @@ from gateway.metadata.records import BucketRecord, RecordError, decode
 from gateway.metadata.store import Metadata
 from gateway.metadata.watch import PrefixWatcher
 from ops.keeper.buckets.counts import BucketCount, RecountNeeded
-from ops.keeper.published_counts import Publication, publish_counts, published_revision
+from ops.keeper.published_counts import CountUpdate, publish_counts, published_revision
 from placement.errors import PlacementError
 from placement.metastore.interface import (
     DeleteRange,
@@ -275,12 +275,12 @@ class BucketAccounting:
         now_ms = self._clock.now_ms()
         known = await self._metastore.get_many([keys.usage(count.bucket_id) for count in due])
         included: list[BucketCount] = []
-        publications: list[Publication] = []
+        publications: list[CountUpdate] = []
         for count, kv in zip(due, known, strict=True):
             if published_revision(UsageRecord, kv) <= self._revision:
                 included.append(count)
                 usage = count.usage(self._revision, now_ms)
-                publications.append(Publication(keys.usage(count.bucket_id), kv, usage))
+                publications.append(CountUpdate(keys.usage(count.bucket_id), kv, usage))
         if not included:
             return
         succeeded = False

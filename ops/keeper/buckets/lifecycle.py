@@ -131,10 +131,10 @@ class _Page(NamedTuple):
 class Lifecycle:
     """The background job that applies lifecycle rules, one page per call."""
 
-    def __init__(self, metadata: Metadata, clock: Clock, recoding: SchemeChange) -> None:
+    def __init__(self, metadata: Metadata, clock: Clock, scheme_change: SchemeChange) -> None:
         self._metadata = metadata
         self._clock = clock
-        self._recoding = recoding
+        self._scheme_change = scheme_change
         self._day_ms = int(day_seconds() * 1000)
         self._steps: AsyncIterator[None] | None = None
         self._resume_key = b""
@@ -239,18 +239,18 @@ class Lifecycle:
         position = start
         while True:
             await self._save_checkpoint(entry.name, position)
-            bucket, found = await self._metadata.metastore.read(
+            bucket, version = await self._metadata.metastore.read(
                 (Range(entry.key), Range(start, end, limit=PAGE_RECORDS))
             )
             entry = self._metadata.buckets.require_same(
                 entry, bucket.kvs[0] if bucket.kvs else None
             )
-            if not entry.lifecycle or not found.kvs:
+            if not entry.lifecycle or not version.kvs:
                 return
-            yield _Page(entry, entry.lifecycle, tuple(found.kvs))
-            if not found.more:
+            yield _Page(entry, entry.lifecycle, tuple(version.kvs))
+            if not version.more:
                 return
-            last = found.kvs[-1].key
+            last = version.kvs[-1].key
             position = start = last + b"\x00"
             # a version's expiry depends on the newer versions of its key
             if last.startswith(keys.VERSIONS):
@@ -272,28 +272,28 @@ class Lifecycle:
         """Expire the current objects that are due, and return those that are not due."""
         staying: list[ObjectEntry] = []
         for kv in page.kvs:
-            found = self._read(kv)
-            if found is None:
+            version = self._read(kv)
+            if version is None:
                 continue
-            record = found.record
+            record = version.record
             if is_unreplicated(page.entry, record):
                 continue
             due = current_expiry(
                 page.rules,
-                found.key,
+                version.key,
                 tags=record.tags,
                 size_bytes=record.size_bytes,
                 modified_ms=record.modified_ms,
                 day_ms=self._day_ms,
             )
             if due is None or due.at_ms > self._clock.now_ms():
-                staying.append(found)
+                staying.append(version)
                 continue
             if page.entry.record.versioning:
-                self.progress.expired += await self._add_delete_marker(page.entry, found)
+                self.progress.expired += await self._add_delete_marker(page.entry, version)
                 continue
-            ending = blob_groups.ObjectToDelete(found.record_key, record, found.mod_revision)
-            events = self._event_writes(page.entry, EXPIRATION, found, DELETED)
+            ending = blob_groups.ObjectToDelete(version.record_key, record, version.mod_revision)
+            events = self._event_writes(page.entry, EXPIRATION, version, DELETED)
             txn = blob_groups.delete_txn(
                 page.entry.unchanged, (ending,), self._clock.now_ms(), events
             )
@@ -303,11 +303,11 @@ class Lifecycle:
     async def _transition_current(
         self, page: _Page, staying: list[ObjectEntry]
     ) -> AsyncIterator[None]:
-        for found in staying:
-            record = found.record
+        for version in staying:
+            record = version.record
             target = current_transition_target(
                 page.rules,
-                found.key,
+                version.key,
                 tags=record.tags,
                 size_bytes=record.size_bytes,
                 modified_ms=record.modified_ms,
@@ -316,17 +316,17 @@ class Lifecycle:
                 day_ms=self._day_ms,
             )
             if target is not None:
-                self.progress.transitioned += await self._transition(page.entry, found, target)
+                self.progress.transitioned += await self._transition(page.entry, version, target)
                 yield
 
     async def _transition_noncurrent(
         self, page: _Page, staying: list[_NoncurrentVersion]
     ) -> AsyncIterator[None]:
-        for found, succeeded_ms, newer in staying:
-            record = found.record
+        for version, succeeded_ms, newer in staying:
+            record = version.record
             target = noncurrent_transition_target(
                 page.rules,
-                found.key,
+                version.key,
                 tags=record.tags,
                 size_bytes=record.size_bytes,
                 succeeded_ms=succeeded_ms,
@@ -336,22 +336,26 @@ class Lifecycle:
                 day_ms=self._day_ms,
             )
             if target is not None:
-                moved = await self._transition(page.entry, found, target)
+                moved = await self._transition(page.entry, version, target)
                 self.progress.transitioned_noncurrent += moved
                 yield
 
-    async def _transition(self, entry: BucketEntry, found: ObjectEntry, target: str) -> bool:
+    async def _transition(self, entry: BucketEntry, version: ObjectEntry, target: str) -> bool:
         """Transition an object to the storage class `target`, and return whether that succeeded."""
-        record = found.record
+        record = version.record
         try:
-            wanted = self._recoding.with_storage_class(record, target, entry.record.scheme)
-            fits = self._recoding.fits(self._recoding.scheme_of(wanted))
-            events = queue_event(entry, TRANSITION, found.record_key, wanted, self._clock.now_ms())
-            moved = fits and await self._recoding.swap(found, wanted, (entry.unchanged,), events)
+            wanted = self._scheme_change.with_storage_class(record, target, entry.record.scheme)
+            fits = self._scheme_change.fits(self._scheme_change.scheme_of(wanted))
+            events = queue_event(
+                entry, TRANSITION, version.record_key, wanted, self._clock.now_ms()
+            )
+            moved = fits and await self._scheme_change.swap(
+                version, wanted, (entry.unchanged,), events
+            )
         except ClassNotMapped:
             moved = False  # the class has lost its scheme since the rule was created
         except (ObjectsError, OutcomeUnknown) as error:
-            log.warning("%r was not transitioned to %s: %s", found.record_key, target, error)
+            log.warning("%r was not transitioned to %s: %s", version.record_key, target, error)
             moved = False
         if moved:
             self.progress.transitioned_bytes += record.size_bytes
@@ -359,18 +363,18 @@ class Lifecycle:
             self.progress.skipped += 1
         return moved
 
-    async def _add_delete_marker(self, entry: BucketEntry, found: ObjectEntry) -> bool:
+    async def _add_delete_marker(self, entry: BucketEntry, version: ObjectEntry) -> bool:
         """Add a delete marker unless the object has changed. Return whether that succeeded."""
         commits, now_ms = self._metadata.commits.versions, self._clock.now_ms()
-        _, slot = await commits.read_key_state(entry, found.record_key)
-        if slot.object_revision != found.mod_revision:
+        _, slot = await commits.read_key_state(entry, version.record_key)
+        if slot.object_revision != version.mod_revision:
             self.progress.skipped += 1
             return False
         marker = commits.with_new_stamp(entry, commits.new_marker(entry), above=slot.order)
-        marker, _ = queue_new_version(entry, found.record_key, marker, EXPIRATION)
+        marker, _ = queue_new_version(entry, version.record_key, marker, EXPIRATION)
         writes = versions.make_current(slot, marker, encode(marker), now_ms)
         events = queue_event(
-            entry, EXPIRATION, found.record_key, marker, now_ms, kind=MARKER_CREATED
+            entry, EXPIRATION, version.record_key, marker, now_ms, kind=MARKER_CREATED
         )
         compares = (entry.unchanged, *slot.compares, *null_unchanged(slot))
         return await self._run(Txn(compares, writes.operations(events)))
@@ -381,38 +385,38 @@ class Lifecycle:
         async for page in self._pages(entry, family):
             staying: list[_NoncurrentVersion] = []
             for kv in page.kvs:
-                found = self._read(kv)
+                version = self._read(kv)
                 object_key = keys.object_of(kv.key)
                 if object_key != key:
                     key, newer = object_key, 0
                     succeeded_ms = await self._current_since(object_key)
-                if found is None:
+                if version is None:
                     newer += 1  # keep `succeeded_ms`, which is an upper bound for the next version
                     continue
-                waits = is_unreplicated(page.entry, found.record)
-                if not waits and self._is_expired(page.rules, found, succeeded_ms, newer):
+                waits = is_unreplicated(page.entry, version.record)
+                if not waits and self._is_expired(page.rules, version, succeeded_ms, newer):
                     compares = (page.entry.unchanged, unchanged(kv.key, kv.mod_revision))
-                    writes = versions.remove(found, self._clock.now_ms())
-                    events = self._event_writes(page.entry, EXPIRATION, found, DELETED)
+                    writes = versions.remove(version, self._clock.now_ms())
+                    events = self._event_writes(page.entry, EXPIRATION, version, DELETED)
                     txn = Txn(compares, writes.operations(events))
                     self.progress.noncurrent += await self._run(txn)
-                elif not waits and not found.record.delete_marker:
-                    staying.append(_NoncurrentVersion(found, succeeded_ms, newer))
-                succeeded_ms, newer = _became_current_ms(found.record), newer + 1
+                elif not waits and not version.record.delete_marker:
+                    staying.append(_NoncurrentVersion(version, succeeded_ms, newer))
+                succeeded_ms, newer = _became_current_ms(version.record), newer + 1
             yield
             if has_transitions(page.rules):
                 async for _ in self._transition_noncurrent(page, staying):
                     yield
 
     def _is_expired(
-        self, rules: LifecycleRules, found: ObjectEntry, succeeded_ms: int, newer: int
+        self, rules: LifecycleRules, version: ObjectEntry, succeeded_ms: int, newer: int
     ) -> bool:
-        record, now_ms = found.record, self._clock.now_ms()
+        record, now_ms = version.record, self._clock.now_ms()
         if is_locked(ObjectLock(record.retention, record.legal_hold), now_ms=now_ms, bypass=False):
             return False
         return is_noncurrent_expired(
             rules,
-            found.key,
+            version.key,
             tags=record.tags,
             size_bytes=record.size_bytes,
             succeeded_ms=succeeded_ms,
@@ -423,8 +427,8 @@ class Lifecycle:
 
     async def _current_since(self, object_key: bytes) -> int:
         """Return when the current version was created. Without one, return the present time."""
-        found = await self._metadata.metastore.get_many((object_key, keys.marker(object_key)))
-        for kv in found:
+        version = await self._metadata.metastore.get_many((object_key, keys.marker(object_key)))
+        for kv in version:
             entry = None if kv is None else self._read(kv)
             if entry is not None:
                 return _became_current_ms(entry.record)
@@ -432,12 +436,12 @@ class Lifecycle:
 
     async def _expire_markers(self, page: _Page) -> None:
         for kv in page.kvs:
-            found = self._read(kv)
-            if found is None or is_unreplicated(page.entry, found.record):
+            version = self._read(kv)
+            if version is None or is_unreplicated(page.entry, version.record):
                 continue
-            modified_ms, now_ms = found.record.modified_ms, self._clock.now_ms()
+            modified_ms, now_ms = version.record.modified_ms, self._clock.now_ms()
             if not is_lone_marker_expired(
-                page.rules, found.key, modified_ms=modified_ms, now_ms=now_ms, day_ms=self._day_ms
+                page.rules, version.key, modified_ms=modified_ms, now_ms=now_ms, day_ms=self._day_ms
             ):
                 continue
             behind = keys.versions_of(keys.object_of(kv.key))
@@ -448,9 +452,9 @@ class Lifecycle:
                 continue
             # Compare the marker's revision, not its id, which a new object in a suspended bucket
             # would share.
-            slot = versions.KeyState(keys.object_of(kv.key), 0, kv.mod_revision, found)
+            slot = versions.KeyState(keys.object_of(kv.key), 0, kv.mod_revision, version)
             writes = versions.promote(slot, None, reduced_width=False, now_ms=now_ms)
-            events = self._event_writes(page.entry, EXPIRATION, found, DELETED)
+            events = self._event_writes(page.entry, EXPIRATION, version, DELETED)
             txn = Txn((page.entry.unchanged, *slot.compares), writes.operations(events))
             self.progress.markers += await self._run(txn)
 
@@ -474,10 +478,10 @@ class Lifecycle:
                     self.progress.skipped += 1
 
     def _event_writes(
-        self, entry: BucketEntry, cause: EventCause, found: ObjectEntry, kind: str
+        self, entry: BucketEntry, cause: EventCause, version: ObjectEntry, kind: str
     ) -> tuple[Put, ...]:
         return queue_event(
-            entry, cause, found.record_key, found.record, self._clock.now_ms(), kind=kind
+            entry, cause, version.record_key, version.record, self._clock.now_ms(), kind=kind
         )
 
     async def _run(self, txn: Txn) -> bool:

@@ -11,7 +11,7 @@ from gateway.domain.storage import garbage_backlog
 from gateway.metadata import keys
 from gateway.metadata.limit_records import GarbageCountRecord
 from gateway.metadata.records import RecordError, decode
-from ops.keeper.published_counts import Publication, publish_counts
+from ops.keeper.published_counts import CountUpdate, publish_counts
 from placement.metastore.interface import KeyValue, Metastore, Range, prefix_end
 from placement.runtime.clock import Clock
 
@@ -60,7 +60,7 @@ class GarbageCounts:
         if abs(waiting.entries - published.entries) < part and queued < part:
             return
         if await publish_counts(
-            self._metastore, [Publication(keys.GARBAGE_WAITING, before, waiting)]
+            self._metastore, [CountUpdate(keys.GARBAGE_WAITING, before, waiting)]
         ):
             self._published_revision = waiting.revision
             self._total_before, self._dropped = found.count, 0

@@ -7,9 +7,9 @@ from ops.keeper.blob_usage import ref_of
 from ops.keeper.repair.blob_envelopes import BlobEnvelopes
 from ops.keeper.repair.placement_view import PlacementView, choose_destination
 from ops.keeper.repair.shard_rebuild import (
-    ShardDestination,
+    RebuildDestination,
+    RebuildSource,
     ShardRebuildError,
-    ShardSource,
     rebuild_shard,
 )
 from placement.cluster_map import DriveState
@@ -36,7 +36,7 @@ async def move_off_leaving_drives(
     """
     leaving = leaving_drives(view)
     ref = ref_of(orphan.shards[0].envelope)
-    sources = {s.shard.index: ShardSource(s.node, s.drive, s.shard.index) for s in orphan.shards}
+    sources = {s.shard.index: RebuildSource(s.node, s.drive, s.shard.index) for s in orphan.shards}
     staying = {held.shard.index for held in orphan.shards if held.drive not in leaving}
     taken = {held.drive for held in orphan.shards}
     departing = [held for held in orphan.shards if held.drive in leaving]
@@ -46,7 +46,9 @@ async def move_off_leaving_drives(
         node = None if drive is None else nodes.get(drive.node)
         if index in staying or drive is None or node is None:
             continue
-        destination = ShardDestination(node, drive.drive_id, index, encode_envelope(held.envelope))
+        destination = RebuildDestination(
+            node, drive.drive_id, index, encode_envelope(held.envelope)
+        )
         try:
             await rebuild_shard(ref, sources, destination)
         except ShardRebuildError as error:

@@ -31,7 +31,7 @@ KEYS_PER_READ = 120
 log = logging.getLogger("ostraka.keeper.sweep")
 
 
-class NoOrphan(Enum):
+class NotOrphanReason(Enum):
     """Why a blob is not treated as an orphan."""
 
     SETTLED = "settled"
@@ -91,29 +91,31 @@ class OrphanSearch:
             *(SuspectShard(candidates[envelope], envelope) for envelope in unclear),
         ]
 
-    async def examine(self, blob: BlobId, min_age_seconds: float) -> BlobEnvelopes | NoOrphan:
+    async def examine(
+        self, blob: BlobId, min_age_seconds: float
+    ) -> BlobEnvelopes | NotOrphanReason:
         """Return the shards of a blob if all of them show that it is an orphan.
 
         Shards that name another owner than the rest are corrected.
         """
         found = await read_blob_envelopes(self._nodes, blob)
         if not found.shards:
-            return NoOrphan.UNDECIDED if found.unread else NoOrphan.SETTLED
+            return NotOrphanReason.UNDECIDED if found.unread else NotOrphanReason.SETTLED
         usages = [await self.usage(group[0].envelope) for group in found.by_owner]
         if BlobUsage.QUEUED in usages:
-            return NoOrphan.SETTLED
+            return NotOrphanReason.SETTLED
         if len(usages) > 1:
             await self._correct(found, usages)
-            return NoOrphan.UNDECIDED
+            return NotOrphanReason.UNDECIDED
         if BlobUsage.USED in usages:
-            return NoOrphan.SETTLED
+            return NotOrphanReason.SETTLED
         if found.unread or found.age_seconds < min_age_seconds:
-            return NoOrphan.UNDECIDED
+            return NotOrphanReason.UNDECIDED
         # Envelopes may name different records of the same owner, of which one may be in use.
         each = {held.envelope.record: held.envelope for held in found.shards}
         for envelope in each.values():
             if await self.usage(envelope) is not BlobUsage.ORPHAN:
-                return NoOrphan.SETTLED
+                return NotOrphanReason.SETTLED
         return found
 
     async def delete(self, envelope: ShardEnvelope) -> int:

@@ -26,7 +26,7 @@ from ops.keeper.gc.orphan_ledger import (
 )
 from ops.keeper.gc.orphan_moves import leaving_drives, move_off_leaving_drives
 from ops.keeper.gc.orphan_rules import OrphanCount, is_low_on_space, is_unreadable_remnant
-from ops.keeper.gc.orphan_search import NoOrphan, OrphanSearch, SuspectShard
+from ops.keeper.gc.orphan_search import NotOrphanReason, OrphanSearch, SuspectShard
 from ops.keeper.repair.blob_envelopes import BlobEnvelopes
 from ops.keeper.repair.placement_view import PlacementView
 from placement.cluster_map import DriveState
@@ -220,10 +220,12 @@ class Sweep:
         # Shards from before a node's start have no known age, so this process's uptime counts too.
         is_starting = self._clock.monotonic() - self._started < GRACE_SECONDS
         found = await scan.search.examine(blob, GRACE_SECONDS)
-        if found is NoOrphan.UNDECIDED or (is_starting and found is not NoOrphan.SETTLED):
+        if found is NotOrphanReason.UNDECIDED or (
+            is_starting and found is not NotOrphanReason.SETTLED
+        ):
             scan.undecided.add(blob)
             return None
-        return None if isinstance(found, NoOrphan) else found
+        return None if isinstance(found, NotOrphanReason) else found
 
     def _unseen_drives(self) -> int:
         """Return how many drives may hold shards that cannot be listed now."""

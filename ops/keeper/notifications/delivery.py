@@ -73,7 +73,7 @@ class _QueuedEvent(NamedTuple):
 
 
 @dataclass(slots=True)
-class DeliveryCounts:
+class DestinationProgress:
     """Event delivery counters for one destination, since the process started."""
 
     waiting: int = 0
@@ -93,7 +93,7 @@ class EventDelivery:
         self._rejected: dict[str, dict[str, float]] = {}
         """The time of the last attempt for objects with a rejected event, by destination."""
         self._incarnation = 0
-        self.deliveries: dict[str, DeliveryCounts] = {}
+        self.deliveries: dict[str, DestinationProgress] = {}
 
     @property
     def delivered(self) -> int:
@@ -105,7 +105,7 @@ class EventDelivery:
         """The number of queued events, as of each destination's last round."""
         return sum(each.waiting for each in self.deliveries.values())
 
-    def told(self) -> dict[str, Any]:
+    def status(self) -> dict[str, Any]:
         """Return each destination's counters for the admin API."""
         return {"destinations": {name: asdict(each) for name, each in self.deliveries.items()}}
 
@@ -136,7 +136,7 @@ class EventDelivery:
         return [queue[len(keys.EVENTS) : -1].decode() for queue in queues]
 
     async def _round(self, name: str) -> bool:
-        delivery = self.deliveries.setdefault(name, DeliveryCounts())
+        delivery = self.deliveries.setdefault(name, DestinationProgress())
         events = keys.events_of(name)
         try:
             destination = await self._metadata.destinations.read(name)
@@ -166,7 +166,7 @@ class EventDelivery:
         return self._record_failure(name, delivery, failure, progressed=bool(accepted))
 
     def _record_failure(
-        self, name: str, delivery: DeliveryCounts, why: str, *, progressed: bool
+        self, name: str, delivery: DestinationProgress, why: str, *, progressed: bool
     ) -> bool:
         """Count a failed round and back off. Return False, as nothing more is due."""
         delivery.failed += 1
@@ -278,7 +278,9 @@ class EventDelivery:
         oldest_ms = self._clock.now_ms() - AGE_SECONDS_MAX * 1000
         return keys.events_of(name) + max(oldest_ms, 0).to_bytes(8, "big")
 
-    async def _drop_excess(self, name: str, delivery: DeliveryCounts, dropped: int = 0) -> None:
+    async def _drop_excess(
+        self, name: str, delivery: DestinationProgress, dropped: int = 0
+    ) -> None:
         """Drop the oldest events of a full queue. `dropped` counts those dropped for age."""
         events = keys.events_of(name)
         waiting = await self._metadata.metastore.range(

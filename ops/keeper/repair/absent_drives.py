@@ -94,7 +94,7 @@ class OfflineDrives:
         """
         return frozenset(self._absences.seconds) - self._failed
 
-    def told(self) -> dict[str, Any]:
+    def status(self) -> dict[str, Any]:
         """Return the job's status for the admin API."""
         return {
             "away": {d.hex(): round(s, 1) for d, s in self._absences.seconds.items()},

@@ -12,7 +12,7 @@ import msgspec
 
 from gateway.metadata.records import BlobRef
 from ops.keeper.blob_usage import ref_of
-from ops.keeper.repair.shard_rebuild import ShardDestination, ShardSource, rebuild_shard
+from ops.keeper.repair.shard_rebuild import RebuildDestination, RebuildSource, rebuild_shard
 from placement.ids import BlobId, DriveId
 from storage_node.formats.shard import ShardEnvelope, decode_envelope, encode_envelope
 from storage_node.interface import NodeInterface, Outcome, ShardId, ShardInfo
@@ -116,7 +116,7 @@ async def correct_envelopes(right: ShardEnvelope, all_shards: Sequence[StoredSha
     Raises ShardRebuildError and PeerUnavailable.
     """
     sources = {
-        held.shard.index: ShardSource(held.node, held.drive, held.shard.index)
+        held.shard.index: RebuildSource(held.node, held.drive, held.shard.index)
         for held in all_shards
     }
     corrected = 0
@@ -128,7 +128,7 @@ async def correct_envelopes(right: ShardEnvelope, all_shards: Sequence[StoredSha
             "shard %d of %s names the owner %r, but other shards name %r: rewriting it",
             held.shard.index, held.shard.blob.hex(), held.envelope.owner_key, right.owner_key,
         )  # fmt: skip
-        destination = ShardDestination(
+        destination = RebuildDestination(
             held.node, held.drive, held.shard.index, encode_envelope(wanted)
         )
         await rebuild_shard(ref_of(right), sources, destination)

@@ -80,7 +80,7 @@ class DamagedRecords:
     nodes: Mapping[str, NodeInterface]
     count: int = 0
     left: tuple[str, ...] = ()
-    mended: int = 0
+    repaired: int = 0
     _found: list[KeyValue] = field(default_factory=list)
     _found_count: int = 0
 
@@ -125,14 +125,14 @@ class DamagedRecords:
                 )
                 left.append(format_record_key(kv.key))
         repaired = len(found) - len(left)
-        self.mended += repaired
+        self.repaired += repaired
         self.count = self._found_count - repaired
         self.left = tuple(left[:NAMED_MAX])
         return repaired > 0
 
-    def told(self) -> dict[str, int | list[str]]:
+    def status(self) -> dict[str, int | list[str]]:
         """Return the counts and some damaged keys for the admin API."""
-        return {"count": self.count, "mended": self.mended, "keys": list(self.left)}
+        return {"count": self.count, "mended": self.repaired, "keys": list(self.left)}
 
     async def _repair_record(self, kv: KeyValue, from_snapshot: Record | None) -> bool:
         record: Record | None = from_snapshot

@@ -6,7 +6,7 @@ from enum import Enum
 
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, ObjectRecord, PartRecord, RecordError, decode
-from ops.keeper.repair.shard_rebuild import ShardSource, geometry_of, verified_fragments
+from ops.keeper.repair.shard_rebuild import RebuildSource, geometry_of, verified_fragments
 from placement.buffer import Buffer
 from placement.codec import codec_for
 from placement.ids import BlobId
@@ -60,7 +60,7 @@ def expected_md5(envelope: ShardEnvelope) -> bytes | None:
 
 async def decode_and_compare(
     ref: BlobRef,
-    sources: Mapping[int, ShardSource],
+    sources: Mapping[int, RebuildSource],
     md5: bytes | None,
     randomness: Randomness,
 ) -> AsyncIterator[tuple[int, DecodeResult]]:
@@ -95,7 +95,7 @@ async def decode_and_compare(
 
 async def _decode(
     ref: BlobRef,
-    sources: Mapping[int, ShardSource],
+    sources: Mapping[int, RebuildSource],
     chosen: Sequence[Sequence[int]],
     first: int,
     last: int,

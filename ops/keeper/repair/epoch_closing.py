@@ -104,7 +104,7 @@ class EpochClosing:
         self._waits_for: list[str] = []
         self.closed = 0
 
-    def told(self) -> dict[str, Any]:
+    def status(self) -> dict[str, Any]:
         """Return the job's status. `waits_for` lists offline drives that keep an epoch open."""
         return {"closed": self.closed, "waits_for": self._waits_for}
 

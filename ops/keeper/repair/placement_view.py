@@ -15,13 +15,13 @@ from placement.ids import BlobId, DriveId
 class PlacementView:
     """The keeper's current view of shard placement and drive availability.
 
-    `live` drives accept writes. `waits` drives are offline but may return, so their shards are not
+    `live` drives accept writes. `awaited` drives are offline but may return, so their shards are not
     rebuilt elsewhere. `lost` drives are reported as unusable by their own nodes.
     """
 
     placement: Placement
     live: frozenset[DriveId]
-    waits: frozenset[DriveId] = frozenset()
+    awaited: frozenset[DriveId] = frozenset()
     lost: frozenset[DriveId] = frozenset()
 
     @property
@@ -45,7 +45,7 @@ def target_drives(
         index: drive
         for index, drive in enumerate(order[: blob.ref.k + blob.ref.m])
         if drive.drive_id in view.live
-        or (drive.drive_id in drives_by_index.get(index, ()) and drive.drive_id not in view.waits)
+        or (drive.drive_id in drives_by_index.get(index, ()) and drive.drive_id not in view.awaited)
     }
 
 
@@ -64,7 +64,7 @@ def is_stranded(view: PlacementView, blob: LocatedBlob, index: int) -> bool:
     order = drive_order(view, blob)
     return (
         {drive.drive_id for drive in order}.isdisjoint(blob.drives_by_index[index])
-        and view.waits.isdisjoint(drive.drive_id for drive in order[index : index + 1])
+        and view.awaited.isdisjoint(drive.drive_id for drive in order[index : index + 1])
         and choose_destination(view, blob.ref, index, blob.drives) is not None
     )
 

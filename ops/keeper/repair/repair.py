@@ -30,9 +30,9 @@ from ops.keeper.repair.placement_view import (
     target_drives,
 )
 from ops.keeper.repair.shard_rebuild import (
-    ShardDestination,
+    RebuildDestination,
+    RebuildSource,
     ShardRebuildError,
-    ShardSource,
     geometry_of,
     rebuild_shard,
 )
@@ -164,7 +164,7 @@ class Repair:
         self._nodes = nodes
         self._view = view
         self.progress = RepairProgress()
-        self.redundancy = ToleranceCounts(metastore, objects, nodes, lambda: view().waits, clock)
+        self.redundancy = ToleranceCounts(metastore, objects, nodes, lambda: view().awaited, clock)
         """Receives the redundancy count of every complete scan."""
         self.damaged_records = DamagedRecords(metastore, objects, nodes)
         self._fenced_nodes: set[str] = set()
@@ -198,9 +198,9 @@ class Repair:
         if (
             live - self.progress.covered
             # An offline drive is no longer waited for, so its shards must be rebuilt.
-            or self.progress.unseen - view.waits - live
+            or self.progress.unseen - view.awaited - live
             # A drive was lost. Without writes, no damage mark would report that.
-            or (self._writable_at_last_scan & view.lost) - view.waits
+            or (self._writable_at_last_scan & view.lost) - view.awaited
             or view.placement.map.epoch > self.progress.epoch
             or self._moved_some
             or self.redundancy.damaged > self.damaged_records.count
@@ -239,7 +239,7 @@ class Repair:
     def _awaited_slots(self) -> frozenset[bytes]:
         """Return the encoded slots of awaited drives. Their marks stay while they are awaited."""
         view = self._view()
-        return encode_slots(view, view.waits)
+        return encode_slots(view, view.awaited)
 
     def _unwritable_slots(self, view: PlacementView) -> frozenset[bytes]:
         """Return the encoded slots of drives that were full or failed during the last two scans and
@@ -280,13 +280,13 @@ class Repair:
         await self._delete_damage_marks()
         view = self._view()
         live, epoch, lost = view.live, view.placement.map.epoch, view.lost
-        self._offline_during_scan, self._lost_during_scan = view.waits, view.lost
+        self._offline_during_scan, self._lost_during_scan = view.awaited, view.lost
         missing = unreadable = misplaced = 0
         moved_before = self.progress.moved
         self.progress.examined = 0
         self.progress.expected = self.progress.known or None
         tolerance: int | None = None
-        counting = RedundancyCounter()
+        counter = RedundancyCounter()
         unlisted = 0
         self.damaged_records.begin()
 
@@ -299,7 +299,7 @@ class Repair:
         async for refs in scan_blobs(
             self._metastore, self._objects, cannot_be_read, self.damaged_records.note
         ):
-            waits = self._view().waits
+            awaited = self._view().awaited
             found = await self._locate(refs)
             found.sort(key=lambda blob: blob.tolerance)  # least remaining tolerance first
             view, settled, others = self._observe_view(), list[LocatedBlob](), list[LocatedBlob]()
@@ -310,7 +310,7 @@ class Repair:
                     await gather_all(map(self._repair_blob, some))
                     misplaced += sum([self._count_misplaced(blob) for blob in some])
                 for blob in some:
-                    counting.add(self._with_awaited(blob, waits))
+                    counter.add(self._with_awaited(blob, awaited))
                     self.progress.examined += 1
                     self.progress.walked += 1
                     left = blob.tolerance
@@ -327,7 +327,7 @@ class Repair:
         self.redundancy.damaged = 0
         if restarts != self._restarts:
             return
-        self.redundancy.take(counting, began)
+        self.redundancy.take(counter, began)
         # A drive that was offline during the scan, however briefly, may hold missing shards: scan
         # again.
         now = self._view()
@@ -375,7 +375,7 @@ class Repair:
     def _observe_view(self) -> PlacementView:
         """Return the current view, and note which drives are offline or lost in this scan."""
         view = self._view()
-        self._offline_during_scan |= view.waits
+        self._offline_during_scan |= view.awaited
         self._lost_during_scan |= view.lost
         return view
 
@@ -386,7 +386,7 @@ class Repair:
         if blob.is_settled(order):
             return
         for index in blob.missing:
-            if index >= len(order) or order[index].drive_id not in view.waits:
+            if index >= len(order) or order[index].drive_id not in view.awaited:
                 await self._try_rebuild(blob, index)
         targets = target_drives(view, blob, order)
         moving = movable_targets(blob, targets)
@@ -399,18 +399,18 @@ class Repair:
             ):
                 await self._try_rebuild(blob, index)
 
-    def _with_awaited(self, blob: LocatedBlob, waits: frozenset[DriveId]) -> LocatedBlob:
-        """Return the blob's locations, assuming that the drives in `waits` hold their missing
+    def _with_awaited(self, blob: LocatedBlob, awaited: frozenset[DriveId]) -> LocatedBlob:
+        """Return the blob's locations, assuming that the drives in `awaited` hold their missing
         shards.
 
         The redundancy count ignores those shards while their drives are offline.
         """
-        if not waits or not blob.missing:
+        if not awaited or not blob.missing:
             return blob
         order = drive_order(self._view(), blob)
         shards = dict(blob.shards)
         for index in blob.missing:
-            if index < len(order) and order[index].drive_id in waits:
+            if index < len(order) and order[index].drive_id in awaited:
                 shards[index] = [ShardLocation(order[index].node, order[index].drive_id)]
         return LocatedBlob(blob.ref, shards)
 
@@ -436,27 +436,27 @@ class Repair:
             self._needs_retry = True
             log.debug("shards of %s were not moved: %s", blob.ref.blob.hex(), error)
 
-    async def _is_intact(self, blob: LocatedBlob, index: int, holding: ShardLocation) -> bool:
+    async def _is_intact(self, blob: LocatedBlob, index: int, location: ShardLocation) -> bool:
         """Return whether a shard is intact and its drive is fully readable at this moment.
 
         A drive that is rebuilding its index also lists deleted shards, and the view may be slightly
         out of date.
         """
-        node, shard = self._nodes[holding.node], ShardId(BlobId(blob.ref.blob), index)
+        node, shard = self._nodes[location.node], ShardId(BlobId(blob.ref.blob), index)
         conditions = {report.drive: report.condition for report in await node.reports()}
-        if conditions.get(holding.drive) not in READABLE:
+        if conditions.get(location.drive) not in READABLE:
             return False
-        (info,) = await node.stat([(holding.drive, shard)], verify=True)
+        (info,) = await node.stat([(location.drive, shard)], verify=True)
         return isinstance(info, ShardInfo)
 
     async def _delete_other_copies(self, blob: LocatedBlob, index: int, kept: DriveId) -> None:
         held = blob.shards[index]
         shard = ShardId(BlobId(blob.ref.blob), index)
-        for holding in [holding for holding in held if holding.drive != kept]:
+        for location in [location for location in held if location.drive != kept]:
             if self._term == NO_TERM or self._term_now() != self._term:
                 raise ShardRebuildError("another keeper may be the leader")
-            await self._nodes[holding.node].delete_surplus(self._term, [(holding.drive, shard)])
-            held.remove(holding)
+            await self._nodes[location.node].delete_surplus(self._term, [(location.drive, shard)])
+            held.remove(location)
 
     def _count_move(self, size_bytes: int) -> None:
         self.progress.moved += 1
@@ -472,9 +472,9 @@ class Repair:
         moving = movable_targets(blob, target_drives(view, blob, order))
         count = 0
         for index, held in blob.shards.items():
-            for holding in held:
-                is_misplaced = index in moving and holding.drive != moving[index].drive_id
-                count += is_misplaced or holding.drive not in takers
+            for location in held:
+                is_misplaced = index in moving and location.drive != moving[index].drive_id
+                count += is_misplaced or location.drive not in takers
         return count
 
     async def _try_rebuild(self, blob: LocatedBlob, index: int) -> None:
@@ -501,7 +501,7 @@ class Repair:
     async def _rebuild(self, blob: LocatedBlob, index: int, drive: MapDrive) -> int:
         """Rebuild a shard on `drive`, and return its size in bytes. Raises ShardRebuildError."""
         sources = {
-            i: ShardSource(self._nodes[held[0].node], held[0].drive, i)
+            i: RebuildSource(self._nodes[held[0].node], held[0].drive, i)
             for i, held in blob.shards.items()
             if held
         }
@@ -514,12 +514,12 @@ class Repair:
         if node is None:
             raise ShardRebuildError(f"node {drive.node} has just gone offline")
         size_bytes = await rebuild_shard(
-            blob.ref, sources, ShardDestination(node, drive.drive_id, index, envelope)
+            blob.ref, sources, RebuildDestination(node, drive.drive_id, index, envelope)
         )
         blob.shards.setdefault(index, []).append(ShardLocation(drive.node, drive.drive_id))
         return size_bytes
 
-    async def _envelope(self, ref: BlobRef, sources: Sequence[ShardSource], index: int) -> bytes:
+    async def _envelope(self, ref: BlobRef, sources: Sequence[RebuildSource], index: int) -> bytes:
         """Build the envelope for shard `index` from two other shards that agree, or from the only
         one.
 

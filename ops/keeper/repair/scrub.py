@@ -20,7 +20,7 @@ from ops.keeper.repair.decode_check import DecodeResult, decode_and_compare, exp
 from ops.keeper.repair.scrub_plan import PASS_SECONDS, ScrubRecord, ScrubThrottle
 from ops.keeper.repair.shard_rebuild import (
     STRIPES_PER_STEP,
-    ShardSource,
+    RebuildSource,
     geometry_of,
     verified_fragments,
 )
@@ -119,7 +119,7 @@ class Scrub:
             return None
         return self._pass_seconds * (1 - progress.partition / progress.partitions)
 
-    def told(self) -> dict[str, float]:
+    def status(self) -> dict[str, float]:
         """Return the scrub's progress and age for the admin API."""
         counted = {name: getattr(self.progress, name) for name in ScrubProgress.__slots__}
         return {**counted, "oldest_age_seconds": round(self.oldest_age_seconds, 1)}
@@ -305,7 +305,7 @@ class Scrub:
         ref = ref_of(envelope)
         (blob,) = await locate_blobs([ref], self._nodes)
         sources = {
-            index: ShardSource(self._nodes[held[0].node], held[0].drive, index)
+            index: RebuildSource(self._nodes[held[0].node], held[0].drive, index)
             for index, held in blob.shards.items()
             if held
         }

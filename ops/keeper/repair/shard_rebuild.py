@@ -29,7 +29,7 @@ class ShardRebuildError(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class ShardSource:
+class RebuildSource:
     """The location of an intact shard to read from during a rebuild."""
 
     node: NodeInterface
@@ -38,7 +38,7 @@ class ShardSource:
 
 
 @dataclass(frozen=True, slots=True)
-class ShardDestination:
+class RebuildDestination:
     """The location and envelope of the shard to rebuild."""
 
     node: NodeInterface
@@ -52,7 +52,7 @@ def geometry_of(ref: BlobRef) -> StripeGeometry:
 
 
 async def rebuild_shard(
-    ref: BlobRef, sources: Mapping[int, ShardSource], destination: ShardDestination
+    ref: BlobRef, sources: Mapping[int, RebuildSource], destination: RebuildDestination
 ) -> int:
     """Rebuild a shard at `destination`, and return the bytes written. Raises ShardRebuildError.
 
@@ -69,7 +69,7 @@ async def rebuild_shard(
     return await _write_file(ref, geometry, usable, destination)
 
 
-async def _put(ref: BlobRef, destination: ShardDestination, body: bytes) -> int:
+async def _put(ref: BlobRef, destination: RebuildDestination, body: bytes) -> int:
     blob, index = BlobId(ref.blob), destination.index
     put = PutShard(destination.drive, blob, index, destination.envelope, 0, len(body))
     (outcome,) = await destination.node.put([put], [body], background=True)
@@ -81,8 +81,8 @@ async def _put(ref: BlobRef, destination: ShardDestination, body: bytes) -> int:
 async def _write_file(
     ref: BlobRef,
     geometry: StripeGeometry,
-    sources: dict[int, ShardSource],
-    destination: ShardDestination,
+    sources: dict[int, RebuildSource],
+    destination: RebuildDestination,
 ) -> int:
     node, shard = destination.node, ShardId(BlobId(ref.blob), destination.index)
     (staged,) = await node.open([(destination.drive, shard)], background=True)
@@ -110,7 +110,7 @@ async def _write_file(
 async def _rebuild_stripes(
     ref: BlobRef,
     geometry: StripeGeometry,
-    sources: dict[int, ShardSource],
+    sources: dict[int, RebuildSource],
     wanted: int,
     first: int,
     last: int,

@@ -62,11 +62,11 @@ class LocatedBlob:
     @property
     def drives_by_index(self) -> dict[int, list[DriveId]]:
         """The drives that hold each shard, by index."""
-        return {i: [holding.drive for holding in held] for i, held in self.shards.items()}
+        return {i: [location.drive for location in held] for i, held in self.shards.items()}
 
     @property
     def drives(self) -> set[DriveId]:
-        return {holding.drive for held in self.shards.values() for holding in held}
+        return {location.drive for held in self.shards.values() for location in held}
 
     @property
     def tolerance(self) -> int:
@@ -91,7 +91,7 @@ class LocatedBlob:
     def has_exclusive_drive(self, index: int) -> bool:
         """Return whether shard `index` is on a drive that holds no other shard of the blob."""
         others = {h.drive for i, held in self.shards.items() if i != index for h in held}
-        return any(holding.drive not in others for holding in self.shards.get(index, ()))
+        return any(location.drive not in others for location in self.shards.get(index, ()))
 
 
 async def scan_blobs(
@@ -290,10 +290,10 @@ def merge_locations(
     refs: Sequence[BlobRef], responses: Mapping[str, Sequence[Sequence[ShardHolder]]]
 ) -> list[LocatedBlob]:
     """Combine the nodes' responses into each blob's shard locations. `refs` must be unique."""
-    places: list[dict[int, list[ShardLocation]]] = [{} for _ in refs]
+    locations: list[dict[int, list[ShardLocation]]] = [{} for _ in refs]
     for name, response in responses.items():
-        for ref, held, holders in zip(refs, places, response, strict=True):
+        for ref, held, holders in zip(refs, locations, response, strict=True):
             for drive, index in holders:
                 if index < ref.k + ref.m:  # a larger index comes from a damaged drive index
                     held.setdefault(index, []).append(ShardLocation(name, drive))
-    return [LocatedBlob(ref, held) for ref, held in zip(refs, places, strict=True)]
+    return [LocatedBlob(ref, held) for ref, held in zip(refs, locations, strict=True)]

@@ -128,10 +128,10 @@ class RedundancyCounter:
     def _masks_of(self, blob: LocatedBlob) -> DriveMasks:
         masks = []
         seen = shared = 0
-        for holdings in blob.shards.values():
+        for locations in blob.shards.values():
             mask = 0
-            for holding in holdings:
-                mask |= 1 << self._bits.setdefault(holding.drive, len(self._bits))
+            for location in locations:
+                mask |= 1 << self._bits.setdefault(location.drive, len(self._bits))
             shared |= seen & mask
             seen |= mask
             masks.append(mask)
@@ -170,10 +170,10 @@ class ToleranceCounts:
         self._recount_at = 0.0
         self._cached_totals: tuple[frozenset[DriveId], dict[int, BlobTotal]] | None = None
 
-    def take(self, counting: RedundancyCounter, began: float) -> None:
+    def take(self, counter: RedundancyCounter, began: float) -> None:
         """Store the result of a complete scan that started at the monotonic time `began`."""
         now = self._clock.monotonic()
-        self._newest, self._cached_totals = counting.finish(), None
+        self._newest, self._cached_totals = counter.finish(), None
         self._began_at = round(self._clock.now_ns() / 1e9 - (now - began), 3)
         self._recount_at = now + max(RECOUNT_SECONDS, RECOUNT_FACTOR * (now - began))
 
@@ -186,21 +186,21 @@ class ToleranceCounts:
         if self._newest is None or self._waits() or self._clock.monotonic() < self._recount_at:
             return
         began = turn = self._clock.monotonic()
-        counting = RedundancyCounter()
+        counter = RedundancyCounter()
         damaged: set[bytes] = set()
         # An unreadable part table counts as one lost blob.
         async for refs in scan_blobs(
             self._metastore, self._objects, lambda *_: None, lambda kv: damaged.add(kv.key)
         ):
             for blob in await locate_blobs(refs, self._nodes):
-                counting.add(blob)
+                counter.add(blob)
             await self._clock.sleep((self._clock.monotonic() - turn) * PAUSE_FACTOR)
             turn = self._clock.monotonic()
         self.damaged = len(damaged)
         if not self._waits():
-            self.take(counting, began)
+            self.take(counter, began)
 
-    def told(self, live: frozenset[DriveId]) -> dict[str, Any] | None:
+    def status(self, live: frozenset[DriveId]) -> dict[str, Any] | None:
         """Return the latest count for the admin API, given the readable drives, or None if there is
         none.
 

@@ -58,9 +58,9 @@ class _QueuePass:
 class WidthRestoration:
     """The background job that re-encodes reduced-width objects at their full width."""
 
-    def __init__(self, metastore: Metastore, recoding: SchemeChange, clock: Clock) -> None:
+    def __init__(self, metastore: Metastore, scheme_change: SchemeChange, clock: Clock) -> None:
         self._metastore = metastore
-        self._recoding = recoding
+        self._scheme_change = scheme_change
         self._clock = clock
         self._walk: _QueuePass | None = None
         self._futile_with: int | None = None
@@ -72,7 +72,7 @@ class WidthRestoration:
 
         An object that cannot be re-encoded stays queued for the next pass.
         """
-        walk = self._walk or _QueuePass(self._recoding.live_drives())
+        walk = self._walk or _QueuePass(self._scheme_change.live_drives())
         end = prefix_end(keys.REDUCED_WIDTH)
         page = await self._metastore.range(Range(walk.after, end, limit=PAGE_ENTRIES))
         if self._walk is None:
@@ -110,12 +110,12 @@ class WidthRestoration:
         if current is None or record is None or record.delete_marker:
             await self._metastore.txn(Txn(settle, (DeleteRange(entry.key),)))
             return
-        scheme = self._recoding.scheme_of(record)
+        scheme = self._scheme_change.scheme_of(record)
         if scheme.width > walk.live:
             walk.waiting += 1
             return
         walk.fitting += 1
-        if not self._recoding.fits(scheme):
+        if not self._scheme_change.fits(scheme):
             return
         found = ObjectEntry(record_key, record, current.mod_revision)
-        self.progress.done += await self._recoding.reencode_and_swap(found, record, settle)
+        self.progress.done += await self._scheme_change.reencode_and_swap(found, record, settle)

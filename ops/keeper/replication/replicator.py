@@ -127,7 +127,7 @@ def remote_client_factory(clock: Clock) -> RemoteClientFactory:
 
 
 @dataclass(slots=True)
-class ReplicationCounts:
+class QueueProgress:
     """Replication counters for one bucket and destination since the process started.
 
     `waiting` and `refused` are the queue sizes at the last count.
@@ -160,7 +160,7 @@ class Replicator:
         """When each large queue was last counted."""
         self._failed_keys: defaultdict[bytes, set[bytes]] = defaultdict(set)
         self._queue_names: dict[bytes, tuple[str, str]] = {}
-        self.counts: dict[tuple[str, str], ReplicationCounts] = {}
+        self.counts: dict[tuple[str, str], QueueProgress] = {}
         """The counters by (bucket name, destination)."""
 
     @property
@@ -173,7 +173,7 @@ class Replicator:
         """The number of queued versions, as of each queue's last count."""
         return sum(each.waiting for each in self.counts.values())
 
-    def told(self) -> dict[str, Any]:
+    def status(self) -> dict[str, Any]:
         """Return the counters of each bucket and destination for the admin API."""
         replicated = [
             {"bucket": bucket, "destination": destination, **asdict(each)}
@@ -245,7 +245,7 @@ class Replicator:
             await self._discard_tasks(entry, tasks, cursor)
             return is_more
         names = self._queue_names[queue] = entry.name, destinations[destination]
-        counts = self.counts.setdefault(names, ReplicationCounts())
+        counts = self.counts.setdefault(names, QueueProgress())
         if not tasks and cursor is None and queue in self._in_flight:
             turn.close()
             await self._count(entry, queue, counts, is_more=is_more)
@@ -324,7 +324,7 @@ class Replicator:
         return tasks, waiting.more or again.more or early.more
 
     async def _count(
-        self, entry: BucketEntry, queue: bytes, counts: ReplicationCounts, *, is_more: bool
+        self, entry: BucketEntry, queue: bytes, counts: QueueProgress, *, is_more: bool
     ) -> None:
         now = self._context.clock.monotonic()
         if is_more and now - self._counted_at.get(queue, -math.inf) < _COUNT_SECONDS:
@@ -386,7 +386,7 @@ class Replicator:
         sender: ReplicaSender,
         queue: bytes,
         tasks: Sequence[QueuedTask],
-        counts: ReplicationCounts,
+        counts: QueueProgress,
         turn: contextlib.ExitStack,
     ) -> str | None:
         """Send the tasks, and return the first error other than a rejected version, or None.
@@ -450,7 +450,7 @@ class Replicator:
         entry: BucketEntry,
         sender: ReplicaSender,
         waiting: QueuedTask,
-        counts: ReplicationCounts,
+        counts: QueueProgress,
     ) -> None:
         """Replicate one version and record its status.
 

@@ -103,9 +103,9 @@ def headers_of_body(record: ObjectRecord) -> dict[str, str]:
     return headers
 
 
-def headers_of_upload(record: ObjectRecord, *, is_wanted: bool = False) -> dict[str, str]:
-    """Return the checksum headers for CreateMultipartUpload (`is_wanted`: `part_checksum`)."""
-    checksum = _checksum_of_parts(record, is_wanted=is_wanted)
+def headers_of_upload(record: ObjectRecord, *, force_checksums: bool = False) -> dict[str, str]:
+    """Return the checksum headers for CreateMultipartUpload (`force_checksums`: `part_checksum`)."""
+    checksum = _checksum_of_parts(record, force_checksums=force_checksums)
     if checksum is None:
         return {}
     return {
@@ -119,25 +119,25 @@ def is_locked(record: ObjectRecord) -> bool:
     return record.legal_hold or record.retention is not None
 
 
-def _checksum_of_parts(record: ObjectRecord, *, is_wanted: bool = False) -> Checksum | None:
+def _checksum_of_parts(record: ObjectRecord, *, force_checksums: bool = False) -> Checksum | None:
     """Return the object's checksum if its parts are sent with checksums, or None."""
     checksum = record.checksum
     if checksum is None or (
-        checksum.algorithm == _DEFAULT_ALGORITHM and not (is_wanted or is_locked(record))
+        checksum.algorithm == _DEFAULT_ALGORITHM and not (force_checksums or is_locked(record))
     ):
         return None
     return checksum
 
 
 def part_checksum(
-    record: ObjectRecord, value: bytes, *, is_wanted: bool = False
+    record: ObjectRecord, value: bytes, *, force_checksums: bool = False
 ) -> tuple[dict[str, str], str]:
     """Return a part's checksum header, and its checksum element for CompleteMultipartUpload.
 
-    `is_wanted` means that the remote store requires a checksum, even one with the default
+    `force_checksums` means that the remote store requires a checksum, even one with the default
     algorithm.
     """
-    checksum = _checksum_of_parts(record, is_wanted=is_wanted)
+    checksum = _checksum_of_parts(record, force_checksums=force_checksums)
     if checksum is None or not value:
         return {}, ""
     text = b64encode(value).decode()

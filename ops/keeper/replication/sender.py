@@ -204,15 +204,15 @@ class ReplicaSender:
     async def _send_parts(
         self, record: ObjectRecord, key: str, rule: ReplicationRule, on_upload: OnUploadStarted
     ) -> None:
-        is_wanted = self._wants_checksums
+        force_checksums = self._wants_checksums
         try:
-            await self._send_upload(record, key, rule, on_upload, is_wanted=is_wanted)
+            await self._send_upload(record, key, rule, on_upload, force_checksums=force_checksums)
         except _InvalidRequest:
-            if is_wanted or requests.is_locked(record):
+            if force_checksums or requests.is_locked(record):
                 raise
             # A bucket with a default retention requires part checksums, which only a rejected part
             # reveals.
-            await self._send_upload(record, key, rule, on_upload, is_wanted=True)
+            await self._send_upload(record, key, rule, on_upload, force_checksums=True)
             self._wants_checksums = True
 
     async def _send_upload(
@@ -222,12 +222,12 @@ class ReplicaSender:
         rule: ReplicationRule,
         on_upload: OnUploadStarted,
         *,
-        is_wanted: bool,
+        force_checksums: bool,
     ) -> None:
-        """Send the object as one multipart upload. `is_wanted` forces checksums on all parts."""
+        """Send the object as one multipart upload. `force_checksums` forces checksums on all parts."""
         headers = {
             **requests.headers_of_object(record, rule),
-            **requests.headers_of_upload(record, is_wanted=is_wanted),
+            **requests.headers_of_upload(record, force_checksums=force_checksums),
         }
         begun = await self._request("POST", key, (("uploads", ""),), headers=headers)
         upload_id = _element_text(begun, "InitiateMultipartUploadResult", "UploadId")
@@ -236,7 +236,9 @@ class ReplicaSender:
             await on_upload(upload_id)
             sent, offset = [], 0
             for part in await parts_of(record, self._context.objects):
-                proof = requests.part_checksum(record, part.checksum, is_wanted=is_wanted)
+                proof = requests.part_checksum(
+                    record, part.checksum, force_checksums=force_checksums
+                )
                 sent.append(await self._send_part(record, key, upload, part, offset, proof))
                 offset += part.size_bytes
             if not requests.etags_match(record, sent):

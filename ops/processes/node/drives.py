@@ -11,7 +11,7 @@ from pathlib import Path
 
 from ops.errors import OperationFailed
 from ops.store.drive_matching import DriveMismatch, require_distinct
-from ops.store.drive_probe import DriveProbe, probe_drives, run_on_drives
+from ops.store.drive_probe import DriveDirectoryProbe, probe_drives, run_on_drives
 from ops.store.map_store import MapStore
 from placement.cluster_map import ClusterMap
 from placement.errors import MetastoreUnavailable
@@ -153,7 +153,7 @@ async def configure_drives(
     return tuple(_configure_drive(*found, missing, previous.mapped) for found in identities.items())
 
 
-def _require_no_duplicates(probes: Mapping[str, DriveProbe]) -> None:
+def _require_no_duplicates(probes: Mapping[str, DriveDirectoryProbe]) -> None:
     """Raise Refused if one drive is given twice, or together with a copy of it."""
     try:
         require_distinct(list(probes), probes)
@@ -192,7 +192,7 @@ class _DriveUnreadable(Exception):
     """A drive's directory or identity file cannot be read at the moment."""
 
 
-def _read_drive_identity(path: str, probe: DriveProbe) -> DriveIdentity | None:
+def _read_drive_identity(path: str, probe: DriveDirectoryProbe) -> DriveIdentity | None:
     """Read a drive's identity, or return None for a directory that has none.
 
     Raises DriveRejected or _Unusable.

@@ -17,7 +17,7 @@ from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
 from ops.keeper import metadata_snapshots as duty
 from ops.keeper.metadata_snapshots import SnapshotWriter
-from ops.rebuild.restore import RebuildIdentity, RestoreResult, claim_store, restore
+from ops.rebuild.restore import RebuildIdentity, RebuildResult, claim_store, restore
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.ids import DriveId, Epoch, Slot
 from placement.membership.records import CLUSTER, cluster_record
@@ -107,7 +107,7 @@ class Store:
                 place[1].append((drive.drive_id, shard))
         return found
 
-    async def rebuilt(self) -> tuple[dict[bytes, bytes], RestoreResult]:
+    async def rebuilt(self) -> tuple[dict[bytes, bytes], RebuildResult]:
         """Rebuild the metadata from the drives into an empty metastore, and return its contents."""
         fresh = MemoryMetastore(self.clock)
         await claim_store(fresh, IDENTITY)

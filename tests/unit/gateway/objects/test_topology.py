@@ -170,7 +170,7 @@ def test_a_drive_takes_writes_while_its_index_is_made_anew_and_nothing_is_rebuil
         duties = SimpleNamespace(_clients=SimpleNamespace(topology=topology), _waits=frozenset)
         view = Duties.view(cast("Duties", duties))
         assert not view.live
-        assert view.waits == {drive}
+        assert view.awaited == {drive}
         await topology.close()
 
     asyncio.run(scene())

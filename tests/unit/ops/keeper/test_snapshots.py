@@ -217,7 +217,7 @@ def test_a_small_store_that_crashes_soon_after_its_snapshot_is_copied_again_at_o
         late = store.another()
         while await late.work():
             pass
-        assert late.told()["age_seconds"] < 1
+        assert late.status()["age_seconds"] < 1
         assert (await store.rebuilt())[0] == await store.content()
 
     run(story, monkeypatch)
@@ -228,7 +228,7 @@ def test_changes_that_were_forgotten_begin_a_new_snapshot(monkeypatch: pytest.Mo
         monkeypatch.setattr(duty, "GAP_BYTES_PER_SECOND", 1)
         await store.fill(300)
         await store.work()
-        age_seconds = store.duty.told()["age_seconds"]
+        age_seconds = store.duty.status()["age_seconds"]
         assert age_seconds < 120
         await store.put({b"q/a": b"1"})
         await store.put({b"q/b": b"2"})
@@ -237,11 +237,11 @@ def test_changes_that_were_forgotten_begin_a_new_snapshot(monkeypatch: pytest.Mo
         late = store.another()
         store.clock.now += 100
         assert not await late.work()  # not so soon after the last was begun
-        assert late.told()["age_seconds"] > 100
+        assert late.status()["age_seconds"] > 100
         store.clock.now += 400
         await store.work(late)
         assert (await store.state()).number == 2
-        assert late.told()["age_seconds"] < 120
+        assert late.status()["age_seconds"] < 120
         assert (await store.rebuilt())[0] == await store.content()
 
     run(story, monkeypatch)
@@ -430,7 +430,7 @@ def test_what_changed_last_is_written_when_the_keeper_stops(
         await store.put({b"j/late": b"not read yet"})
         await store.duty.finish()
         assert (await store.rebuilt())[0] == await store.content()
-        assert store.duty.told()["age_seconds"] == 0
+        assert store.duty.status()["age_seconds"] == 0
         # Nothing changed: nothing is written.
         written = store.duty.parts_written
         await store.duty.finish()
@@ -513,7 +513,7 @@ def test_a_change_reaches_the_drives_within_half_a_minute_however_busy_the_store
                 told = (await store.rebuilt())[0]
                 late = [store.clock.now - made[key] for key in made if key not in told]
                 assert max(late, default=0.0) <= 30
-                assert store.duty.told()["age_seconds"] <= 30
+                assert store.duty.status()["age_seconds"] <= 30
             store.clock.now += 1
 
     run(story, monkeypatch)
@@ -547,7 +547,7 @@ def test_an_idle_store_is_not_copied_again(monkeypatch: pytest.MonkeyPatch) -> N
         assert (await store.metastore.range(Range(b"j/"))).revision == present
         assert (await store.state()).number == 1
         assert store.duty.parts_written == written
-        assert store.duty.told()["age_seconds"] < 60
+        assert store.duty.status()["age_seconds"] < 60
 
     run(story, monkeypatch)
 
@@ -559,7 +559,7 @@ def test_no_drives_no_progress_and_then_progress(monkeypatch: pytest.MonkeyPatch
         await store.topology.poll()
         assert not await store.duty.work()
         store.clock.now += 600
-        assert store.duty.told()["age_seconds"] >= 600
+        assert store.duty.status()["age_seconds"] >= 600
         store.node.down = False
         await store.topology.poll()
         await store.work()
@@ -635,15 +635,15 @@ def test_the_status_line_says_how_old_and_whether_to_confirm(
 ) -> None:
     async def story(store: Store) -> None:
         assert "not checked yet" in snapshot_line(
-            msgspec.convert(store.duty.told(), SnapshotStatus)
+            msgspec.convert(store.duty.status(), SnapshotStatus)
         )
         await store.fill(300)
         await store.work()
-        line = snapshot_line(msgspec.convert(store.duty.told(), SnapshotStatus))
+        line = snapshot_line(msgspec.convert(store.duty.status(), SnapshotStatus))
         assert "snapshot 1 complete" in line
         assert "REBUILT" not in line
         assert "not confirmed" in snapshot_line(
-            msgspec.convert({**store.duty.told(), "unconfirmed": 1.0}, SnapshotStatus)
+            msgspec.convert({**store.duty.status(), "unconfirmed": 1.0}, SnapshotStatus)
         )
 
     run(story, monkeypatch)

@@ -171,7 +171,7 @@ def test_nobody_is_put_out_while_more_than_one_domain_is_missing(
         await rig.gone(4)  # the second goes before the first one's grace is over
         await rig.pass_(30)
         assert await rig.out() == set()
-        assert rig.departures.told()["held_back"] == "more than one failure domain is missing"
+        assert rig.departures.status()["held_back"] == "more than one failure domain is missing"
         await rig.there(4)
         rig.clock.at += 0.5
         await rig.departures.work(decides=True)
@@ -254,7 +254,7 @@ def test_a_drive_that_was_put_out_is_in_use_again_once_it_is_back_and_stays() ->
         now, _ = await rig.maps.current()
         assert now is not None
         assert now.open_epochs == (2, 1)  # what was being rebuilt is not waited for
-        assert rig.departures.told()["taken_back"] == 1
+        assert rig.departures.status()["taken_back"] == 1
 
     run(scene())
 
@@ -320,13 +320,13 @@ def test_an_epoch_stays_open_while_a_drive_that_the_inventory_could_not_ask_may_
             registered_conditions(rig.metastore), rig.maps, lambda: progress, tuple
         )
         await moves.work()
-        assert moves.told() == {"closed": 0, "waits_for": [record(7).drive.hex()]}
+        assert moves.status() == {"closed": 0, "waits_for": [record(7).drive.hex()]}
         now, _ = await rig.maps.current()
         assert now is not None
         assert now.open_epochs == (1,)
         progress.unseen, progress.covered = frozenset(), drives(*range(8))
         await moves.work()
-        assert moves.told() == {"closed": 1, "waits_for": []}
+        assert moves.status() == {"closed": 1, "waits_for": []}
         now, _ = await rig.maps.current()
         assert now is not None
         assert not now.open_epochs
@@ -347,15 +347,15 @@ def test_an_epoch_stays_open_while_nobody_has_seen_what_a_draining_drive_holds()
         )
         await rig.gone(7)
         await moves.work()
-        assert moves.told() == {"closed": 0, "waits_for": [record(7).drive.hex()]}
+        assert moves.status() == {"closed": 0, "waits_for": [record(7).drive.hex()]}
         await rig.there(7, "recovering")
         progress.covered = drives(*range(8))
         await moves.work()
-        assert moves.told() == {"closed": 0, "waits_for": [record(7).drive.hex()]}
+        assert moves.status() == {"closed": 0, "waits_for": [record(7).drive.hex()]}
         await rig.there(7, "full")
         progress.covered = drives(*range(7))
         await moves.work()
-        assert moves.told() == {"closed": 1, "waits_for": []}
+        assert moves.status() == {"closed": 1, "waits_for": []}
 
     run(scene())
 
@@ -377,11 +377,11 @@ def test_on_one_machine_a_drive_that_cannot_be_used_holds_an_epoch_open() -> Non
         progress = RepairProgress(due=False, epoch=2, covered=drives(*range(8)) - {away})
         moves = EpochClosing(reported_conditions(node), rig.maps, lambda: progress, tuple)
         await moves.work()
-        assert moves.told() == {"closed": 0, "waits_for": [away.hex()]}
+        assert moves.status() == {"closed": 0, "waits_for": [away.hex()]}
         await rig.maps.change(lambda now: mark_out(now, [away]))
         progress.epoch = 3
         await moves.work()
-        assert moves.told() == {"closed": 1, "waits_for": []}
+        assert moves.status() == {"closed": 1, "waits_for": []}
 
     run(scene())
 
@@ -398,13 +398,13 @@ def test_an_epoch_stays_open_until_an_inventory_counted_on_a_new_drive() -> None
             registered_conditions(rig.metastore), rig.maps, lambda: progress, tuple
         )
         await moves.work()
-        assert moves.told() == {"closed": 0, "waits_for": [record(9).drive.hex()]}
+        assert moves.status() == {"closed": 0, "waits_for": [record(9).drive.hex()]}
         await rig.gone(9)  # no less to be waited for
         await moves.work()
-        assert moves.told()["closed"] == 0
+        assert moves.status()["closed"] == 0
         await rig.there(9, "failed")
         await moves.work()
-        assert moves.told() == {"closed": 1, "waits_for": []}
+        assert moves.status() == {"closed": 1, "waits_for": []}
 
     run(scene())
 
@@ -419,10 +419,10 @@ def test_an_epoch_stays_open_when_another_has_led_since_the_inventory_began() ->
             registered_conditions(rig.metastore), rig.maps, lambda: progress, lambda: led
         )
         await moves.work()
-        assert moves.told()["closed"] == 0
+        assert moves.status()["closed"] == 0
         led.clear()
         await moves.work()
-        assert moves.told()["closed"] == 1
+        assert moves.status()["closed"] == 1
 
     run(scene())
 

@@ -84,7 +84,7 @@ def test_repair_goes_past_a_damaged_record_and_mends_it_from_its_shards() -> Non
         (found,) = await cluster.metastore.get_many([key])
         assert found is not None
         assert found.value == before
-        assert cluster.repair.damaged_records.told() == {"count": 0, "mended": 1, "keys": []}
+        assert cluster.repair.damaged_records.status() == {"count": 0, "mended": 1, "keys": []}
         cluster.clock.seconds += 1000
         await cluster.repair.work()  # now what it names is whole again, too
         assert not cluster.repair.progress.pending
@@ -116,7 +116,7 @@ def test_what_cannot_be_mended_is_named_and_its_shards_stay() -> None:
         await cluster.metastore.txn(Txn((), (Put(key, b"\xffgibberish"),)))
         before = cluster.bodies()
         await cluster.repair.work()
-        told = cluster.repair.damaged_records.told()
+        told = cluster.repair.damaged_records.status()
         assert told["count"] == 1
         assert "6 in bucket" in str(told["keys"])
         sweep = ImmediateSweep(cluster.metastore, {"local": cluster.node}, cluster.clock)

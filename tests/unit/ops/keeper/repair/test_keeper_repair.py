@@ -107,7 +107,7 @@ def test_a_list_of_parts_that_cannot_be_read_holds_up_nothing_but_the_end_of_mov
         for ref in cluster.refs:
             (blob,) = await locate_blobs([ref], {"local": cluster.node})
             assert blob.missing == ()
-        census = cluster.repair.redundancy.told(cluster.live)
+        census = cluster.repair.redundancy.status(cluster.live)
         assert census is not None
         assert census["by_tolerance"]["lost"]["blobs"] == 1
         await cluster.metastore.txn(Txn((), (DeleteRange(listed),)))

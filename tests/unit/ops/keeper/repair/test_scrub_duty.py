@@ -190,12 +190,12 @@ def test_status_tells_people_how_far_it_is() -> None:
     async def scenario(store: Store, _: list[BlobRef]) -> None:
         await store.scrub.work()
         store.clock.now += 86_400 * 2
-        assert scrub_line(msgspec.convert(store.scrub.told(), ScrubStatus)) == (
+        assert scrub_line(msgspec.convert(store.scrub.status(), ScrubStatus)) == (
             "scrub: pass 1 at 0%, 0 shards verified, 0 damaged, 0 of 0 decoded blobs differ,"
             " oldest check 2.0 days ago"
         )
         await store.one_pass()
-        told = store.scrub.told()
+        told = store.scrub.status()
         assert told["oldest_age_seconds"] < 86_400
         assert scrub_line(msgspec.convert(told, ScrubStatus)).startswith(
             f"scrub: pass 2 at 0%, {store.shards} shards verified"

@@ -84,14 +84,14 @@ def test_what_is_told_is_what_looking_again_would_find(
 
 def told(cluster: Cluster) -> dict[str, tuple[int, int]]:
     """As gauges show it, with the drives that are live."""
-    stored = cluster.repair.redundancy.told(cluster.live)
+    stored = cluster.repair.redundancy.status(cluster.live)
     assert stored is not None
     return {left: (a["blobs"], a["bytes"]) for left, a in stored["by_tolerance"].items()}
 
 
 def test_a_drive_that_goes_shows_at_once_and_one_that_comes_back_too() -> None:
     async def scenario(cluster: Cluster) -> None:
-        assert cluster.repair.redundancy.told(cluster.live) is None  # nobody has looked yet
+        assert cluster.repair.redundancy.status(cluster.live) is None  # nobody has looked yet
         await cluster.repair.work()
         whole = (40, sum(ref.size_bytes for ref in cluster.refs))
         assert told(cluster) == {"lost": (0, 0), "0": (0, 0), "1": (0, 0), "2": whole}
@@ -158,7 +158,7 @@ def test_between_inventories_the_census_counts_what_was_written_but_not_while_a_
     async def scenario(cluster: Cluster) -> None:
         census = cluster.repair.redundancy
         await census.work()
-        assert census.told(cluster.live) is None  # an inventory comes first
+        assert census.status(cluster.live) is None  # an inventory comes first
         await cluster.repair.work()
         await cluster.store(100, 4, 4096)
         await census.work()
@@ -194,7 +194,7 @@ def test_gauges_show_the_count_and_the_map_and_nothing_before_the_first() -> Non
         cluster = Cluster()
         cluster.clock.seconds = 100.0
         cluster.repair.redundancy.take(counting, began=40.0)
-        return cluster.repair.redundancy.told(frozenset(DRIVES[1:]))
+        return cluster.repair.redundancy.status(frozenset(DRIVES[1:]))
 
     stored = asyncio.run(scenario())
     repair = {"stored": stored, "misplaced_shards": 3}
