@@ -18,8 +18,7 @@ TOLERANCE_NEW = 0.025
 """Allowed relative deviation from a drive's fair share when the whole map is balanced."""
 TOLERANCE_CHANGED = 0.04
 """Allowed deviation after drives change. It is looser, so that few drives need tuning, but stays
-below the documented 5 %.
-"""
+below the documented 5 %."""
 
 
 def balance_map(cluster: ClusterMap) -> ClusterMap:
@@ -49,9 +48,7 @@ def rebalance_with_drives(before: ClusterMap, drives: Iterable[MapDrive]) -> Clu
 
 
 def measure_imbalance(cluster: ClusterMap) -> tuple[float, float]:
-    """Return how far the fullest drive is above its fair share and the emptiest drive below, as
-    fractions of those shares.
-    """
+    """Return the largest relative deviations above and below a drive's fair share."""
     drives = [drive for drive in cluster.drives if takes_writes(drive)]
     width, count = cluster.scheme.width, cluster.partition_count
     placement, counts = Placement(cluster), Counter[int]()

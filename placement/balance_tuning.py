@@ -18,24 +18,17 @@ from placement.hashing import HASH_DOMAIN, SPREAD_MAX, DriveRanking
 
 ROUNDS_MAX, ROUNDS_MIN = 24, 4
 DRAWS_MAX = 1 << 31
-"""Limit on the draws of all rounds together, a few minutes of work. Only maps with thousands of
-drives come close.
-"""
+"""Limit on the draws of all rounds: minutes of work, reached only with thousands of drives."""
 FIRST_STEP, STEP_DECAY, STEP_MIN = 0.9, 0.7, 0.2
-"""Fraction of the ideal correction that a round applies. It is damped because all weights change at
-once.
-"""
+"""Fraction of the ideal correction applied per round, damped because all weights change at once."""
 WEIGHT_FACTOR_MAX = 16.0
 """An effective weight stays within this factor of the drive's weight. Tuning cannot help if the
-failure domains prevent a drive from getting its share.
-"""
+failure domains prevent a drive from getting its share."""
 ADJUSTMENT_THRESHOLD = 0.8
 """A drive whose deviation is below this fraction of the tolerance is not adjusted."""
 _ROWS = 256
 _CACHED_DRAWS_MAX = 1 << 25
-"""Maximum number of draws cached between rounds (256 MiB). Larger maps recompute them in each
-round.
-"""
+"""Maximum number of draws cached between rounds (256 MiB). Larger maps recompute them."""
 
 _Weights = NDArray[np.float64]
 
@@ -94,9 +87,7 @@ class _PlacementSimulation:
         self._draws = list(self._generate_draws()) if is_cached else None
 
     def count_partitions(self, effective_weights: _Weights) -> NDArray[np.float64]:
-        """Return the number of partitions that each drive would hold with these effective
-        weights.
-        """
+        """Return how many partitions each drive would hold with these effective weights."""
         counts = np.zeros(len(self._slots), dtype=np.int64)
         for draws in self._draws if self._draws is not None else self._generate_draws():
             counts += np.bincount(
@@ -123,8 +114,7 @@ class _PlacementSimulation:
 
 def _uses_distinct_hosts(ranking: DriveRanking, width: int) -> bool:
     """Return whether the first `width` drives are always on different hosts, so that ranking hosts
-    by their best drive is enough.
-    """
+    by their best drive is enough."""
     zones, count = ranking.zones, len(ranking.drives)
     if len(set(ranking.hosts)) == count:
         return False  # With one drive per host, ranking hosts saves nothing.

@@ -1,6 +1,4 @@
-"""The cluster map: an immutable value per epoch that every process uses to place and find
-shards.
-"""
+"""The cluster map: an immutable value per epoch, used to place and find shards."""
 
 import itertools
 import math
@@ -19,24 +17,18 @@ PARTITION_COUNTS = tuple(1 << bits for bits in range(12, 17))
 """The partition counts that an operator can choose from."""
 SLOTS_MAX = 1 << 32
 CLASSES_MAX = 32
-"""Maximum number of storage classes with their own scheme. It keeps the map small, because every
-process reads all of it.
-"""
+"""Maximum number of storage classes with a scheme. Every process reads the whole map."""
 FORMAT_VERSION = 1
 BALANCED_VERSION = 2
 """Format version of a balanced map. Releases without effective weights must reject it, because they
-would place shards differently.
-"""
+would place shards differently."""
 BOUND_FRAGMENTS_VERSION = 3
 """Format version of a balanced map whose fragment checksums are bound to their position. Release
-0.1.0 must reject it, because it would treat those fragments as corrupt.
-"""
+0.1.0 must reject it, because it would treat those fragments as corrupt."""
 
 
 class _StoredMap(msgspec.Struct, frozen=True, array_like=True):
-    """The stored form of the map. New fields are appended with defaults; unknown fields are
-    ignored.
-    """
+    """The stored form of the map. New fields are appended, and unknown fields are ignored."""
 
     epoch: int
     partition_count: int
@@ -62,8 +54,7 @@ class _StoredDrive(msgspec.Struct, frozen=True, array_like=True):
 
 class _StoredBalancedMap(msgspec.Struct, frozen=True, array_like=True):
     """The stored form of a balanced map: effective weights in drive order, then the map. New fields
-    are appended with defaults.
-    """
+    are appended with defaults."""
 
     effective_weights: list[float]
     map: _StoredMap
@@ -75,8 +66,7 @@ _balanced_decoder = msgspec.msgpack.Decoder(_StoredBalancedMap)
 
 class DriveState(Enum):
     """A drive's state in the map. `UP` serves reads and writes, `DRAINING` only reads, and `OUT`
-    neither: its shards are rebuilt elsewhere.
-    """
+    neither: its shards are rebuilt elsewhere."""
 
     UP = "up"
     DRAINING = "draining"
@@ -103,8 +93,7 @@ class MapDrive:
     """The effective weight, if it differs from `weight`. Only balanced maps set it."""
     is_auto_out: bool = False
     """Whether the drive was marked out automatically after a long absence. Such a drive is put back
-    into service when it returns.
-    """
+    into service when it returns."""
 
     @property
     def effective_weight(self) -> float:
@@ -125,18 +114,15 @@ class ClusterMap:
     lineage: tuple[Epoch, ...] = ()
     """Earlier epochs with a different placement, oldest first. Drives keep the shard indexes that
     they had in these epochs, so a change moves no shard between drives that stay (see
-    `hashing.Placement`).
-    """
+    `hashing.Placement`)."""
     classes: tuple[tuple[str, Scheme], ...] = ()
     """The storage classes that have their own scheme, sorted by name."""
     balanced: bool = False
     """Whether changes to the map tune effective weights. New maps are balanced. Older maps use
-    plain weights until an operator balances them.
-    """
+    plain weights until an operator balances them."""
     binds_fragments: bool = False
     """Whether the checksums of new fragments are bound to their position (see `fragment_binding`).
-    It is set only in balanced maps, and never in maps written by release 0.1.0.
-    """
+    It is set only in balanced maps, and never in maps written by release 0.1.0."""
 
     def __post_init__(self) -> None:
         """Raise ValueError if the map is inconsistent."""
@@ -195,9 +181,7 @@ class ClusterMap:
 
     @classmethod
     def decode(cls, data: bytes) -> "ClusterMap":
-        """Parse a stored map. Raise ValueError if it is malformed, or its subclass NewerFormat if a
-        newer release wrote it.
-        """
+        """Parse a stored map. Raise ValueError, or NewerFormat if a newer release wrote it."""
         if not data or data[0] < FORMAT_VERSION:
             raise ValueError("malformed cluster map: the format version is missing")
         if data[0] > BOUND_FRAGMENTS_VERSION:

@@ -39,15 +39,13 @@ checksum = xxhash.xxh3_64_intdigest
 
 def checksum_bytes(buffer: Buffer, seed: int = 0) -> bytes:
     """Return a buffer's checksum as it is stored before a fragment: 8 bytes, little-endian.
-    `fragment_binding` defines the seed.
-    """
+    `fragment_binding` defines the seed."""
     return _PACK_CHECKSUM(checksum(buffer, seed))
 
 
 def verify_fragment(stored: Buffer) -> memoryview | None:
     """Verify a stored checksum followed by its fragment. Return the fragment, or None on a
-    mismatch. `stored` must contain at least the checksum.
-    """
+    mismatch. `stored` must contain at least the checksum."""
     fragment = memoryview(stored)[CHECKSUM_SIZE_BYTES:]
     return fragment if checksum(fragment) == _UNPACK_CHECKSUM(stored)[0] else None
 
@@ -66,9 +64,7 @@ class Codec:
     """
 
     def __init__(self, k: int, m: int, *, direct: bool = True) -> None:
-        """With `direct=False`, use pyeclib, the reference implementation, instead of calling
-        ISA-L.
-        """
+        """With `direct=False`, use pyeclib, the reference implementation, instead of ISA-L."""
         if not (1 <= k <= 32 and 0 <= m <= 16):
             raise CodingError(f"unsupported scheme {k}+{m}")
         self.k = k
@@ -143,9 +139,7 @@ class Codec:
                 part[:] = stripe[:size]
 
     def decode(self, fragments: Mapping[int, Buffer], stripe_bytes: int) -> bytes:
-        """Reassemble a stripe of `stripe_bytes` bytes from any k verified fragments, keyed by
-        index.
-        """
+        """Reassemble a stripe from any k verified fragments, keyed by index."""
         size = self._validate_fragments(fragments, stripe_bytes)
         if self.k == 1:
             return bytes(next(iter(fragments.values())))

@@ -24,38 +24,29 @@ class PlacementError(Exception):
 
 class CodingError(PlacementError):
     """Fragments cannot be encoded or decoded because there are too few or their size is wrong. The
-    cause is a bug or data loss.
-    """
+    cause is a bug or data loss."""
 
 
 class MetastoreUnavailable(PlacementError):
-    """The metadata store is unreachable or timed out. Unless this is an `OutcomeUnknown`, no write
-    was applied. Retry later.
-    """
+    """The metadata store is unreachable. Only the subclass `OutcomeUnknown` may have written."""
 
 
 class MetastoreFull(MetastoreUnavailable):
     """The metadata store is out of space, and the write was not applied. Reads still work, but
-    writes fail until an operator frees space.
-    """
+    writes fail until an operator frees space."""
 
 
 class MetastoreDenied(MetastoreUnavailable):
-    """The metadata store rejected this process's user, password or certificate. An operator must
-    correct them.
-    """
+    """The metadata store rejected this process's user, password or certificate."""
 
 
 class NewerFormat(MetastoreUnavailable, ValueError):
-    """The metadata was written by a newer release of Ostraka and cannot be read. An operator must
-    upgrade this installation.
-    """
+    """The metadata was written by a newer release of Ostraka, so this one must be upgraded."""
 
 
 class OutcomeUnknown(MetastoreUnavailable):
     """A transaction was sent but no response arrived, so it may or may not have been applied. The
-    caller may only retry the identical transaction or read back its effect.
-    """
+    caller may only retry the identical transaction or read back its effect."""
 
 
 class Compacted(PlacementError):
@@ -89,5 +80,4 @@ class PeerUnavailable(PlacementError):
 
 class ProtocolError(PeerUnavailable):
     """A peer sent an invalid frame or response, or shares no protocol version with this process.
-    Callers treat the peer as offline.
-    """
+    Callers treat the peer as offline."""

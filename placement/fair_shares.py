@@ -39,9 +39,7 @@ def _split_by_domain(
     drives: Sequence[MapDrive],
     domain_of: Callable[[MapDrive], K],
 ) -> list[tuple[list[int], _Counts]]:
-    """Group drives by failure domain, and return each group with its distribution of shard
-    counts.
-    """
+    """Group drives by failure domain, and pair each group with its shard count distribution."""
     domains: dict[K, list[int]] = {}
     for index in indexes:
         domains.setdefault(domain_of(drives[index]), []).append(index)
@@ -63,9 +61,7 @@ def _split_by_domain(
 
 
 def _domain_cap(sizes: Sequence[int], count: int) -> int:
-    """Return the most shards that one domain holds when `count` are spread as evenly as
-    possible.
-    """
+    """Return the most shards in one domain when `count` are spread as evenly as possible."""
     cap = 0
     while sum(min(size, cap) for size in sizes) < count:
         cap += 1

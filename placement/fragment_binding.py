@@ -15,16 +15,13 @@ _SEED_MAX: Final = (1 << 64) - 1
 
 
 def shard_seed(blob: bytes, index: int, k: int) -> int:
-    """Return the checksum seed of a shard's first fragment. All full copies (k = 1) share a
-    seed.
-    """
+    """Return the checksum seed of a shard's first fragment. Full copies (k = 1) share a seed."""
     return _checksum(blob + bytes((index if k > 1 else 0,)))
 
 
 def stripe_seed(first_seed: int | None, stripe: int) -> int:
     """Return the checksum seed of a shard's fragment in the given stripe, or 0 if the shard's
-    checksums are not bound to a position (`first_seed` is None).
-    """
+    checksums are not bound to a position (`first_seed` is None)."""
     return 0 if first_seed is None else (first_seed + stripe) & _SEED_MAX
 
 
@@ -37,8 +34,7 @@ def matches_checksum(
     is_multi_stripe: bool,
 ) -> bool:
     """Return whether a fragment matches its stored checksum under the position's seed or seed 0.
-    `is_multi_stripe` only decides which seed is tried first.
-    """
+    `is_multi_stripe` only decides which seed is tried first."""
     seeds = (
         (stripe_seed(first_seed, stripe), 0)
         if is_multi_stripe

@@ -33,9 +33,7 @@ class IsalLibrary:
     """The ISA-L shared library, loaded once per process."""
 
     def __init__(self, path: Path) -> None:
-        """Load the library. Raise OSError if that fails, or AttributeError if a function is
-        missing.
-        """
+        """Load the library. Raise OSError, or AttributeError if a function is missing."""
         self.ffi: Any = cffi.FFI()
         self.ffi.cdef(_DECLARATIONS)
         self.functions: Any = self.ffi.dlopen(str(path))
@@ -108,17 +106,13 @@ class CauchyCoder:
         wanted: tuple[int, ...],
         rebuilt: Sequence[bytearray | memoryview],
     ) -> None:
-        """Compute the `wanted` fragments into `rebuilt`. `survivors` gives the indexes of the k
-        `fragments`.
-        """
+        """Compute the `wanted` fragments from k `fragments` whose indexes are `survivors`."""
         self._run(self._rebuild_tables(survivors, wanted), fragments, rebuilt)
 
     def _run(
         self, tables: Any, sources: Sequence[Buffer], targets: Sequence[bytearray | memoryview]
     ) -> None:
-        """Multiply `sources` by the tables into `targets`. The `from_buffer` objects pin the
-        buffers during the call.
-        """
+        """Multiply `sources` by the tables into `targets`, keeping all buffers pinned."""
         ffi = self._ffi
         read = [ffi.from_buffer("unsigned char[]", part) for part in sources]
         written = [ffi.from_buffer("unsigned char[]", part, True) for part in targets]
@@ -137,9 +131,7 @@ class CauchyCoder:
         return tables
 
     def _make_rebuild_tables(self, survivors: tuple[int, ...], wanted: tuple[int, ...]) -> Any:
-        """Build decoding tables: each wanted fragment's matrix row times the inverse of the
-        survivors' rows.
-        """
+        """Build decoding tables: the wanted rows times the inverse of the survivors' rows."""
         ffi, k, functions = self._ffi, self._k, self._library.functions
         square = ffi.new("unsigned char[]", k * k)
         for position, index in enumerate(survivors):

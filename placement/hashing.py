@@ -43,9 +43,7 @@ Block = list["array[int]"]
 
 
 def partition_of(blob: BlobId, count: int) -> Partition:
-    """Return a blob's partition: the leading bits of its id. `count` is a power of two up to
-    2^16.
-    """
+    """Return a blob's partition from its id's leading bits. `count` is a power of two."""
     return Partition((blob[0] << 8 | blob[1]) * count >> _PARTITION_BITS_MAX)
 
 
@@ -95,9 +93,7 @@ class Placement:
         return partition_of(blob, self._count)
 
     def write_order(self, blob: BlobId, width: int = 0) -> tuple[MapDrive, ...]:
-        """Return the writable drives for a blob. Shard i prefers drive i, and the rest are
-        spares.
-        """
+        """Return a blob's writable drives. Shard i prefers drive i, and the rest are spares."""
         if self._previous is None:
             width = 0  # Without a lineage, the order does not depend on the width.
         try:
@@ -108,9 +104,7 @@ class Placement:
             return order
 
     def read_order(self, blob: BlobId, width: int = 0) -> tuple[MapDrive, ...]:
-        """Return the drives that may hold a blob's shards: the write order, then draining
-        drives.
-        """
+        """Return the drives that may hold a blob's shards: writable ones, then draining ones."""
         if self._previous is None:
             width = 0
         try:
@@ -125,9 +119,7 @@ class Placement:
         return self.write_order_for_width(partition, 0)
 
     def read_order_of(self, partition: Partition, width: int = 0) -> tuple[MapDrive, ...]:
-        """Return the drives that may hold a partition's shards: writable ones, then draining
-        ones.
-        """
+        """Return a partition's readable drives: writable ones, then draining ones."""
         key = (partition, width)
         order = self._read_by_partition.get(key)
         if order is None:
@@ -138,9 +130,7 @@ class Placement:
         return order
 
     def write_order_for_width(self, partition: Partition, width: int) -> tuple[MapDrive, ...]:
-        """Return a partition's writable drives: the `width` preferred drives by shard index, then
-        the spares.
-        """
+        """Return a partition's `width` preferred drives by shard index, then its spares."""
         key = (partition, width)
         order = self._write_by_partition.get(key)
         if order is None:
@@ -166,8 +156,7 @@ class Placement:
 
     def preferred_drives_by_epoch(self, blob: BlobId, width: int) -> Iterator[tuple[MapDrive, ...]]:
         """Yield a blob's preferred drives under this map and then under each ancestor, newest
-        first. The results can include drives that have since been marked out or removed.
-        """
+        first. The results can include drives that have since been marked out or removed."""
         placement: Placement | None = self
         while placement is not None:
             yield placement.preferred_drives(self.partition(blob), width)
@@ -203,8 +192,7 @@ def _preserve_shard_indexes(
     order: tuple[MapDrive, ...], previous: Sequence[Slot], width: int
 ) -> tuple[MapDrive, ...]:
     """Arrange the drives of `order` so that each keeps the index it had in `previous`. New drives
-    take the free indexes in order.
-    """
+    take the free indexes in order."""
     first = {drive.slot: drive for drive in order}
     retained = {index: slot for index, slot in enumerate(previous) if slot in first}
     stay = set(retained.values())
@@ -248,17 +236,13 @@ class DriveRanking:
         self._block_rows = 1 << max(BLOCK_DRAWS // max(count, 1), 8).bit_length()
 
     def ranks_like(self, drives: Sequence[MapDrive]) -> bool:
-        """Return whether `drives`, sorted by slot, would be ranked exactly like this object's
-        drives.
-        """
+        """Return whether `drives`, sorted by slot, would get exactly the same ranking."""
         return [_ranking_inputs(drive) for drive in drives] == [
             _ranking_inputs(drive) for drive in self.drives
         ]
 
     def order(self, partition: Partition, width: int | None = None) -> tuple[MapDrive, ...]:
-        """Return the drives in the partition's order of preference, optionally only the first
-        `width`.
-        """
+        """Return all drives, or the first `width`, in the partition's order of preference."""
         drives = self.drives
         return tuple([drives[index] for index in self._drive_indexes(partition)[:width]])
 
@@ -272,9 +256,7 @@ class DriveRanking:
         return block[row]
 
     def _compute_block(self, number: int) -> "Block":
-        """Compute the orders of a block of partitions at once, which is ten times cheaper per
-        partition.
-        """
+        """Compute the orders of a block of partitions, at a tenth of the cost for each."""
         from placement import partition_tables
 
         first = number * self._block_rows

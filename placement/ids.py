@@ -6,9 +6,7 @@ BlobId = NewType("BlobId", bytes)
 """An immutable blob's id: 16 random bytes, the first of which determine its partition."""
 
 GroupId = NewType("GroupId", bytes)
-"""The 16-byte id of blobs that are reclaimed together: a single blob's id, or a multipart upload's
-id.
-"""
+"""The id of blobs that are reclaimed together: a single blob's id or a multipart upload's id."""
 
 UploadId = NewType("UploadId", bytes)
 """A multipart upload's id: 16 random bytes. It is also the group id of the upload's parts."""

@@ -23,9 +23,7 @@ OPEN_EPOCHS_MAX = 8
 DRIVE_DOMAIN_LENGTH = 3
 """Length of the tuple from `domain_of` when the failure domain is a single drive."""
 LINEAGE_MAX = 16
-"""Number of earlier maps that shard indexes are carried over from. Truncating the lineage causes
-extra moves but is safe.
-"""
+"""Number of earlier maps from which shard indexes are kept. The limit only causes extra moves."""
 
 
 class MapChangeError(CodedError):
@@ -39,8 +37,7 @@ def weight_of(capacity_bytes: int) -> float:
 
 def scale_weights_to_capacity(cluster: ClusterMap, mean_capacity_bytes: float) -> ClusterMap:
     """Scale all weights to the unit of `weight_of`, so that drives added later get a fitting share.
-    The proportions stay the same, so no shard moves.
-    """
+    The proportions stay the same, so no shard moves."""
     mean = sum(drive.weight for drive in cluster.drives) / max(len(cluster.drives), 1)
     if mean <= 0 or mean_capacity_bytes <= 0:
         return cluster
@@ -99,9 +96,7 @@ def add_drives(current: ClusterMap, records: Sequence[DriveRecord]) -> ClusterMa
 
 
 def drain(current: ClusterMap, drive_ids: Collection[DriveId]) -> ClusterMap:
-    """Return a map in which the given drives are draining: they serve reads but get no new
-    shards.
-    """
+    """Return a map in which the given drives still serve reads but get no new shards."""
     _require_in_map(current, drive_ids)
     after = _with_state(current, drive_ids, DriveState.DRAINING)
     left = sum(drive.state is DriveState.UP for drive in after)
@@ -189,8 +184,7 @@ def replace(current: ClusterMap, old: DriveId, record: DriveRecord) -> ClusterMa
 
 def replace_in_slot(current: ClusterMap, slot: Slot, new: DriveId) -> ClusterMap:
     """Return a map in which the drive `new` takes over `slot` at the same location, for a
-    single-machine store. The new drive is up even if its predecessor was draining or out.
-    """
+    single-machine store. The new drive is up even if its predecessor was draining or out."""
     before = next((drive for drive in current.drives if drive.slot == slot), None)
     if before is None:
         return current
@@ -215,9 +209,7 @@ def balance(current: ClusterMap) -> ClusterMap:
 
 
 def reweight(current: ClusterMap, capacities: Mapping[DriveId, int]) -> ClusterMap:
-    """Return a map whose weights match the drives' sizes in bytes. `capacities` must include every
-    drive that is up.
-    """
+    """Return a map weighted by `capacities`, which must give the size of every drive in use."""
     _require_no_open_epochs(current)
     used = [drive for drive in current.drives if drive.state is DriveState.UP]
     for drive in used:
@@ -266,9 +258,7 @@ def with_class(current: ClusterMap, name: str, scheme: Scheme) -> ClusterMap:
 
 
 def without_class(current: ClusterMap, name: str) -> ClusterMap:
-    """Return a map in which a storage class accepts no new objects. Existing objects are
-    unaffected.
-    """
+    """Return a map in which a storage class keeps its objects but accepts no new ones."""
     left = tuple(item for item in current.classes if item[0] != name)
     if left == current.classes:
         raise MapChangeError(
@@ -291,8 +281,7 @@ def require_scheme_fits(current: ClusterMap, scheme: Scheme) -> None:
 
 def domain_of(cluster: ClusterMap, drive: MapDrive) -> tuple[str, ...]:
     """Return the drive's failure domain: its zone if the cluster has several zones, else its host
-    if there are several hosts, else the drive itself.
-    """
+    if there are several hosts, else the drive itself."""
     if len({d.zone for d in cluster.drives}) > 1:
         return (drive.zone,)
     if len({d.host for d in cluster.drives}) > 1:
@@ -301,9 +290,7 @@ def domain_of(cluster: ClusterMap, drive: MapDrive) -> tuple[str, ...]:
 
 
 def auto_out_blocker(current: ClusterMap, lost: Collection[DriveId]) -> str | None:
-    """Return the reason why the lost drives cannot be marked out automatically, or None if they
-    can.
-    """
+    """Return why the lost drives cannot be marked out automatically, or None if they can."""
     lost_drives = [drive for drive in current.drives if drive.drive_id in lost]
     if len({domain_of(current, drive) for drive in lost_drives}) > 1:
         return "more than one failure domain is missing"
@@ -317,8 +304,7 @@ def _with_drives(
     current: ClusterMap, drives: Iterable[MapDrive], *, waits: bool = True
 ) -> ClusterMap:
     """Return the next map with new drives. With `waits=False` the change is urgent: it neither
-    waits for earlier moves nor rebalances.
-    """
+    waits for earlier moves nor rebalances."""
     if not waits:
         return _advance_epoch(current, dataclasses.replace(current, drives=tuple(drives)))
     _require_no_open_epochs(current)

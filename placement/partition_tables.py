@@ -25,9 +25,7 @@ _HASHED_BYTES = 12
 _LOW = np.uint64(0xFFFFFFFF)
 _HALF = np.uint64(32)
 NEAR_TIE = 1e-12
-"""Draws within this relative distance could be ordered differently by another implementation of the
-logarithm.
-"""
+"""Draws within this relative distance could be ordered differently by another log function."""
 
 
 def exponential_draws(domain: bytes, partitions: Sequence[int], slots: Sequence[int]) -> Floats:
@@ -43,9 +41,7 @@ def exponential_draws(domain: bytes, partitions: Sequence[int], slots: Sequence[
 
 
 def _hashes(domain: bytes, partitions: _Uint64s, slots: _Uint64s) -> _Uint64s:
-    """Return xxh3_64 of (domain, partition, slot), each four little-endian bytes, for every
-    pair.
-    """
+    """Return xxh3_64 of (domain, partition, slot), four little-endian bytes each, for all pairs."""
     head = np.uint64(int.from_bytes(domain, "little"))
     low = (head | partitions << _HALF) ^ np.uint64(_FLIP_LOW)
     # The second word is (partition, slot): one half depends on the row, the other on the column.

@@ -12,8 +12,7 @@ _SCHEME_PATTERN = re.compile(r"([0-9]{1,2})\+([0-9]{1,2})")
 @dataclass(frozen=True, slots=True)
 class Scheme:
     """An erasure-coding scheme with `k` data and `m` parity fragments per stripe. With k = 1, every
-    fragment is a full copy.
-    """
+    fragment is a full copy."""
 
     k: int
     m: int

@@ -1,5 +1,4 @@
-"""The access log: one line per request (format: ops/docs/access-log.md), written off the event
-loop."""
+"""The access log: one line per request, written in a thread. See ops/docs/access-log.md."""
 
 import asyncio
 import contextlib
@@ -23,9 +22,7 @@ _FLUSH_SECONDS = 0.5
 _FLUSH_LINES = 512
 _WAITING_BYTES_MAX = 8 * 1024 * 1024
 _PIPE_WRITE_BYTES = 4096
-"""PIPE_BUF. Writes up to this size are atomic, so workers that share a pipe do not mix their
-lines.
-"""
+"""PIPE_BUF. Writes up to this size are atomic, so workers' lines do not mix in a pipe."""
 _AGENT_CHARACTERS_MAX = 256
 _TARGET_CHARACTERS_MAX = 2048
 _CLOSE_SECONDS = 5.0
@@ -38,9 +35,7 @@ _UNQUOTED = re.compile(rf"[A-Za-z0-9{re.escape(_KEY_SAFE)}]*", re.ASCII)
 
 
 def format_line(request: HttpRequest, *, at_ns: int) -> str:
-    """Format a finished request as an access log line, including the newline. Secrets and query
-    strings are never logged.
-    """
+    """Format a finished request as an access log line, without secrets or the query string."""
     seconds, nanoseconds = divmod(at_ns, 1_000_000_000)
     agent = request.headers.get("user-agent", "")[:_AGENT_CHARACTERS_MAX]
     return (

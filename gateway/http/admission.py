@@ -28,9 +28,7 @@ class AdmissionControl:
         return size_bytes if size_bytes <= self.body_request_bytes_max else self.body_stream_bytes
 
     def enter(self, cost_bytes: int) -> bool:
-        """Admit a request if it fits within the limits. If this returns True, `leave` must
-        follow.
-        """
+        """Admit a request if it fits within the limits. An admitted request must call `leave`."""
         if self.requests >= self.requests_max or self.body_bytes + cost_bytes > self.body_bytes_max:
             self.rejected_total += 1
             return False

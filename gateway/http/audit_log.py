@@ -1,6 +1,5 @@
 """The audit log: JSON lines, written to a file or a webhook, that record who did what to which
-bucket, object or identity. See ops/docs/audit-log.md for the format.
-"""
+bucket, object or identity. See ops/docs/audit-log.md for the format."""
 
 import asyncio
 import json
@@ -92,9 +91,7 @@ def audit_line(
     error_code: str = "",
     user_agent: str = "",
 ) -> str:
-    """Format an audit event as one line of ASCII-only JSON, so that user input cannot inject lines
-    or terminal escapes.
-    """
+    """Format an audit event as one line of ASCII JSON, which prevents log injection."""
     fields: dict[str, Any] = {
         "time": round(at_ns / 1e9, 3),
         "source": source,
@@ -114,9 +111,7 @@ def audit_line(
 
 
 class AuditLog:
-    """Writes one process's audit events. `requester_of` maps an access key to its ARN, or to "" if
-    it is unknown.
-    """
+    """Writes audit events. `requester_of` maps an access key to its ARN, or "" if unknown."""
 
     def __init__(self, lines: LineSink, clock: Clock, requester_of: Callable[[str], str]) -> None:
         self.lines = lines
@@ -175,9 +170,7 @@ class AuditLog:
 
 
 class WebhookSink:
-    """Posts audit log lines to a webhook in order and in batches, retrying until they are
-    accepted.
-    """
+    """Posts audit log lines to a webhook in ordered batches, retrying until accepted."""
 
     def __init__(self, webhook: Webhook, clock: Clock) -> None:
         self.lost_total = 0

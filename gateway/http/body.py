@@ -14,9 +14,7 @@ class BodySource(Protocol):
     """The connection that a request body is received from."""
 
     def body_wanted(self) -> None:
-        """Send 100 Continue if it is due and resume reading, because a reader is waiting for
-        data.
-        """
+        """Send 100 Continue if it is due and resume reading, because a reader is waiting."""
         ...
 
 

@@ -27,9 +27,7 @@ class ChunkedDecoder:
         self._trailers_bytes = 0
 
     def decode(self, data: bytes) -> bytes:
-        """Decode received bytes and return the payload that they contain. Raise InvalidHttpError if
-        the coding is invalid.
-        """
+        """Return the payload in received bytes. Raise InvalidHttpError if they are invalid."""
         already_finished = self.finished
         assert not already_finished
         payload: list[bytes] = []
@@ -48,9 +46,7 @@ class ChunkedDecoder:
         return payload[0] if len(payload) == 1 else b"".join(payload)
 
     def _take_line(self, data: bytes, position: int) -> int:
-        """Consume bytes up to a line feed, process the line if it is complete, and return the new
-        position.
-        """
+        """Consume bytes up to a line feed, process a complete line, and return the position."""
         end = data.find(b"\n", position)
         stop = len(data) if end < 0 else end + 1
         line = self._line + data[position:stop]

@@ -27,8 +27,7 @@ logger = logging.getLogger("ostraka.http")
 
 class ConnectionAcceptor:
     """Accepts connections, completes their PROXY and TLS handshakes, and attaches a protocol to
-    each. uvicorn uses it in place of an `asyncio.Server`.
-    """
+    each. uvicorn uses it in place of an `asyncio.Server`."""
 
     def __init__(
         self,
@@ -43,8 +42,7 @@ class ConnectionAcceptor:
     ) -> None:
         """`connected` returns the number of established connections, and `make_room` closes idle
         ones. Connections from `proxies` may start with a PROXY protocol header, which is passed to
-        `protocol` as `proxy_header`.
-        """
+        `protocol` as `proxy_header`."""
         self._listener = listener
         self._protocol = protocol
         self._tls = tls

@@ -17,41 +17,32 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 
 TOLERANCE = 8
-"""A worker may hold one eighth more connections than another, because a handover costs about as
-much as a small request.
-"""
+"""A worker may hold an eighth more connections than another: a handover costs a small request."""
 OFFLINE = 0xFFFFFFFF
 """The connection count that marks a worker as offline."""
 
 
 def create_shared_counts(workers: int) -> int:
-    """Create shared memory for the workers' connection counts and return its inheritable
-    descriptor.
-    """
+    """Create shared memory for the connection counts and return its inheritable descriptor."""
     descriptor = os.memfd_create("ostraka-connections", 0)
     os.ftruncate(descriptor, 4 * workers)
     return descriptor
 
 
 def mark_offline(counts: int, number: int) -> None:
-    """Mark a worker that has exited or hung as offline. `counts` is the descriptor from
-    `create_shared_counts`.
-    """
+    """Mark an exited or hung worker as offline in the shared memory with descriptor `counts`."""
     os.pwrite(counts, OFFLINE.to_bytes(4, sys.byteorder), 4 * number)
 
 
 def choose_worker(own_count: int, counts: Sequence[int]) -> int | None:
     """Return the worker that should take a new connection, or None if the current worker, which has
-    `own_count` connections, should keep it.
-    """
+    `own_count` connections, should keep it."""
     fewest = min(counts)
     return counts.index(fewest) if own_count - fewest > fewest // TOLERANCE else None
 
 
 class ConnectionBalancer:
-    """One worker's side of connection balancing: it publishes its count and hands connections to
-    other workers.
-    """
+    """Publishes a worker's connection count and hands connections to less loaded workers."""
 
     def __init__(
         self,
@@ -62,8 +53,7 @@ class ConnectionBalancer:
     ) -> None:
         """`counts` is the descriptor from `create_shared_counts`. `path_of` returns a worker's Unix
         socket path. `listeners` maps the other workers' numbers to their listening sockets. Raise
-        OSError on failure.
-        """
+        OSError on failure."""
         self._listeners = listeners or {}
         self._counts = memoryview(mmap.mmap(counts, 0)).cast("I")
         os.close(counts)
@@ -89,9 +79,7 @@ class ConnectionBalancer:
         }
 
     def hand_over(self, connection: socket.socket, own_count: int) -> bool:
-        """Hand a new connection to a reachable worker with fewer connections. Return False if there
-        is none.
-        """
+        """Hand a connection to a less loaded worker. Return False if none can take it."""
         rights = (socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", [connection.fileno()]))
         while (to := choose_worker(own_count, self._counts.tolist())) is not None:
             try:

@@ -14,9 +14,7 @@ class Deadline:
     def has_expired(
         self, now: float, state: object, progress_bytes: int, limit_seconds: float
     ) -> bool:
-        """Record the current state, and return whether it has lasted `limit_seconds` without the
-        minimum progress.
-        """
+        """Return whether `state` has lasted `limit_seconds` without the minimum progress."""
         last = self._last
         if (
             last is None
@@ -29,9 +27,7 @@ class Deadline:
         return now - self._since >= limit_seconds
 
     def since(self, state: object) -> float | None:
-        """Return when `has_expired` first saw this state, or None if it last saw a
-        different one.
-        """
+        """Return when `state` was first observed, or None if it is not the current state."""
         return self._since if self._last is not None and self._last[0] == state else None
 
     def reset(self) -> None:

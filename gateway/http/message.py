@@ -9,9 +9,7 @@ from gateway.s3.message import ObjectAccess, S3Response
 
 
 class BodyTooLargeError(Exception):
-    """A request body exceeds the reader's limit. The caller responds with an error such as
-    EntityTooLarge.
-    """
+    """A request body exceeds the size limit that its reader specified."""
 
 
 class RawBody(Protocol):
@@ -38,9 +36,7 @@ class RawBody(Protocol):
         ...
 
     def take_now(self) -> bytes | None:
-        """Return the rest of the body if it has been fully received. Otherwise return None and
-        consume nothing.
-        """
+        """Take the rest of the body if it has been fully received, otherwise return None."""
         ...
 
 
@@ -91,9 +87,7 @@ and results in a 500.
 """
 
 FinishedCallback = Callable[[HttpRequest], None]
-"""A callback that runs once per request, including rejected and aborted ones, after its last byte
-is sent.
-"""
+"""A callback that runs once when any request has ended, even a rejected or aborted one."""
 
 OverloadHandler = Callable[[HttpRequest], S3Response]
 """A function that builds the response to a request rejected by admission control."""

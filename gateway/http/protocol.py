@@ -44,8 +44,7 @@ class Phase(Enum):
 
 class ServerState(Protocol):
     """uvicorn's record of connections and tasks. At shutdown it calls `shutdown` on each
-    connection, waits for both sets to empty, and then cancels the remaining tasks.
-    """
+    connection, waits for both sets to empty, and then cancels the remaining tasks."""
 
     connections: set[Any]
     tasks: set[asyncio.Task[None]]
@@ -148,9 +147,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
             self._reject(error_responses.SLOW_DOWN)
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        """Return the buffer for the next read: a waiting body reader's buffer if possible, else
-        scratch space.
-        """
+        """Return a waiting body reader's buffer if possible, otherwise the scratch buffer."""
         body = self._body
         if body is not None:
             buffer = body.direct_buffer()
@@ -196,8 +193,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
 
     def eof_received(self) -> bool:
         """Handle the client's end of stream. Complete requests are still answered, except under
-        TLS, which has no half-open connections.
-        """
+        TLS, which has no half-open connections."""
         while self._phase is Phase.QUEUED:
             self._start_queued()
         if self._phase is not Phase.SERVING:
@@ -211,8 +207,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Wake everything that waits on the connection. The application's task is not cancelled, so
-        that it can finish a commit that it has started.
-        """
+        that it can finish a commit that it has started."""
         self._phase = Phase.CLOSED
         self._worker.connections.discard(self)
         self._worker.on_connection_closed()
@@ -252,9 +247,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
         return self._task
 
     def sweep(self, now: float) -> None:
-        """Close the connection if its client has stalled. The worker calls this about once per
-        second.
-        """
+        """Close the connection if its client has stalled. This runs about once per second."""
         settings = self._worker.settings
         unsent = self._writer.unsent_bytes()
         body = self._body
@@ -432,9 +425,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
         result: S3Response | Awaitable[S3Response],
         cost_bytes: int,
     ) -> None:
-        """Await the application's response to an admitted request, send it, and continue with the
-        next request.
-        """
+        """Await the application's response, send it, and continue with the next request."""
         sent = False
         try:
             try:
@@ -452,9 +443,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
             self._end(request, body, sent=sent)
 
     def _handle_exception(self, request: HttpRequest) -> S3Response:
-        """Log the exception that the application raised and return a 500 response. Call this in an
-        `except` block.
-        """
+        """Log the application's exception that is being handled, and return a 500 response."""
         logger.exception("request %s failed with an unhandled exception", request.request_id)  # noqa: LOG004
         return self._internal_error(request)
 
@@ -598,9 +587,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
             self._close_after = True
 
     def _can_drain_body(self) -> bool:
-        """Return whether the unreceived part of the body is small enough to discard and keep the
-        connection.
-        """
+        """Return whether the rest of the body is small enough to receive and discard."""
         body = self._body
         if body is None or body.complete:
             return True
@@ -624,9 +611,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
         self._report_finished(request)
 
     def _fail_body(self, error_response: ErrorResponse) -> None:
-        """Fail an incomplete body and send an error, or abort if the response has already
-        started.
-        """
+        """Fail an incomplete body and send an error, or abort if the response has started."""
         if self._body is not None:
             self._body.fail()
         if self._phase is not Phase.SERVING or self._responding:
@@ -648,8 +633,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
 
     def _close_after_response(self, *, unread: bool = False) -> None:
         """Close the connection without losing the response. Unread input would turn the close into
-        a TCP reset, so it is discarded for a while first.
-        """
+        a TCP reset, so it is discarded for a while first."""
         body = self._body
         unread = unread or bool(self._pending) or (body is not None and not body.complete)
         self._pending = b""

@@ -1,6 +1,4 @@
-"""Receives the PROXY protocol header that precedes a connection's data, including its TLS
-handshake.
-"""
+"""Receives the PROXY protocol header that precedes a connection's data and TLS handshake."""
 
 import asyncio
 import socket
@@ -16,9 +14,7 @@ _POLL_SECONDS: Final = 0.01
 
 
 def peer_of(connection: socket.socket) -> str:
-    """Return the peer's IP address, or "" for a Unix socket. Raise OSError if it has
-    disconnected.
-    """
+    """Return the peer's IP address, or "" for a Unix socket. Raise OSError if disconnected."""
     peer = connection.getpeername()
     return str(peer[0]) if isinstance(peer, tuple) else ""
 

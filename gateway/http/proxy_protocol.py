@@ -41,9 +41,7 @@ class ProxyHeader(NamedTuple):
     tls_version: str = ""
 
     def client(self, connection: ClientInfo) -> ClientInfo:
-        """Return the client's address and TLS state, using the connection's where the header has
-        none.
-        """
+        """Return the client's address and TLS state, defaulting to those of the connection."""
         return ClientInfo(
             self.remote or connection.remote,
             connection.secure if self.secure is None else self.secure,
@@ -56,8 +54,7 @@ NO_HEADER: Final = ProxyHeader(0)
 
 def read_proxy_header(data: bytes) -> ProxyHeader | None:
     """Parse the PROXY header at the start of a connection. Return None if more bytes are needed,
-    and raise ValueError if it is invalid.
-    """
+    and raise ValueError if it is invalid."""
     if data.startswith(_TEXT_PREFIX):
         return _read_line(data)
     if data.startswith(_SIGNATURE):

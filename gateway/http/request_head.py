@@ -18,9 +18,7 @@ _CONTENT_LENGTH_MAX = (1 << 63) - 1
 _HOST = re.compile(r"[A-Za-z0-9._~%:\[\]-]*")
 _FIRST_BYTES = frozenset(b"ABCDEFGHIJKLMNOPQRSTUVWXYZ\r")
 _HASH = ord("#")
-"""An int, because `in` on bytes first tries to convert its operand to an int and is slower
-otherwise.
-"""
+"""An int, because searching bytes for an int is faster than searching for bytes."""
 _LINES_MAX = 512
 _LINE_CHARACTERS_MAX = 256
 _CACHEABLE_HEADERS = frozenset(
@@ -29,16 +27,12 @@ _CACHEABLE_HEADERS = frozenset(
         *("x-amz-content-sha256", "x-amz-date"),
     }
 )
-"""Headers whose values repeat across many requests, so that their parsed lines are worth
-caching.
-"""
+"""Headers whose values repeat across many requests, so their parsed lines are cached."""
 _HOSTS_MAX = 512
 
 
 class RequestHead(msgspec.Struct, eq=False, gc=False):
-    """A validated request line and headers. There is no body if `content_length` is None and
-    `chunked` is false.
-    """
+    """A validated request line and headers. A body needs `content_length` or `chunked`."""
 
     method: str
     target: bytes
@@ -61,9 +55,7 @@ class HeadParser:
         self._hosts: set[str] = set()
 
     def parse(self, data: bytes) -> RequestHead:
-        """Parse a request head that ends with the blank line. Raise InvalidHttpError if it is
-        invalid.
-        """
+        """Parse a complete request head. Raise InvalidHttpError if it is invalid."""
         line = data[: data.index(b"\r\n")]
         parts = line.split(b" ")
         if len(parts) != 3:
@@ -116,9 +108,7 @@ class HeadParser:
         return headers if len(headers) == len(pairs) else _join_repeated(pairs)
 
     def _split_line(self, line: str) -> tuple[str, str]:
-        """Split a header line into its lowercase name and its value, and cache it if it is
-        common.
-        """
+        """Split a header line into lowercase name and value, caching common lines."""
         name, _, value = line.partition(":")
         name, value = name.lower(), value.strip(" \t")
         if name in _CACHEABLE_HEADERS and len(line) <= _LINE_CHARACTERS_MAX:
@@ -138,8 +128,7 @@ class HeadParser:
 
 class SyntaxChecker:
     """Validates the syntax of request heads with httptools. The parser is reused after keep-alive
-    requests without a body, which leave it in its initial state.
-    """
+    requests without a body, which leave it in its initial state."""
 
     __slots__ = ("_head_ended", "_keep_alive", "_message_ended", "_parser")
 
@@ -158,9 +147,7 @@ class SyntaxChecker:
         self._keep_alive = self._parser.should_keep_alive()
 
     def check(self, data: bytes) -> None:
-        """Raise InvalidHttpError unless the head conforms to RFC 9112 and has no folded lines or
-        bare CR or LF.
-        """
+        """Raise InvalidHttpError if the head violates RFC 9112, folds lines or has bare CR/LF."""
         self._head_ended = self._message_ended = self._keep_alive = False
         reusable = False
         try:
@@ -193,16 +180,12 @@ def _join_repeated(pairs: list[tuple[str, str]]) -> dict[str, str]:
 
 
 def cannot_become_head(data: bytes) -> bool:
-    """Return whether an incomplete request head is already invalid: not HTTP, or with bare line
-    feeds.
-    """
+    """Return whether an incomplete request head is already certain to be invalid."""
     return data[0] not in _FIRST_BYTES or b"\n\n" in data
 
 
 def _origin_form(target: bytes, headers: dict[str, str]) -> bytes:
-    """Return the path and query of an absolute-form target, and set Host from it (RFC 9112,
-    3.2.2).
-    """
+    """Return an absolute-form target's path and query, and set Host (RFC 9112, 3.2.2)."""
     scheme, separator, remainder = target.partition(b"://")
     if not separator or scheme.lower() not in (b"http", b"https") or b"#" in remainder:
         raise InvalidHttpError(error_responses.BAD_TARGET)
@@ -219,9 +202,7 @@ def _origin_form(target: bytes, headers: dict[str, str]) -> bytes:
 
 
 def _framing(headers: dict[str, str], is_http11: bool) -> tuple[int | None, bool]:
-    """Return the Content-Length and whether the body is chunked. Reject a request with both (RFC
-    9112, 6.3).
-    """
+    """Return the Content-Length and whether the body is chunked. Reject both (RFC 9112, 6.3)."""
     length = headers.get("content-length")
     coding = headers.get("transfer-encoding")
     if coding is not None:

@@ -15,9 +15,7 @@ _BODILESS = frozenset((204, 304))
 
 
 class UnsafeHeaderError(Exception):
-    """A response header contains a line break or NUL. This is an application bug, and the header is
-    never sent.
-    """
+    """A response header contains a line break or NUL, which indicates an application bug."""
 
 
 def has_body(method: str, status: int) -> bool:
@@ -59,9 +57,7 @@ def encode_head(
 
 
 def _encode_line(name: str, value: str) -> bytes:
-    """Encode a header line as Latin-1, so that received bytes round-trip, or as UTF-8 if that is
-    impossible.
-    """
+    """Encode a header line as Latin-1, so that received bytes round-trip, or else as UTF-8."""
     line = f"{name}: {value}\r\n"
     try:
         return line.encode("latin-1")

@@ -19,15 +19,12 @@ _JOIN_BYTES_MAX = 64 * 1024
 """Larger bodies are written separately from the head, to avoid copying them."""
 _GATHERED_BYTES_MAX = 4096
 """Smaller responses stay in the transport until the end of the loop iteration. Sending them earlier
-would wake a client, which could take the CPU while other responses are still pending.
-"""
+would wake a client, which could take the CPU while other responses are still pending."""
 _LAST_CHUNK = b"0\r\n\r\n"
 
 
 class ResponseWriter:
-    """Writes responses to one transport. The protocol forwards the transport's events to `pause`,
-    `resume` and `mark_lost`.
-    """
+    """Writes responses to one transport, whose flow control events the protocol forwards."""
 
     __slots__ = ("_gathers", "_loop", "_lost", "_paused", "_transport", "_waiter", "_written_bytes")
 
@@ -42,8 +39,7 @@ class ResponseWriter:
 
     def set_buffer_limits(self, *, secure: bool) -> None:
         """Set the transport's write buffer limits. This may pause writing immediately if the end of
-        the TLS handshake is still buffered.
-        """
+        the TLS handshake is still buffered."""
         # TLS copies the bytes when it encrypts them, and a high-water mark of 0 would pause it
         # forever.
         self._gathers = not secure
@@ -84,9 +80,7 @@ class ResponseWriter:
         return not self._paused
 
     async def drain(self) -> None:
-        """Wait until the transport's buffer has drained. Raise ClientDisconnected if the connection
-        is lost.
-        """
+        """Wait until the write buffer drains. Raise ClientDisconnected if the client is gone."""
         if not self._paused:
             return
         if self._lost:
@@ -166,8 +160,7 @@ class ResponseWriter:
 
     def accepted_bytes(self) -> int:
         """Return the number of bytes that the client has acknowledged. This shows slow progress
-        better than the transport's buffer, which the kernel empties only in large steps.
-        """
+        better than the transport's buffer, which the kernel empties only in large steps."""
         queued = bytearray(4)
         descriptor = self._transport.get_extra_info("socket").fileno()
         if descriptor >= 0:

@@ -1,6 +1,4 @@
-"""Runs the S3 port. uvicorn provides the server life cycle and draining, and `HttpProtocol` serves
-the connections.
-"""
+"""Runs the S3 port, with uvicorn for the life cycle and `HttpProtocol` for the connections."""
 
 import asyncio
 import contextlib
@@ -27,9 +25,7 @@ _CANCELLED_SECONDS = 2.0
 
 
 class StoppableServer(uvicorn.Server):
-    """A uvicorn server that waits on an event for shutdown instead of polling ten times per
-    second.
-    """
+    """A uvicorn server that waits for a shutdown event instead of polling every 0.1 s."""
 
     def __init__(self, config: uvicorn.Config) -> None:
         super().__init__(config)
@@ -50,8 +46,7 @@ class StoppableServer(uvicorn.Server):
 
 class _Server(StoppableServer):
     """A uvicorn server that accepts through `ConnectionAcceptor`, installs no signal handlers and
-    sets an event once it is listening.
-    """
+    sets an event once it is listening."""
 
     def __init__(
         self,
@@ -137,9 +132,7 @@ async def serve_http(
 
 
 def enable_certificate_reload(config: uvicorn.Config) -> None:
-    """Make a uvicorn server reload its certificate when the files change. Raise OSError or
-    ValueError if they are unusable.
-    """
+    """Make uvicorn reload changed certificate files. Unusable ones raise OSError or ValueError."""
     if not config.ssl_certfile:
         return
     config.load()
@@ -179,9 +172,7 @@ async def _stop_when(shutdown: asyncio.Event, server: StoppableServer, worker: W
 
 
 async def _abort_connections(worker: WorkerState) -> None:
-    """Abort the connections that remain after draining, and wait briefly for their cancelled
-    requests.
-    """
+    """Abort the connections left after draining, and wait briefly for their requests to end."""
     tasks = [connection.abort() for connection in list(worker.connections)]
     running = [task for task in tasks if task is not None and not task.done()]
     for task in running:

@@ -5,26 +5,18 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HttpSettings:
-    """The HTTP server's limits and timeouts, per worker process. Timeouts are checked once per
-    second.
-    """
+    """The HTTP server's limits and timeouts per worker. Timeouts are checked once per second."""
 
     head_bytes_max: int = 16 * 1024
     headers_max: int = 100
     receive_buffer_bytes: int = 64 * 1024
-    """Reading pauses when a connection has this many unread bytes. One read may exceed the
-    limit.
-    """
+    """Reading pauses once a connection has at least this many unread bytes."""
     drain_bytes_max: int = 256 * 1024
     """An unread body up to this size is discarded, so that the connection can be reused."""
     linger_bytes_max: int = 16 * 1024 * 1024
-    """Maximum number of bytes discarded after the last response, while the client reads that
-    response.
-    """
+    """Limit on the input that is discarded while the client reads the last response."""
     connections_max: int = 8192
-    """Above this limit, idle connections are closed. If none is idle, the new connection is
-    rejected.
-    """
+    """Above this limit, idle connections are closed, or else the new one is rejected."""
     descriptors_max: int = 1 << 20
     """The process's descriptor limit. A quarter is reserved for files and other sockets."""
     requests_max: int = 1024

@@ -38,9 +38,7 @@ class ClientInfo(NamedTuple):
 
 
 class _ForwardedValues(NamedTuple):
-    """The client address, protocol and host from one kind of forwarding header. Missing values are
-    "".
-    """
+    """The client address, protocol and host from forwarding headers, or "" where missing."""
 
     remote: str
     proto: str
@@ -97,9 +95,7 @@ class TrustedProxies:
         )
 
     def _from_forwarded(self, text: str, peer: str) -> _ForwardedValues:
-        """Determine the client from a Forwarded header. Raise InvalidHttpError if it is
-        malformed.
-        """
+        """Determine the client from a Forwarded header, or raise InvalidHttpError."""
         elements = _parse_forwarded(text)
         nodes = [each.get("for", UNKNOWN) for each in elements]
         # The header gives only the protocol or host.
@@ -113,8 +109,7 @@ class TrustedProxies:
 
     def _find_client(self, nodes: Sequence[str]) -> tuple[str, int]:
         """Return the last address that is not a trusted proxy, and the number of proxies after it.
-        Earlier entries come from that client and could be forged.
-        """
+        Earlier entries come from that client and could be forged."""
         remote, hop = UNKNOWN, -1
         for node in reversed(nodes[-_HOPS_MAX:]):
             remote, hop = address_of(node.strip()) or UNKNOWN, hop + 1
@@ -125,8 +120,7 @@ class TrustedProxies:
 
 def address_of(node: str) -> str | None:
     """Return the IP address in `192.0.2.1`, `192.0.2.1:80`, `2001:db8::1` or `[2001:db8::1]:80`, or
-    None for other text. IPv4-mapped addresses are returned as IPv4.
-    """
+    None for other text. IPv4-mapped addresses are returned as IPv4."""
     match = _NODE.fullmatch(node)
     text = node if match is None else match[1] or match[2]
     if len(text) > _ADDRESS_CHARACTERS_MAX or "%" in text:
@@ -141,8 +135,7 @@ def address_of(node: str) -> str | None:
 
 def _value_at_hop(text: str, hop: int) -> str:
     """Return the value that the proxy `hop` places from the end added. Use the first value if a
-    proxy replaced the header and left fewer.
-    """
+    proxy replaced the header and left fewer."""
     values = text.split(",")
     return values[max(len(values) - 1 - hop, 0)].strip()
 
@@ -172,9 +165,7 @@ def _split_host(host: str) -> tuple[str, str]:
 
 
 def _parse_forwarded(text: str) -> list[dict[str, str]]:
-    """Parse a Forwarded header into elements with lowercase names. Raise InvalidHttpError if it is
-    malformed.
-    """
+    """Parse a Forwarded header into elements with lowercase names, or raise InvalidHttpError."""
     elements: list[dict[str, str]] = [{}]
     position = 0
     while True:

@@ -53,9 +53,7 @@ def _do_nothing() -> None:
 
 
 class WorkerState:
-    """The state that all connections of a worker share. Call `start` before the first connection
-    and `stop` after the last.
-    """
+    """The state that a worker's connections share. Use it only between `start` and `stop`."""
 
     def __init__(
         self,
@@ -112,8 +110,7 @@ class WorkerState:
 
     def new_request_id(self) -> str:
         """Return a request id of 16 hexadecimal digits, like AWS's. Ids are unique within a worker
-        and start at a random value.
-        """
+        and start at a random value."""
         self._id = (self._id + _ID_STEP) & _ID_MASK
         return f"{self._id:016X}"
 
@@ -153,9 +150,7 @@ class WorkerState:
         return bool(idle)
 
     def _sweep(self) -> None:
-        """Update the Date header and enforce all connections' timeouts. This runs once per
-        second.
-        """
+        """Update the Date header and enforce all connections' timeouts, once per second."""
         self._timer = asyncio.get_running_loop().call_later(_SWEEP_SECONDS, self._sweep)
         self.fixed_headers = fixed_headers(
             now_seconds=self.clock.now_ns() // 1_000_000_000, host_id=self.host_id

@@ -24,23 +24,17 @@ from placement.buffer import Buffer
 from placement.runtime.tls import TlsFiles, client_context
 
 USER_AGENT: Final = "Ostraka"
-"""Sent with every outgoing request, because web application firewalls block requests without
-one.
-"""
+"""Sent with every request, because web application firewalls block requests without one."""
 _READ_SIZE_BYTES: Final = 64 << 10
 _HEAD_SIZE_BYTES_MAX: Final = 64 << 10
 _REQUEST_TARGET: Final = re.compile(r"[!-~]+")
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 _IDLE_MAX: Final = 64
 _IDLE_SECONDS: Final = 30.0
-"""Idle connections expire after this time, because a NAT or firewall may have dropped them
-silently.
-"""
+"""Idle connections expire after this time, because a firewall may have dropped them silently."""
 
 REQUEST_ERRORS: Final = (OSError, ValueError, httptools.HttpParserError)
-"""The exceptions of a failed request: network errors, invalid host names and malformed
-responses.
-"""
+"""The exceptions of a failed request: network errors, invalid URLs and malformed responses."""
 CONNECTION_CLOSED: Final = (ConnectionError, ssl.SSLError)
 """A request on an idle connection raises one of these if the server has closed the connection."""
 
@@ -88,9 +82,7 @@ class Response:
         self._parser = httptools.HttpResponseParser(self)
 
     def feed(self, data: bytes) -> None:
-        """Parse received bytes. Raise HttpParserError if they are malformed, or ValueError if the
-        headers are too long.
-        """
+        """Parse received bytes. Raise HttpParserError, or ValueError for oversized headers."""
         self.size_bytes += len(data)
         try:
             self._parser.feed_data(data)
@@ -104,9 +96,7 @@ class Response:
             raise ValueError("the response headers are too long")
 
     def feed_eof(self) -> None:
-        """Handle the server closing the connection, which completes a body of unspecified
-        length.
-        """
+        """Handle the end of the connection, which completes a body of unspecified length."""
         self.keep_alive = False
         if self.status and not self.headers.keys() & {"content-length", "transfer-encoding"}:
             self.is_complete = True
@@ -162,9 +152,7 @@ class Connection(asyncio.Protocol):
         self._response = response
 
     async def send(self, data: Buffer, stall_seconds: float | None = None) -> None:
-        """Write data, and wait until its buffer can be reused or the server has responded. Errors
-        are those of `wait_until`.
-        """
+        """Write data and wait until its buffer can be reused or the server has responded."""
         response = self._response
         assert response is not None, "no request is in progress"
         if self.is_open and not response.status:
@@ -226,9 +214,7 @@ class Connection(asyncio.Protocol):
         self._activity.set()
 
     def data_received(self, data: bytes) -> None:
-        """Parse response bytes. Data on an idle connection announces that the server is closing
-        it.
-        """
+        """Parse response bytes. Data on an idle connection means that the server is closing."""
         if self._response is None:
             self.close()
             return
@@ -268,9 +254,7 @@ class Connection(asyncio.Protocol):
         self._activity.set()
 
     def _unsent_size_bytes(self) -> int:
-        """Return the bytes that the server has not acknowledged, in the transport and in the
-        kernel.
-        """
+        """Return the number of written bytes that the server has not acknowledged yet."""
         if not self.is_open:
             return 0
         descriptor = self._transport.get_extra_info("socket").fileno()
@@ -286,9 +270,7 @@ class ConnectionPool:
         self._is_closed = False
 
     def take_idle(self, origin: Origin) -> Connection | None:
-        """Remove and return an idle connection to the origin, or None. Close expired
-        connections.
-        """
+        """Take an idle connection to the origin out of the pool, closing expired ones."""
         self._is_closed = False
         oldest = asyncio.get_running_loop().time() - _IDLE_SECONDS
         for entry in reversed(tuple(self._idle)):
@@ -320,9 +302,7 @@ class ConnectionPool:
 
 
 def is_loopback_http(url: SplitResult) -> bool:
-    """Return whether a URL is plain HTTP to a loopback address. Secrets may be sent to other hosts
-    only over HTTPS.
-    """
+    """Return whether a URL is HTTP to loopback, the only place for unencrypted secrets."""
     host = url.hostname or ""
     try:
         return url.scheme == "http" and ipaddress.ip_address(host).is_loopback

@@ -55,9 +55,7 @@ def presigned_url(
     *,
     seconds: int,
 ) -> str:
-    """Return a presigned URL that lets anyone GET the object from the store at `url` for
-    `seconds`.
-    """
+    """Return a presigned URL that lets anyone GET an object from the store for `seconds`."""
     target, host = _target(bucket, key, query), Origin.from_url(url).authority
     return url + presign_target(credentials, "GET", target, host, _timestamp(clock), seconds)
 
@@ -65,8 +63,7 @@ def presigned_url(
 @dataclass(slots=True)
 class _Request:
     """A serialized request. An in-memory body is part of `head`; `pieces` is a streamed body that
-    is sent after 100 Continue.
-    """
+    is sent after 100 Continue."""
 
     head: bytes
     is_head: bool
@@ -90,8 +87,7 @@ class S3Client:
         response_size_bytes_max: int = RESPONSE_SIZE_BYTES_MAX,
     ) -> None:
         """`pinned_certificate` is the file of a pinned server certificate. A successful response
-        larger than `response_size_bytes_max` is an error.
-        """
+        larger than `response_size_bytes_max` is an error."""
         self._origin = Origin.from_url(url)
         self._credentials = credentials
         self._clock = clock
@@ -214,9 +210,7 @@ class S3Client:
     async def _exchange(
         self, connection: Connection, request: _Request, response: Response
     ) -> bool:
-        """Send the request and receive the response. Return whether the connection can be
-        reused.
-        """
+        """Send a request, receive its response, and return whether the connection is reusable."""
         stall_seconds = self._stall_seconds
         connection.begin(response)
         with _translate_errors():
@@ -297,9 +291,7 @@ def _require_size(size_bytes: int, expected: int) -> None:
 
 
 def _target(bucket: str, key: str, query: Sequence[tuple[str, str]]) -> str:
-    """Return the request target, encoded as it is signed. The segments "." and ".." are not
-    normalized.
-    """
+    """Return the request target as it is signed, without normalizing "." and ".." segments."""
     path = f"/{quote(bucket, safe='')}/{quote(key)}" if key else f"/{quote(bucket, safe='')}"
     parameters = [
         f"{quote(name, safe='')}={quote(value, safe='')}" if value else quote(name, safe="")

@@ -24,9 +24,7 @@ from placement.runtime.clock import Clock
 
 CACHE_SECONDS: Final = 300.0
 REFETCH_SECONDS: Final = 10.0
-"""Minimum time before a provider's keys are fetched again after a failure or for an
-unknown key id.
-"""
+"""Minimum time before keys are fetched again after a failure or for an unknown key id."""
 TIMEOUT_SECONDS: Final = 5.0
 WAIT_SECONDS: Final = 10.0
 """How long a request waits for a fetch. Without this limit, tokens of a hung provider would tie up

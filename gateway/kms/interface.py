@@ -26,9 +26,7 @@ class KeyIdInvalid(KeyServiceError):
 
 
 class KeyUnusable(KeyServiceError):
-    """A wrapped data key cannot be decrypted: the master key or context is wrong, or it is
-    corrupt.
-    """
+    """A wrapped data key is corrupt, or was wrapped with another master key or context."""
 
 
 class KeyServiceDenied(KeyServiceError):

@@ -169,9 +169,7 @@ class KeyRing:
         return await self._create(key_id)
 
     async def rotate(self, key_id: str) -> KeyInfo:
-        """Add a new version of a master key for future writes. Raise KeyNotFound if the key is
-        missing.
-        """
+        """Add a new version of a master key for future writes, or raise KeyNotFound."""
         metadata_key = keys.kms_key(key_id)
         for attempt in range(_ATTEMPTS):
             (stored,) = await self._metastore.get_many([metadata_key])

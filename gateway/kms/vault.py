@@ -43,8 +43,7 @@ PROBE_CIPHERTEXT: Final = "vault:v1:" + "A" * 64
 """A well-formed ciphertext that no key can decrypt."""
 CACHED_MAX: Final = 4096
 CACHED_SECONDS: Final = 60.0
-"""How long a data key is cached. Objects stay readable for this long after their master key is
-disabled in Vault."""
+"""How long data keys are cached, and thus stay usable after Vault disables their master key."""
 
 log = logging.getLogger("ostraka.kms")
 

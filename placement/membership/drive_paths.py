@@ -39,9 +39,7 @@ class ServedDrive(NamedTuple):
 
 
 def served_key(node: str, path: str) -> bytes:
-    """Return the metadata key for a node's directory. Node names cannot contain the NUL
-    separator.
-    """
+    """Return the metadata key for a node's directory. Node names never contain NUL."""
     return SERVED + node.encode() + b"\x00" + path.encode(errors="surrogateescape")
 
 
@@ -58,8 +56,7 @@ async def record_drive_path(
 
 async def last_drive_at(metastore: Metastore, node: str, path: str) -> ServedDrive | None:
     """Return the drive that the node last served from `path`, or None if there was none or it was
-    released. Raise MetastoreUnavailable on failure.
-    """
+    released. Raise MetastoreUnavailable on failure."""
     (stored,) = await metastore.get_many([served_key(node, path)])
     return None if stored is None else _decode_served(stored)
 
@@ -99,8 +96,7 @@ def _is_at(record: DriveRecord, node: str, path: str) -> bool:
 
 async def release_drive_paths(metastore: Metastore, drives: Collection[DriveId]) -> int:
     """Free the directories of permanently lost drives for new drives, and return how many were
-    freed. Raise MetastoreUnavailable on failure.
-    """
+    freed. Raise MetastoreUnavailable on failure."""
     count = 0
     page = await metastore.range(Range(SERVED, prefix_end(SERVED)))
     for kv in page.kvs:

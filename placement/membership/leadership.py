@@ -74,8 +74,7 @@ class Leadership:
 
     async def leads(self, job: str) -> bool:
         """Try to become the leader of a job, and return whether this process leads it. Raise
-        MetastoreUnavailable on failure.
-        """
+        MetastoreUnavailable on failure."""
         if not self._trusted:
             # Renew under a lock. Overwriting a lease that a concurrent call was just granted would
             # let the keys attached to it expire.
@@ -110,9 +109,7 @@ class Leadership:
         return True
 
     async def publish(self, job: str, value: bytes) -> None:
-        """Publish a job's progress for operators, under this process's lease. Raise
-        MetastoreUnavailable on failure.
-        """
+        """Publish a job's progress under this process's lease, or raise MetastoreUnavailable."""
         if not self._trusted or self._published.get(job) == (self._lease, value):
             return
         with contextlib.suppress(LeaseNotFound):

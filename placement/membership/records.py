@@ -68,9 +68,7 @@ class MachineRecord(_Record, frozen=True, kw_only=True):
 
 
 class NodeRecord(_Record, frozen=True, kw_only=True):
-    """A running node process. `run` is unique to each start. `zone` and `host` are failure
-    domains.
-    """
+    """A running node. `run` is unique to each start. `zone` and `host` are failure domains."""
 
     name: str
     address: str
@@ -80,24 +78,18 @@ class NodeRecord(_Record, frozen=True, kw_only=True):
     started_ms: int
     tls: bool = False
     boot_id: str = ""
-    """The kernel's boot id. A process with the same boot id can try to open the node's drive files
-    directly.
-    """
+    """The kernel's boot id. Processes with the same id may open the drives' files directly."""
 
 
 class ServedRecord(_Record, frozen=True, kw_only=True):
-    """The drive that a node last served from a directory, and the slot in the drive's identity
-    file.
-    """
+    """The drive that a node last served from a directory, with the slot in its identity file."""
 
     drive: bytes
     slot: int
 
 
 class DriveRecord(_Record, frozen=True, kw_only=True):
-    """A drive that a node currently serves. `condition` is the value from the node's drive
-    report.
-    """
+    """A drive that a node currently serves. `condition` comes from the node's drive report."""
 
     drive: bytes
     node: str
@@ -122,9 +114,7 @@ def encode(record: _Record) -> bytes:
 
 
 def decode(kind: type[R], value: bytes) -> R:
-    """Parse a membership record. Raise MembershipError if it is malformed or has an unknown
-    version.
-    """
+    """Parse a membership record. Raise MembershipError if it is malformed or too new."""
     if not value or value[0] != VERSION:
         raise MembershipError("a membership record was written by another version of Ostraka")
     try:
@@ -144,9 +134,7 @@ def drive_key(drive: DriveId | bytes) -> bytes:
 
 
 class WrongCluster(MetastoreUnavailable):
-    """The metadata store belongs to a different cluster. Wait for the right store, or check the
-    etcd endpoints.
-    """
+    """The metadata store belongs to a different cluster, so the etcd endpoints may be wrong."""
 
 
 async def join_cluster(

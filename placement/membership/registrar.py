@@ -69,15 +69,12 @@ class Registrar:
 
     @property
     def duplicate_drives(self) -> frozenset[DriveId]:
-        """The drives that are not registered because another running node serves a drive with the
-        same id.
-        """
+        """The drives left unregistered because another node serves a drive with the same id."""
         return frozenset(self._duplicates)
 
     async def start(self, drives: Sequence[DriveRecord]) -> None:
         """Register the node and keep renewing the registration in the background. Raise
-        MembershipError or MetastoreUnavailable if the first attempt fails.
-        """
+        MembershipError or MetastoreUnavailable if the first attempt fails."""
         self.update(drives)
         while self._changed.is_set():  # set again if a round could not write everything
             self._changed.clear()
@@ -102,9 +99,7 @@ class Registrar:
         self.failed.cancel()
 
     def _on_task_done(self, task: "asyncio.Task[None]") -> None:
-        """Report an unexpected error through `failed`, so that the node restarts instead of running
-        unregistered.
-        """
+        """Pass an unexpected error to `failed`, so that the unregistered node restarts."""
         error = None if task.cancelled() else task.exception()
         if error is not None and not self.failed.done():
             self.failed.set_exception(error)
@@ -169,8 +164,7 @@ class Registrar:
 
     async def _write_drives(self) -> None:
         """Bring the stored drive records up to date. They are read every time, because a response
-        may have been lost or a record deleted.
-        """
+        may have been lost or a record deleted."""
         wanted = self._wanted
         self._duplicates &= set(wanted)
         drives = sorted(self._published | set(wanted))

@@ -23,9 +23,7 @@ _log = logging.getLogger("ostraka.membership")
 
 
 class MembershipView:
-    """The currently registered nodes and drives. The `changed` callbacks run on the event loop
-    after every change.
-    """
+    """The registered nodes and drives. The `changed` callbacks run after every change."""
 
     def __init__(self, metastore: Metastore, clock: Clock) -> None:
         self.nodes: dict[str, NodeRecord] = {}
@@ -46,9 +44,7 @@ class MembershipView:
             await cancel_and_wait(self._task)
 
     async def load(self) -> int:
-        """Load all records from one snapshot and return its revision. Raise MetastoreUnavailable on
-        failure.
-        """
+        """Load all records from one snapshot and return its revision."""
         nodes, drives = await self._metastore.read(
             [Range(NODES, prefix_end(NODES)), Range(DRIVES, prefix_end(DRIVES))]
         )

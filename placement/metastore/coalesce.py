@@ -21,9 +21,7 @@ from placement.runtime.batch_delay import BatchDelay
 from placement.runtime.cpu_pressure import CpuPressure, no_cpu_pressure
 
 BATCH_SIZE_BYTES_MAX = 1 << 20
-"""Limit on the total size of a batch's members. It leaves room for framing within etcd's limit of
-1.5 MiB.
-"""
+"""Limit on a batch's total size. It leaves room for framing within etcd's 1.5 MiB."""
 SCAN_MAX = 256
 """Maximum number of queued transactions that are considered for one batch."""
 WAITING_MAX = 65_536
@@ -31,8 +29,7 @@ WAITING_MAX = 65_536
 
 EAGER_BATCH_SIZE = 16
 """With this many queued requests, a batch is sent even while another is in flight. Smaller batches
-wait, because measurements show that they cost more CPU than they save in latency.
-"""
+wait, because measurements show that they cost more CPU than they save in latency."""
 OVERDUE_SECONDS = 0.02
 """A batch that has been in flight for this long no longer delays the next batch."""
 
@@ -48,17 +45,14 @@ class Footprint(NamedTuple):
     written_points: frozenset[bytes]
     written_spans: tuple[Span, ...]
     is_batchable: bool
-    """Whether the transaction can join a batch: it writes, has no nested transaction and reads no
-    old revision.
-    """
+    """Whether the transaction writes, is not nested and reads no old revision."""
     width: int
     """The length of the transaction's longest list of comparisons or operations."""
 
 
 def footprint_of(txn: Txn) -> Footprint:
     """Return the keys that either branch of a transaction touches. Nested transactions are not
-    inspected, because their parent is always sent alone.
-    """
+    inspected, because their parent is always sent alone."""
     points: set[bytes] = set()
     written: set[bytes] = set()
     spans: list[Span] = []
@@ -128,8 +122,7 @@ def take_reads(waiting: deque[QueuedRead]) -> list[QueuedRead]:
 
 def take_writes(waiting: deque[QueuedWrite]) -> list[QueuedWrite]:
     """Remove and return the first queued transaction, plus later ones that fit into its batch
-    without conflicts. The remaining transactions keep their order.
-    """
+    without conflicts. The remaining transactions keep their order."""
     taken = [waiting.popleft()]
     first = taken[0].footprint
     if not first.is_batchable or not waiting:
@@ -257,9 +250,7 @@ class Coalescer(Generic[Item]):
         """The total round-trip time of all batches."""
 
     def submit(self, item: Item) -> asyncio.Future[Any]:
-        """Queue a request and return a future for its result. Raise MetastoreUnavailable if the
-        queue is full or closed.
-        """
+        """Queue a request and return its future. Raise MetastoreUnavailable if full or closed."""
         if self._closed:
             raise MetastoreUnavailable("closed")
         if len(self._waiting) >= WAITING_MAX:
@@ -288,9 +279,7 @@ class Coalescer(Generic[Item]):
             self._delay.schedule(len(self._waiting))
 
     def _schedule(self) -> None:
-        """Launch a batch in the next loop iteration, so that requests from this iteration can join
-        it.
-        """
+        """Launch a batch after this loop iteration, so that more requests can join it."""
         if not self._scheduled:
             self._scheduled = True
             asyncio.get_running_loop().call_soon(self._launch)
@@ -363,8 +352,7 @@ def _is_done(item: QueuedRequest) -> bool:
 
 def _fail(item: QueuedRequest, error: BaseException) -> None:
     """Fail a request. Each caller gets its own copy of a MetastoreUnavailable, because a shared
-    exception would accumulate all their tracebacks.
-    """
+    exception would accumulate all their tracebacks."""
     if item.future is None or item.future.done():
         return
     if isinstance(error, asyncio.CancelledError):

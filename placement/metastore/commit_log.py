@@ -29,9 +29,7 @@ class LogDamaged(ValueError):
 
 
 class TermId(NamedTuple):
-    """Identifies a term of the log within an incarnation of the metadata. Later terms compare
-    greater.
-    """
+    """Identifies a log term within an incarnation of the metadata. Later terms are greater."""
 
     incarnation: int
     term: int
@@ -64,12 +62,10 @@ class LogRecord(msgspec.Struct, array_like=True, frozen=True, gc=False):
     is_short: bool = False
     members: Sequence[int] = ()
     """Slots of the drives that take part in the log: all but those that are out or draining. Empty
-    in records of earlier versions.
-    """
+    in records of earlier versions."""
     flushed: dict[int, int] = {}
     """For each slot, the revision of the last record that its drive had flushed before this record
-    was written. A drive that holds less was restored from a snapshot.
-    """
+    was written. A drive that holds less was restored from a snapshot."""
     run: bytes = b""
     """The id of the run that wrote this record to the drives. See `placement.metastore.lineage`."""
 
@@ -99,15 +95,11 @@ def decode_record(data: bytes) -> LogRecord:
 
 
 class AttachedShardsLost(PlacementError):
-    """A transaction was not applied, because some of the shards attached to it could not be
-    stored.
-    """
+    """A transaction was not applied, because some of its attached shards could not be stored."""
 
 
 class AttachedShards(Protocol):
-    """Shards that are written together with the record of the transaction that makes
-    them visible.
-    """
+    """Shards that are written with the log record of the transaction that makes them visible."""
 
     @property
     def blob(self) -> bytes:
@@ -121,9 +113,7 @@ class AttachedShards(Protocol):
 
     @property
     def is_stored(self) -> bool:
-        """Whether all the shards are on stable storage. Valid once the record's write has
-        finished.
-        """
+        """Whether all the shards are durable. Valid once the record has been written."""
         ...
 
 
@@ -265,14 +255,11 @@ def _void_terms(records: Collection[LogRecord]) -> set[int]:
 
 def records_to_resend(records: Sequence[LogRecord]) -> list[LogRecord]:
     """Return the records that may have too few copies: the last of each term, whose write a crash
-    may have interrupted, and those written while drives were offline.
-    """
+    may have interrupted, and those written while drives were offline."""
     last = {record.term: record for record in records}
     return [r for r in records if r.is_short or r is last[r.term]]
 
 
 def has_voided_changes(log_records: Iterable[LogRecord], revision: int, place: TermId) -> bool:
-    """Return whether metadata at `revision` in term `place` contains changes that a later term
-    voided.
-    """
+    """Return whether metadata at `revision` in term `place` has changes that were voided later."""
     return any(r.place > place and r.before < revision for r in log_records)

@@ -48,9 +48,7 @@ class History:
         self._size_bytes_max = size_bytes_max
 
     def append(self, revision: int, changes: Iterable[Change]) -> None:
-        """Record the changes of a revision, evicting the oldest revisions if a limit is
-        exceeded.
-        """
+        """Record a revision's changes, evicting the oldest revisions to stay within limits."""
         recorded = tuple(changes)
         size = 0
         for key, before, after in recorded:
@@ -79,8 +77,7 @@ class History:
 
     def undo(self, revision: int, present: int) -> dict[bytes, KeyValue | None]:
         """Return the state at `revision` of every key that changed between then and `present`.
-        Raise Compacted if `revision` is too old.
-        """
+        Raise Compacted if `revision` is too old."""
         if revision < self.floor:
             raise Compacted(self.floor)
         past: dict[bytes, KeyValue | None] = {}
@@ -94,8 +91,7 @@ class History:
 
     def since(self, revision: int, present: int) -> list[tuple[int, tuple[Change, ...]]]:
         """Return the changes of each revision from `revision` to `present`, oldest first. Raise
-        Compacted if `revision` is too old.
-        """
+        Compacted if `revision` is too old."""
         if revision <= self.floor:
             raise Compacted(self.floor)
         revisions: list[tuple[int, tuple[Change, ...]]] = []
@@ -140,8 +136,7 @@ class _Watch:
 
 class Watches:
     """The active watches on a history. The history is their only buffer, so a watch that falls too
-    far behind gets Compacted.
-    """
+    far behind gets Compacted."""
 
     def __init__(self, history: History, revision: int) -> None:
         self.revision = revision
@@ -190,9 +185,7 @@ class Watches:
         *,
         previous: bool = False,
     ) -> AsyncIterator[WatchBatch]:
-        """Yield every change to a range, in batches. The first batch comes immediately and may be
-        empty.
-        """
+        """Yield a range's changes in batches. The first batch is immediate and may be empty."""
         if len(self._watches) >= WATCHES_MAX:
             raise MetastoreUnavailable("too many watches")
         watch = _Watch(key, range_end, start_revision or self.revision + 1, previous=previous)

@@ -27,9 +27,7 @@ REQUEST_SIZE_BYTES_MAX = 1_572_864
 
 
 class KeyValue(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """A stored key with its value and revisions. `version` counts the puts since its creation, from
-    1.
-    """
+    """A stored key with its value and revisions. `version` counts its puts, starting at 1."""
 
     key: bytes
     value: bytes
@@ -42,8 +40,7 @@ class KeyValue(msgspec.Struct, frozen=True, gc=False, array_like=True):
 GuardedValue = tuple[int, bytes | None, int | None]
 """The result of reading a key and a guard key from one snapshot: the guard's mod_revision, the
 key's value and the key's mod_revision. If the guard is absent, its revision is 0 and the key is not
-read.
-"""
+read."""
 
 UNGUARDED: GuardedValue = (0, None, None)
 
@@ -125,8 +122,7 @@ class Range(msgspec.Struct, frozen=True, gc=False, array_like=True, tag=2):
 
 class Txn(msgspec.Struct, frozen=True, gc=False, array_like=True, tag=3):
     """A transaction. It runs the `success` operations in order if all `compares` hold, and the
-    `failure` operations otherwise.
-    """
+    `failure` operations otherwise."""
 
     compares: tuple[Compare, ...] = ()
     success: tuple["Operation", ...] = ()
@@ -191,17 +187,14 @@ class WatchBatch(msgspec.Struct, frozen=True, gc=False):
 
 class Metastore(Protocol):
     """A transactional, ordered key-value store for metadata. Methods raise `MetastoreUnavailable`
-    if the store is unreachable.
-    """
+    if the store is unreachable."""
 
     async def get_many(self, keys: Sequence[bytes]) -> tuple[KeyValue | None, ...]:
         """Read up to 128 keys from one linearizable snapshot. Missing keys yield None."""
         ...
 
     async def range(self, request: Range) -> RangeResult:
-        """Read a range of keys linearizably. Raise `Compacted` if the requested revision is
-        gone.
-        """
+        """Read a range linearizably. Raise `Compacted` if the requested revision is too old."""
         ...
 
     async def read(self, requests: Sequence[Range]) -> tuple[RangeResult, ...]:
@@ -238,9 +231,7 @@ class Metastore(Protocol):
         ...
 
     async def lease_keep_alive(self, lease: int) -> int:
-        """Renew a lease and return its remaining seconds. Raise `LeaseNotFound` if it has
-        expired.
-        """
+        """Renew a lease and return its remaining seconds, or raise `LeaseNotFound`."""
         ...
 
     async def lease_revoke(self, lease: int) -> None:
@@ -274,9 +265,7 @@ class ReplicatedMetastore(Protocol):
 
 
 def prefix_end(prefix: bytes) -> bytes:
-    """Return the `range_end` that selects all keys starting with `prefix`, which must not be all
-    0xff.
-    """
+    """Return the `range_end` that selects all keys starting with `prefix`."""
     end = bytearray(prefix)
     while end and end[-1] == 0xFF:
         end.pop()
@@ -292,9 +281,7 @@ def absent(key: bytes) -> Compare:
 
 
 def unchanged(key: bytes, mod_revision: int) -> Compare:
-    """Return a comparison that holds if the key still has this mod_revision (0 for an absent
-    key).
-    """
+    """Return a comparison that holds if the key still has this mod_revision (0 if absent)."""
     return Compare(key, Target.MOD_REVISION, Relation.EQUAL, mod_revision)
 
 
@@ -309,7 +296,5 @@ def none_under(prefix: bytes) -> Compare:
 
 
 def none_put_since(prefix: bytes, revision: int) -> Compare:
-    """Return a comparison that holds if no existing key under `prefix` was written after
-    `revision`.
-    """
+    """Return a comparison that holds if no key under `prefix` is newer than `revision`."""
     return Compare(prefix, Target.MOD_REVISION, Relation.LESS, revision + 1, prefix_end(prefix))

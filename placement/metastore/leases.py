@@ -46,9 +46,7 @@ class Leases:
             self.add(lease, ttl_seconds)
 
     def renew(self, lease: int) -> int:
-        """Restart a lease's TTL and return it in seconds. Raise LeaseNotFound for an unknown
-        lease.
-        """
+        """Restart a lease's TTL and return it in seconds, or raise LeaseNotFound."""
         if lease not in self._deadlines:
             raise LeaseNotFound(f"lease {lease} has expired or does not exist")
         ttl_seconds = self._deadlines[lease][0]
@@ -65,9 +63,7 @@ class Leases:
         return [lease for lease, (_, deadline) in self._deadlines.items() if deadline <= now]
 
     def watch(self, expire: Callable[[int], Awaitable[None]]) -> None:
-        """Start the task that calls `expire` for each expired lease, unless it is running or not
-        needed.
-        """
+        """Ensure that a task calls `expire` for each lease when it expires."""
         if self._deadlines and (self._expiry_task is None or self._expiry_task.done()):
             self._expiry_task = asyncio.get_running_loop().create_task(self._run(expire))
 
@@ -88,9 +84,7 @@ class Leases:
 
 
 def clamp_ttl(ttl_seconds: int) -> int:
-    """Raise a lease TTL to the two-second minimum, as etcd does. Raise ValueError if it is out of
-    range.
-    """
+    """Apply etcd's two-second minimum to a lease TTL. Raise ValueError if it is out of range."""
     if not 0 < ttl_seconds <= TTL_SECONDS_MAX:
         raise ValueError(f"a lease TTL of {ttl_seconds} seconds is out of range")
     return max(ttl_seconds, TTL_SECONDS_MIN)

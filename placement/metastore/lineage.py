@@ -58,9 +58,7 @@ def encode_lineage(runs: Lineage, cluster_id: bytes) -> bytes:
 
 
 def decode_lineage(stored: bytes, cluster_id: bytes) -> Lineage:
-    """Parse a stored list of runs. Return an empty list if it is corrupt, belongs to another store
-    or has a newer format.
-    """
+    """Parse stored runs. Return none if they are corrupt, from another store or too new."""
     data, checksum = stored[:-_CHECKSUM_SIZE_BYTES], stored[-_CHECKSUM_SIZE_BYTES:]
     if data[:1] != _VERSION or xxhash.xxh3_64_digest(cluster_id + data) != checksum:
         return ()
@@ -68,9 +66,7 @@ def decode_lineage(stored: bytes, cluster_id: bytes) -> Lineage:
 
 
 class TermSpan(NamedTuple):
-    """The newest term of a copy's log, and the first and last committed revisions that the copy
-    shows in it.
-    """
+    """The newest term in a copy's log, with its first and last committed revisions."""
 
     place: TermId
     first: int
@@ -119,9 +115,7 @@ class HistoryAgreement:
     rejected: tuple[MetadataCopy, ...] = ()
 
     def next_lineage(self, run_id: bytes, start: HistoryPosition, *, merges: bool) -> Lineage:
-        """Return the lineage of a new run. If it `merges`, rejected drives become part of its
-        history.
-        """
+        """Return a new run's lineage. With `merges`, it includes the rejected drives' runs."""
         parent = max(self.accepted, key=lambda copy: copy.age).runs if self.accepted else ()
         others = [copy.runs[-1] for copy in self.rejected if merges and copy.runs]
         number = 1 + max((run.number for run in (*parent[-1:], *others)), default=0)
@@ -140,8 +134,7 @@ class DisputeReason(Enum):
 
 class RecoveryOption(NamedTuple):
     """A state of the metadata that an operator can choose to continue from. The operator selects it
-    by naming the copy `keep`. `holders` are all copies in that state.
-    """
+    by naming the copy `keep`. `holders` are all copies in that state."""
 
     keep: MetadataCopy
     holders: tuple[MetadataCopy, ...]
@@ -151,17 +144,14 @@ class RecoveryOption(NamedTuple):
 @dataclass(frozen=True, slots=True)
 class HistoryDispute:
     """A disagreement between metadata copies that an operator must resolve by choosing an option.
-    `rolled_back` lists the drives that have lost data.
-    """
+    `rolled_back` lists the drives that have lost data."""
 
     reason: DisputeReason
     options: tuple[RecoveryOption, ...]
     rolled_back: tuple[MetadataCopy, ...] = ()
 
     def option_of(self, copy: MetadataCopy) -> RecoveryOption | None:
-        """Return the option that an operator selects by naming this copy, or None if it is
-        ambiguous.
-        """
+        """Return the option that naming this copy selects, or None if that is ambiguous."""
         named = [option for option in self.options if option.keep == copy]
         held = named or [option for option in self.options if copy in option.holders]
         return held[0] if len(held) == 1 else None
@@ -186,9 +176,7 @@ def _leads_to(earlier: MetadataCopy, later: MetadataCopy) -> bool:
 
 
 def _term_contradicts(later: MetadataCopy, earlier: MetadataCopy) -> bool:
-    """Return whether a later term continues from a revision that an earlier term had already
-    passed.
-    """
+    """Return whether a later term continues from a revision that an earlier term had passed."""
     if later.term is None or earlier.term is None:
         return False
     return (
@@ -271,9 +259,7 @@ def _group_by_history(copies: Sequence[MetadataCopy]) -> list[tuple[MetadataCopy
 
 
 def _are_incompatible(copy: MetadataCopy, member: MetadataCopy, head: MetadataCopy) -> bool:
-    """Return whether two copies cannot both be in the history of `head`, which may have merged
-    them.
-    """
+    """Return whether two copies conflict in the history of `head`, which may have merged them."""
     is_settled = member is not head and all(one.runs for one in (copy, member, head))
     return not is_settled and have_forked(copy, member)
 
@@ -285,9 +271,7 @@ def _has_quorum(copies: Sequence[MetadataCopy], redundancy: LogRedundancy) -> bo
 def _rolled_back_drives(
     history: Sequence[MetadataCopy], redundancy: LogRedundancy
 ) -> tuple[MetadataCopy, ...]:
-    """Return the drives that hold less than they once did. A drive that was merely offline is not
-    among them.
-    """
+    """Return the drives that have lost records, as opposed to having merely been offline."""
     drives = tuple(copy for copy in history if copy.is_drive)
     # If too many drives are missing, the records that DIR knows of may be on the missing drives.
     if _has_quorum(history, redundancy) and _is_directory_ahead(history):
@@ -310,8 +294,7 @@ def _representative(
     history: tuple[MetadataCopy, ...], histories: Sequence[tuple[MetadataCopy, ...]]
 ) -> MetadataCopy:
     """Return the copy that stands for a history's newest state: the store directory if it holds
-    that state, otherwise a drive.
-    """
+    that state, otherwise a drive."""
     for copy in history:
         is_newest = all(copy.committed >= other.committed for other in history)
         if not copy.is_drive and is_newest and sum(copy in one for one in histories) == 1:

@@ -8,9 +8,7 @@ from placement.metastore.interface import KeyValue, Metastore, Range, RangeResul
 async def all_under(
     metastore: Metastore, prefix: bytes, *, page_keys: int, keys_only: bool = False
 ) -> AsyncIterator[KeyValue]:
-    """Yield all keys under a prefix in order. Each page of `page_keys` keys is a separate
-    snapshot.
-    """
+    """Yield all keys under a prefix in order. Each page is read from a separate snapshot."""
     async for page in pages_under(metastore, prefix, page_keys=page_keys, keys_only=keys_only):
         for kv in page.kvs:
             yield kv
@@ -19,9 +17,7 @@ async def all_under(
 async def pages_under(
     metastore: Metastore, prefix: bytes, *, page_keys: int, keys_only: bool = False
 ) -> AsyncIterator[RangeResult]:
-    """Yield the keys under a prefix in pages. Each page is read only when the caller requests
-    it.
-    """
+    """Yield the keys under a prefix in pages, reading each page on demand."""
     start, end = prefix, prefix_end(prefix)
     while True:
         page = await metastore.range(Range(start, end, limit=page_keys, keys_only=keys_only))

@@ -1,6 +1,5 @@
 """The embedded metastore's client for other processes. It reads the SQLite file directly and sends
-everything else to the owning process by RPC.
-"""
+everything else to the owning process by RPC."""
 
 import logging
 from collections.abc import AsyncIterator, Sequence
@@ -36,20 +35,15 @@ _OUTCOME_UNKNOWN = (ErrorCode.INTERNAL, ErrorCode.CANCELLED, ErrorCode.REPLY_TOO
 
 class EmbeddedMetastore:
     """A `Metastore` backed by another process's SQLite file and RPC socket. The caller remains
-    responsible for closing the RPC client.
-    """
+    responsible for closing the RPC client."""
 
     is_for_jobs = False
-    """Set in processes that run only background jobs, so that client transactions take priority
-    over theirs.
-    """
+    """Set in processes that run only background jobs, whose transactions get lower priority."""
 
     def __init__(
         self, path: str, client: RpcClient, *, timeout_seconds: float = _TIMEOUT_SECONDS
     ) -> None:
-        """Open the database file, which the owning process must have created. Raise
-        MetastoreUnavailable on failure.
-        """
+        """Open the database file that the owner has created, or raise MetastoreUnavailable."""
         self._reads = CommittedReader(path)
         self._client = client
         self._timeout_seconds = timeout_seconds
@@ -70,9 +64,7 @@ class EmbeddedMetastore:
         return (await self.read((request,)))[0]
 
     async def read(self, requests: Sequence[Range]) -> tuple[RangeResult, ...]:
-        """Read several ranges from one snapshot. Reads of older revisions go to the owning
-        process.
-        """
+        """Read ranges from one snapshot. Reads of older revisions go to the owning process."""
         if any(request.revision for request in requests):
             reply = await self._call(Verb.READ, encode_ranges(requests))
             return decode_range_results(reply.header)
@@ -128,9 +120,7 @@ class EmbeddedMetastore:
         await self._call(Verb.COMPACT, encode_values(revision))
 
     async def verify(self, *, afresh: bool = False) -> None:
-        """Have the owning process check all keys, unless it did so recently. This takes minutes for
-        many millions of keys.
-        """
+        """Have the owner check all keys, which takes minutes for many millions of them."""
         await self._call(Verb.VERIFY, encode_values(afresh), timeout_seconds=_VERIFY_SECONDS)
 
     async def close(self) -> None:
@@ -158,9 +148,7 @@ class EmbeddedMetastore:
 
 
 def txn_failure(error: ResponseLost | NotSent | RemoteError) -> Exception:
-    """Translate the RPC error of a transaction into a metastore error, using OutcomeUnknown if it
-    may have been applied.
-    """
+    """Translate a transaction's RPC error, to OutcomeUnknown if it may have been applied."""
     if isinstance(error, ResponseLost):
         return OutcomeUnknown(str(error))
     if isinstance(error, NotSent):

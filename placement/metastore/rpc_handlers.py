@@ -23,18 +23,13 @@ from placement.rpc.server import Handler, Request
 
 WATCH_BATCH_SECONDS = 0.1
 """How long changes are collected for watches that request previous values. Such watches do
-accounting and are not urgent, and a message per commit would add over 10 % to the cost of a PUT.
-"""
+accounting and are not urgent, and a message per commit would add over 10 % to the cost of a PUT."""
 WATCH_BATCH_EVENTS = 256
-"""A batch with at least this many events is followed by the next without a pause, so the watch
-keeps up.
-"""
+"""After a batch with this many events, the next follows without a pause so the watch keeps up."""
 
 
 def serve_metastore(owner: SqliteOwner) -> Mapping[int, Handler]:
-    """Return the metastore's handlers for an `RpcServer`. The caller remains responsible for
-    closing `owner`.
-    """
+    """Return the metastore's handlers for an `RpcServer`. The caller must still close `owner`."""
     verbs: dict[int, Callable[[SqliteOwner, Request], Awaitable[None]]] = {
         Verb.READ: _read,
         Verb.WATCH: _watch,

@@ -82,9 +82,7 @@ class KeySpace(Protocol):
 
 
 def check_txn(txn: Txn) -> None:
-    """Validate a transaction. Raise RequestTooLarge, DuplicateKey, or ValueError if it is
-    malformed.
-    """
+    """Validate a transaction, or raise RequestTooLarge, DuplicateKey or ValueError."""
     size = _check_counts(txn, OPERATIONS_MAX)
     if size > REQUEST_SIZE_BYTES_MAX:
         raise RequestTooLarge(
@@ -96,9 +94,7 @@ def check_txn(txn: Txn) -> None:
 
 
 def _check_counts(txn: Txn, operations_max: int) -> int:
-    """Return a transaction's size in bytes. Raise RequestTooLarge if a level has too many
-    entries.
-    """
+    """Return a transaction's size in bytes. Raise RequestTooLarge for too many operations."""
     entries = max(len(txn.compares), len(txn.success), len(txn.failure))
     if entries > operations_max:
         raise RequestTooLarge(f"{entries} operations exceed the limit of {operations_max}")
@@ -271,9 +267,7 @@ def _all_hold(space: KeySpace, compares: Iterable[Compare]) -> bool:
 
 
 def _holds(space: KeySpace, compare: Compare) -> bool:
-    """Evaluate a comparison like etcd's applyCompare. An empty range compares like an absent
-    key.
-    """
+    """Evaluate a comparison like etcd's applyCompare. An empty range acts as an absent key."""
     if compare.range_end is None:
         return matches(compare, space.get(compare.key))
     for limit in (1, 0):  # Most range comparisons test for emptiness, which the first key decides.
@@ -321,9 +315,7 @@ def _check_branch(
     path: list[bool],
     revision: int,
 ) -> None:
-    """Raise any error that would interrupt a branch midway: an expired lease or a compacted
-    revision.
-    """
+    """Raise any error that would stop a branch midway: an expired lease or an old revision."""
     for operation in branch:
         if isinstance(operation, Put):
             if operation.lease and not space.lease_exists(operation.lease):

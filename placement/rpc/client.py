@@ -130,9 +130,7 @@ class RpcClient:
         timeout_seconds: float = 5,
         randomness: Randomness | None = None,
     ) -> "RpcClient":
-        """Return a connected client, retrying until the timeout. Raise PeerUnavailable on
-        failure.
-        """
+        """Return a connected client, retrying until the timeout, or raise PeerUnavailable."""
         client = cls(target, name=name, randomness=randomness)
         try:
             async with asyncio.timeout(timeout_seconds):

@@ -23,9 +23,7 @@ from placement.rpc.sockets import configure_tcp
 
 _RECEIVE_SIZE_BYTES = 64 << 10
 _DIRECT_SIZE_BYTES_MIN = 16 << 10
-"""An incomplete frame of at least this size is received directly into its own buffer, to avoid a
-copy.
-"""
+"""An incomplete frame of at least this size is received into its own buffer, to avoid a copy."""
 _JOIN_SIZE_BYTES_MAX = 256 << 10
 _OUTGOING_SIZE_BYTES_MAX = 64 << 20
 """Maximum number of bytes queued for a peer that is not reading."""
@@ -36,9 +34,7 @@ _unpack = FRAME_HEADER.unpack_from
 _pack = FRAME_HEADER.pack
 
 FrameReceiver = Callable[[int, int, int, int, int, memoryview, memoryview], None]
-"""A callback that takes a frame's kind, request id, verb, flags, deadline in ms, header and
-payload.
-"""
+"""A callback for a frame's kind, request id, verb, flags, deadline in ms, header and payload."""
 
 
 class FramedProtocol(asyncio.BufferedProtocol):
@@ -57,9 +53,7 @@ class FramedProtocol(asyncio.BufferedProtocol):
         congested: Callable[[bool], None] | None = None,
         admit: Callable[[], bool] | None = None,
     ) -> None:
-        """`admit` decides whether to keep a new connection. No callback runs for a connection whose
-        TLS handshake fails.
-        """
+        """`admit` decides whether to keep a connection. If TLS fails, no callback runs."""
         self._handshake = handshake
         self._receive = receive
         self._opened = opened
@@ -191,9 +185,7 @@ class FramedProtocol(asyncio.BufferedProtocol):
         return True
 
     def flush(self) -> None:
-        """Write the queued frames, background frames last, unless the transport has paused
-        writing.
-        """
+        """Write the queued frames, background frames last, unless writing is paused."""
         transport = self._transport
         if not self._writable or transport is None:
             return

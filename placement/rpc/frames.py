@@ -67,8 +67,7 @@ class ErrorCode(IntEnum):
 
 class RemoteError(PlacementError):
     """The peer responded with an error. `code` is an `ErrorCode` or a service's own code, which
-    that service's client translates.
-    """
+    that service's client translates."""
 
     def __init__(self, code: int, message: str) -> None:
         super().__init__(f"{message} (code {code})")

@@ -98,9 +98,7 @@ class Handshake:
         return peer, self._key.proof(self._role, *self._hellos())
 
     def verify_proof(self, proof: Buffer) -> Hello:
-        """Verify the peer's proof and return its hello. Raise ProtocolError if the proof is
-        wrong.
-        """
+        """Verify the peer's proof and return its hello, or raise ProtocolError."""
         if self._key is None or self._peer is None:
             raise ProtocolError("the peer's first frame is not a hello")
         other = Role.LISTENS if self._role is Role.DIALS else Role.DIALS

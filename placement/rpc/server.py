@@ -30,21 +30,15 @@ from placement.rpc.handshake import ClusterKey, Handshake, Role
 _log = logging.getLogger("ostraka.rpc")
 
 REQUESTS_MAX = 4096
-"""Maximum number of pending requests per connection. At the limit, the server stops reading from
-it.
-"""
+"""The server stops reading from a connection that has this many pending requests."""
 REQUESTS_SIZE_BYTES_MAX = 64 << 20
-"""Maximum total size of a connection's pending requests. At the limit, the server stops reading
-from it.
-"""
+"""The server stops reading from a connection whose pending requests total this size."""
 UNAUTHENTICATED_MAX = 256
 """Maximum number of connections in the handshake at once. Further connections are closed."""
 BACKGROUND_MAX = 16
 """Maximum number of background requests that a server runs at once. The others are queued."""
 BACKGROUND_BUSY_MAX = 2
-"""The limit on running background requests while more than `BUSY_REQUESTS` client requests are
-pending.
-"""
+"""The background request limit while more than `BUSY_REQUESTS` client requests are pending."""
 BUSY_REQUESTS = 8
 
 
@@ -93,9 +87,7 @@ class Request:
         """Called once if the caller cancels the request or disconnects."""
         self.size_bytes = len(header) + len(payload)
         self.is_stream = False
-        """Whether the response is a stream. Streams may never end, so they do not count as waiting
-        clients.
-        """
+        """Whether the response is a stream, which does not count as a waiting client."""
         self._id = request_id
         self._open = True
         self._task: asyncio.Task[None] | None = None
@@ -124,9 +116,7 @@ class Request:
         self._finish(FrameKind.END, b"", ())
 
     def cancel(self) -> None:
-        """Stop the handler and discard any later response, because the caller is no longer
-        waiting.
-        """
+        """Stop the handler and discard its response, because the caller has stopped waiting."""
         if not self._open:
             return
         self._open = False
@@ -170,14 +160,12 @@ class Request:
 
 Handler = Callable[[Request], Awaitable[None] | None]
 """A request handler. It either returns None and responds now or later, or returns an awaitable that
-the server runs as a task.
-"""
+the server runs as a task."""
 
 
 class Connection:
     """The server's side of one peer's connection. Handlers can keep data in `state`. The `on_close`
-    callbacks run once when the peer disconnects.
-    """
+    callbacks run once when the peer disconnects."""
 
     def __init__(self, server: "RpcServer", key: ClusterKey | None = None) -> None:
         self.state: dict[str, object] = {}
@@ -211,9 +199,7 @@ class Connection:
 
     @property
     def client_requests(self) -> int:
-        """The number of pending requests that clients wait for, excluding streams and background
-        work.
-        """
+        """The number of pending requests, excluding streams and background work."""
         return sum([not r.is_stream and not r.background for r in self._requests.values()])
 
     def send(
@@ -310,9 +296,7 @@ class Connection:
         self._update_flow_control()
 
     def _update_flow_control(self) -> None:
-        """Pause reading while the peer is congested or has too many pending requests; otherwise
-        resume.
-        """
+        """Pause reading if the peer is congested or has too many requests, otherwise resume."""
         should_read = (
             not self._congested
             and len(self._requests) < REQUESTS_MAX
@@ -389,9 +373,7 @@ class RpcServer:
     async def listen_tcp(
         self, host: str, port: int, key: ClusterKey, tls: ssl.SSLContext | None = None
     ) -> int:
-        """Listen on TCP for peers that have the cluster key, and return the bound port. Raise
-        OSError on failure.
-        """
+        """Listen on TCP for peers that have the cluster key, and return the bound port."""
         listener = await asyncio.get_running_loop().create_server(
             lambda: Connection(self, key).protocol,
             host,
@@ -405,9 +387,7 @@ class RpcServer:
         return chosen
 
     async def close(self, *, drain_seconds: float = 5) -> None:
-        """Stop accepting, wait up to `drain_seconds` for pending requests, then close all
-        connections.
-        """
+        """Stop accepting, wait up to `drain_seconds` for requests, then close all connections."""
         self._closing = True
         for listener in self._listeners:
             listener.close()
@@ -481,9 +461,7 @@ class RpcServer:
         self._starting = False
 
     def admit(self, connection: Connection) -> bool:
-        """Register a new connection. Return False if the server is closing or has too many
-        unauthenticated connections.
-        """
+        """Register a connection, unless the server is closing or has too many handshakes."""
         unauthenticated = sum(not other.is_authenticated for other in self._connections)
         if self._closing or unauthenticated >= UNAUTHENTICATED_MAX:
             return False

@@ -10,9 +10,7 @@ UNACKNOWLEDGED_MS_MAX = 15_000
 
 
 def configure_tcp(transport: asyncio.BaseTransport) -> None:
-    """Enable TCP_NODELAY, keepalive and a send timeout on a TCP transport. Ignore other
-    transports.
-    """
+    """Enable TCP_NODELAY, keepalive and a send timeout if the transport uses TCP."""
     peer = transport.get_extra_info("socket")
     if peer is None or peer.family not in (socket.AF_INET, socket.AF_INET6):
         return

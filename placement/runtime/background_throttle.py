@@ -13,9 +13,7 @@ BUSY_CALLS_PER_SECOND = 20.0
 """A process is busy above this request rate. Idle processes send fewer requests than this."""
 SAMPLE_INTERVAL_SECONDS = 0.1
 BUSY_CPU_PRESSURE = 0.2
-"""Throttle above this CPU pressure too, because other processes on the machine may be serving
-clients.
-"""
+"""Throttle above this CPU pressure too, because other local processes may be serving clients."""
 
 
 def no_calls() -> int:
@@ -24,9 +22,7 @@ def no_calls() -> int:
 
 
 class BackgroundThrottle:
-    """Throttles one process's background work in favor of clients. `calls` returns the number of
-    client requests so far.
-    """
+    """Throttles background work in favor of clients, whose requests `calls` counts."""
 
     def __init__(self, clock: Clock, cpu_pressure: CpuPressure) -> None:
         self.calls: Callable[[], int] = no_calls
@@ -37,9 +33,7 @@ class BackgroundThrottle:
         self._busy = False
 
     async def pause(self, began: float) -> None:
-        """Pause after a step that started at the monotonic time `began`, if clients are being
-        served.
-        """
+        """Pause after a step that started at monotonic time `began`, if clients are active."""
         now = self._clock.monotonic()
         seconds = min((now - began) * PAUSE_FACTOR, PAUSE_SECONDS_MAX)
         await self._clock.sleep(seconds if self._is_serving_clients(now) else 0.0)

@@ -19,9 +19,7 @@ BATCH_DELAY_SECONDS = 0.003
 CPU_PRESSURE_DELAY_SECONDS = 0.04
 """The longest delay under full CPU pressure. The delay scales linearly with the pressure."""
 CALLERS_MIN = 3
-"""Batches do not wait if fewer writers than this are expected. Two writers are faster when they
-alternate.
-"""
+"""Batches do not wait for fewer writers than this. Two writers are faster when they alternate."""
 
 
 def next_expected_size(expected: int, size: int) -> int:

@@ -45,23 +45,17 @@ def tune_allocator() -> bool:
 
 
 class HeapTrimmer:
-    """Returns memory to the kernel after it has been free at the top of the heap for two
-    seconds.
-    """
+    """Returns memory to the kernel once it has been free at the heap's top for two seconds."""
 
     def __init__(self, top_size_bytes: Callable[[], int], keep: Callable[[int], object]) -> None:
-        """`top_size_bytes` returns the free bytes at the top of the heap. `keep(n)` releases all
-        but n of them.
-        """
+        """`top_size_bytes` returns the free bytes. `keep(n)` releases all but n of them."""
         self._top_size_bytes = top_size_bytes
         self._trim_to = keep
         self._samples: deque[int] = deque(maxlen=SAMPLES)
 
     @classmethod
     def for_process(cls) -> "HeapTrimmer | None":
-        """Return a trimmer for the process's main heap, or None if the C library lacks
-        `mallinfo2`.
-        """
+        """Return a trimmer for the main heap, or None if the C library lacks `mallinfo2`."""
         try:
             library = ctypes.CDLL(None)
             mallinfo, trim = library.mallinfo2, library.malloc_trim
@@ -77,9 +71,7 @@ class HeapTrimmer:
         loop.call_later(SAMPLE_INTERVAL_SECONDS, partial(self._on_timer, loop))
 
     def sample(self) -> None:
-        """Sample the free heap space, and release what stayed free during the last `SAMPLES`
-        samples.
-        """
+        """Sample the free heap space, and release what stayed free in all recent samples."""
         free_bytes = self._top_size_bytes()
         self._samples.append(free_bytes)
         spare = min(self._samples)

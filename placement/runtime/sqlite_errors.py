@@ -17,9 +17,7 @@ _AMBIGUOUS_CODES = frozenset(
     {sqlite3.SQLITE_IOERR_WRITE, sqlite3.SQLITE_IOERR_SHMOPEN, sqlite3.SQLITE_CANTOPEN}
 )
 _PROBE_SIZE_BYTES = 64 << 10
-"""Size of the probe file. It exceeds one SQLite write, because the remaining quota may still fit a
-single page.
-"""
+"""Size of the probe file. It exceeds one SQLite write, because a quota may still fit one page."""
 
 
 def is_out_of_space(error: BaseException | None, database: str) -> bool:

@@ -39,8 +39,7 @@ async def cancel_and_wait(task: asyncio.Task[Any]) -> None:
 
 async def gather_all(awaitables: Iterable[Awaitable[T]]) -> list[T]:
     """Wait for all awaitables and return their results. Unlike `asyncio.gather`, raise the first
-    error only after all have finished.
-    """
+    error only after all have finished."""
     results: list[T] = []
     for outcome in await asyncio.gather(*awaitables, return_exceptions=True):
         if isinstance(outcome, BaseException):
@@ -51,7 +50,6 @@ async def gather_all(awaitables: Iterable[Awaitable[T]]) -> list[T]:
 
 def is_being_cancelled() -> bool:
     """Return whether the current task is being cancelled. If it is not, a CancelledError came from
-    something that it awaited, and propagating it would end the task silently.
-    """
+    something that it awaited, and propagating it would end the task silently."""
     task = asyncio.current_task()
     return task is not None and task.cancelling() > 0

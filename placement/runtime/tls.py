@@ -44,8 +44,7 @@ class FileReloader(Generic[_Value]):
 
     def get(self) -> _Value:
         """Return the current value. If rebuilding fails, keep the previous one, because a
-        certificate may be replaced before its key.
-        """
+        certificate may be replaced before its key."""
         state = self._stat_files()
         if state != self._state:
             try:
@@ -81,8 +80,7 @@ class _ReloadingContext(ssl.SSLContext):
 
 def server_context(certificate: str, key: str) -> ssl.SSLContext:
     """Return a server context that presents the certificate and requests none from clients. Raise
-    OSError or ValueError if the files are unusable.
-    """
+    OSError or ValueError if the files are unusable."""
 
     def build() -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -131,9 +129,7 @@ def watched_paths(files: TlsFiles) -> tuple[str, ...]:
 
 
 def system_ca_bundle() -> bytes:
-    """Return the system's CA certificates as PEM, for libraries that would otherwise use their
-    own.
-    """
+    """Return the system's CA certificates as PEM, for libraries that bundle their own."""
     paths = ssl.get_default_verify_paths()
     files = [Path(paths.cafile)] if paths.cafile else []
     if paths.capath:
@@ -151,9 +147,7 @@ def _load_certificate(context: ssl.SSLContext, certificate: str, key: str) -> No
 
 
 def _file_fingerprint(path: str) -> tuple[int, ...]:
-    """Return a fingerprint that changes when the file or its symlink target is modified or
-    replaced.
-    """
+    """Return a value that changes when the file or its symlink target is modified or replaced."""
     try:
         status = os.stat(path)
     except OSError:

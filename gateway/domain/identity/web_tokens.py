@@ -85,9 +85,7 @@ class WebToken:
         return (*authorized, *audiences)
 
     def authorizes(self, role_arn: str) -> bool | None:
-        """Return whether the token's roles claim lists the role, or None if it has no
-        such claim.
-        """
+        """Return whether the roles claim lists this role, or None without such a claim."""
         return role_arn in self._strings(_ROLES_CLAIM) if _ROLES_CLAIM in self.claims else None
 
     def _strings(self, name: str) -> tuple[str, ...]:
@@ -198,9 +196,7 @@ def _time_claim(token: WebToken, name: str, default: float | None = None) -> flo
 
 
 def session_claim(token: WebToken) -> str | None:
-    """Return the name of an AWS claim for session tags or a source identity, if the
-    token has one.
-    """
+    """Return the name of the token's AWS claim for session tags or source identity, if any."""
     return next((name for name in token.claims if name.startswith(_SESSION_CLAIMS)), None)
 
 

@@ -49,9 +49,7 @@ class UnaryGrpcClient:
     async def call(
         self, path: str, message: bytes, *, timeout_seconds: float, metadata: Metadata
     ) -> bytes:
-        """Send an encoded request and return the encoded response. Raise CallFailed on error or
-        timeout.
-        """
+        """Send an encoded request and return the encoded response, or raise CallFailed."""
         connection = self._connection
         if connection is None or not connection.usable:
             connection = await self._connect(timeout_seconds)
@@ -72,9 +70,7 @@ class UnaryGrpcClient:
             await self._connection.close()
 
     async def _connect(self, timeout_seconds: float) -> "_Connection":
-        """Return a usable connection. Concurrent callers share one attempt, each within its own
-        timeout.
-        """
+        """Return a usable connection. Concurrent callers share one attempt to connect."""
         try:
             async with asyncio.timeout(min(timeout_seconds, _CONNECT_SECONDS)), self._connecting:
                 if self._connection is None or not self._connection.usable:
@@ -152,9 +148,7 @@ class _Connection(asyncio.Protocol):
     # --- sending ---
 
     async def call(self, block: bytes, message: bytes, timeout_seconds: float) -> bytes:
-        """Send a request on a new stream and return the response message. Raise CallFailed on error
-        or timeout.
-        """
+        """Send a request on a new stream and return the response, or raise CallFailed."""
         call = _Call(self._next_stream, self._loop.create_future(), self._stream_window)
         call.reads_at_start = self._read_count
         self._next_stream += 2
@@ -191,16 +185,12 @@ class _Connection(asyncio.Protocol):
             self._transport.abort()
 
     async def close(self) -> None:
-        """Fail all pending calls, then close once etcd has responded to them or a timeout
-        expires.
-        """
+        """Fail all pending calls, and close once etcd has finished them or after a timeout."""
         self._retire("closed", _CLOSE_SECONDS)
         await asyncio.shield(self._closed)
 
     def _retire(self, reason: str, seconds: float) -> None:
-        """Fail all pending calls and accept no more. The connection closes after the last response,
-        or after `seconds`.
-        """
+        """Fail all calls, and close after etcd's last response or at most `seconds`."""
         self.usable = False
         self._retired = True
         for call in self._calls.values():
@@ -227,9 +217,7 @@ class _Connection(asyncio.Protocol):
             self._retire("the connection is silent", _LINGER_SECONDS)
 
     def _abandon(self, call: _Call) -> None:
-        """Reset a call's stream if its request is still incomplete. A complete request is left to
-        finish.
-        """
+        """Reset a call's stream, unless its request has already been sent completely."""
         if call in self._unsent:
             self._unsent.remove(call)
             self._calls.pop(call.stream_id, None)

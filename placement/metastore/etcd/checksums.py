@@ -7,16 +7,12 @@ value. Values that earlier releases wrote have no such header and are returned a
 from zlib import crc32
 
 MAGIC = b"\xc1\x8f\xe5\x03"
-"""No record without a checksum starts with 0xc1, which is neither a version byte nor valid
-MessagePack or UTF-8.
-"""
+"""The checksum marker. 0xc1 is not a version byte and is invalid in MessagePack and UTF-8."""
 HEADER_SIZE_BYTES = 8
 
 _MAGIC_NUMBER = int.from_bytes(MAGIC, "big")
 _HEADERS = frozenset([MAGIC, *((_MAGIC_NUMBER ^ 1 << bit).to_bytes(4, "big") for bit in range(32))])
-"""`MAGIC` and all its single-bit errors, so that a damaged header is not mistaken for a value
-without a checksum.
-"""
+"""`MAGIC` and its single-bit errors, so that a damaged header is still recognized."""
 
 
 class ChecksumMismatch(Exception):
@@ -37,9 +33,7 @@ def has_checksum(stored: bytes) -> bool:
 
 
 def verified_value(key: bytes, stored: bytes) -> bytes:
-    """Verify a stored value and return it without its checksum header. Raise ChecksumMismatch if it
-    is corrupt.
-    """
+    """Verify a stored value and return it without its checksum, or raise ChecksumMismatch."""
     if stored[:4] not in _HEADERS:
         return stored
     value = stored[HEADER_SIZE_BYTES:]

@@ -34,9 +34,7 @@ class FailureKind(Enum):
     FULL = 5
     """etcd is out of space. The write that crosses the quota is applied despite this error."""
     REJECTED = 6
-    """The request was rejected for another reason, which `rejection_error` converts to an
-    exception.
-    """
+    """The request was rejected for another reason. See `rejection_error`."""
 
 
 NOT_SENT = "failed to connect to all addresses"

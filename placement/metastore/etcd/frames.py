@@ -60,9 +60,7 @@ def encode_frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> by
 
 
 def take_frames(buffer: bytearray) -> list[Frame]:
-    """Remove and return all complete frames from the start of the buffer. Raise FrameError if one
-    is too large.
-    """
+    """Take all complete frames out of the buffer. Raise FrameError if one is too large."""
     frames = []
     position, end = 0, len(buffer)
     while end - position >= HEAD_SIZE_BYTES:
@@ -103,18 +101,14 @@ def encode_window_update(stream: int, increment: int) -> bytes:
 
 
 def read_number(payload: bytes) -> int:
-    """Return the 31-bit integer at the start of a frame's payload. Raise FrameError if it is too
-    short.
-    """
+    """Return the 31-bit integer at the start of a frame's payload, or raise FrameError."""
     if len(payload) < 4:
         raise FrameError("a frame is truncated")
     return int.from_bytes(payload[:4]) & 0x7FFF_FFFF
 
 
 def unpadded_payload(got: Frame) -> bytes:
-    """Return a frame's payload without its padding and priority fields. Raise FrameError if the
-    padding is invalid.
-    """
+    """Return a frame's payload without padding and priority fields, or raise FrameError."""
     payload = got.payload
     begin, end = 0, len(payload)
     if got.flags & PADDED:
@@ -193,18 +187,14 @@ def encode_message(message: bytes) -> bytes:
 
 
 def decode_message(body: bytes) -> bytes:
-    """Return the message in a gRPC response body. Raise FrameError unless it has exactly one,
-    uncompressed.
-    """
+    """Return the single uncompressed message in a gRPC response body, or raise FrameError."""
     if len(body) < 5 or body[0] or int.from_bytes(body[1:5]) != len(body) - 5:
         raise FrameError("the response does not contain exactly one message")
     return body[5:]
 
 
 def status_of(headers: dict[str, str]) -> tuple[int, str]:
-    """Return the gRPC status code and message from a response's headers. A missing status is 2
-    (UNKNOWN).
-    """
+    """Return the gRPC status code and message in a response's headers. The default is UNKNOWN."""
     status = headers.get("grpc-status")
     if status is None or not status.isdigit():
         return 2, f"no status; HTTP {headers.get(':status', 'without status')}"

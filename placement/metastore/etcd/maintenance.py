@@ -78,9 +78,7 @@ class MemberStatus:
     in_use_bytes: int = 0
     """The part of the file that holds data. Defragmentation releases the rest."""
     quota_bytes: int = 0
-    """0 if unknown. New data is rejected before the quota is reached: see
-    `write_limit.headroom_bytes`.
-    """
+    """The quota, or 0 if unknown. New data is rejected earlier: see `write_limit`."""
     alarms: tuple[Alarm, ...] = ()
     """All active alarms of the cluster that this member knows, including those of other members."""
 
@@ -167,9 +165,7 @@ class Maintenance:
         ]
 
     async def disarm(self, alarm: Alarm) -> None:
-        """Clear an alarm. etcd raises it again if its cause remains. Raises
-        MetastoreUnavailable.
-        """
+        """Clear an alarm. etcd raises it again if its cause remains."""
         request = pb.AlarmRequest(
             action=pb.AlarmRequest.DEACTIVATE, memberID=alarm.member_id, alarm=alarm.kind.value
         )
@@ -179,8 +175,7 @@ class Maintenance:
         self, address: str, revision: int, timeout_seconds: float = SCAN_TIMEOUT_SECONDS
     ) -> KeyValueHash:
         """Return one member's hash at a revision, or at its newest for 0. Learners do not support
-        this. Raises MemberCallFailed.
-        """
+        this. Raises MemberCallFailed."""
         request = pb.HashKVRequest(revision=revision).SerializeToString()
         raw = await self._scan(address, _HASH_KV, request, timeout_seconds)
         response = pb.HashKVResponse.FromString(raw)
@@ -284,9 +279,7 @@ class Maintenance:
         return await self._send(self._connections[address], path, request, timeout_seconds)
 
     async def _scan(self, address: str, path: str, request: bytes, timeout_seconds: float) -> bytes:
-        """Send a slow request on its own connection: a status request that times out closes the
-        shared one.
-        """
+        """Send a slow request on its own connection, because timeouts close the shared one."""
         connection = UnaryGrpcClient(address, self._grpc_tls)
         try:
             for _ in range(_CONNECT_RETRIES):  # a busy member may be slow to accept a connection
@@ -314,9 +307,7 @@ class Maintenance:
             raise MemberCallFailed(address, error) from error
 
     async def _token(self) -> Metadata:
-        """Return the authentication token, if any. Omit `hasleader`, so that a member without a
-        leader responds.
-        """
+        """Return the token without `hasleader`, so that a member without a leader responds."""
         try:
             return tuple(pair for pair in await self._members.metadata() if pair[0] == "token")
         except MetastoreUnavailable:
@@ -330,9 +321,7 @@ class Maintenance:
 
 
 def parse_alarms(errors: Iterable[str]) -> tuple[Alarm, ...]:
-    """Extract the alarms from a status response, which lists them as text: "memberID:7
-    alarm:NOSPACE".
-    """
+    """Extract the alarms from status errors such as "memberID:7 alarm:NOSPACE"."""
     matches = filter(None, map(_ALARM_TEXT.search, errors))
     return tuple(Alarm(AlarmKind(match[2]), int(match[1] or 0)) for match in matches)
 

@@ -46,9 +46,7 @@ class MemberApi:
         await self._members.write(UnaryMethod.MEMBER_UPDATE, request.SerializeToString())
 
     async def promote(self, member_id: int) -> None:
-        """Promote a learner to a voting member. etcd rejects this until the learner has caught
-        up.
-        """
+        """Make a learner a voting member. etcd rejects this until the learner has caught up."""
         request = pb.MemberPromoteRequest(ID=member_id)
         await self._members.write(UnaryMethod.MEMBER_PROMOTE, request.SerializeToString())
 

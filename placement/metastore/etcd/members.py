@@ -36,9 +36,7 @@ from placement.runtime.tls import (
 )
 
 Attempt = Callable[["MemberConnection", Metadata, float], Awaitable[Any]]
-"""A function that sends a request to one member, given the call metadata and a timeout in
-seconds.
-"""
+"""A function that sends a request to one member, given call metadata and a timeout in seconds."""
 
 _LEADER: Metadata = (("hasleader", "true"),)
 _PAUSE_SECONDS = 0.05
@@ -63,9 +61,7 @@ _CHANNEL_OPTIONS = (
 
 
 class RevisionUnavailable(Exception):
-    """etcd rejected a request because its revision is compacted or, if `future` is set, does not
-    exist yet.
-    """
+    """etcd rejected a revision as compacted or, if `future` is set, as not existing yet."""
 
     def __init__(self, *, future: bool) -> None:
         super().__init__("future" if future else "compacted")
@@ -77,9 +73,7 @@ class NoSpace(Exception):
 
 
 class UnaryMethod(Enum):
-    """etcd's unary gRPC methods, as pairs of path and response class. Requests are passed as
-    bytes.
-    """
+    """etcd's unary gRPC methods, as pairs of path and response class."""
 
     RANGE = ("/etcdserverpb.KV/Range", pb.RangeResponse)
     TXN = ("/etcdserverpb.KV/Txn", pb.TxnResponse)
@@ -104,9 +98,7 @@ class StreamMethod(Enum):
 
 
 class StreamChannel:
-    """The gRPC channel for streams to one etcd member. After certificates are renewed, new streams
-    use a new channel.
-    """
+    """The gRPC channel for streams to one etcd member, replaced when certificates change."""
 
     def __init__(
         self, address: str, credentials: FileReloader[grpc.ChannelCredentials] | None
@@ -137,9 +129,7 @@ class StreamChannel:
                 await channel.close(None)
 
     def _retire(self) -> None:
-        """Switch to a new channel. The old one stays open for its streams until the next
-        renewal.
-        """
+        """Switch to a new channel. The old one serves its streams until the next renewal."""
         former, self._former, self._channel = self._former, self._channel, self._open()
         if former is not None:
             self._closing = asyncio.ensure_future(former.close(None))
@@ -201,9 +191,7 @@ class EtcdConnections:
             self._preferred = self._members.index(member)
 
     def avoid(self, member: MemberConnection) -> None:
-        """Stop preferring a member that has failed, and reload the endpoints file if there is
-        one.
-        """
+        """Stop preferring a failed member, and reload the endpoints file if there is one."""
         if member is self.preferred:
             self._preferred = (self._preferred + 1) % len(self._members)
         if self._endpoints_file is not None and not self._closed:
@@ -258,8 +246,7 @@ class EtcdConnections:
 
     async def metadata(self) -> Metadata:
         """Return the gRPC metadata for a call, logging in if necessary. Raise MetastoreDenied or
-        MetastoreUnavailable if that fails.
-        """
+        MetastoreUnavailable if that fails."""
         if self._options.user is None:
             return _LEADER
         if self._token is None:
@@ -272,9 +259,7 @@ class EtcdConnections:
             self._token = None
 
     async def find_unresponsive(self, timeout_seconds: float) -> list[str]:
-        """Return the addresses of the members that do not respond in time. An error from etcd
-        counts as a response.
-        """
+        """Return the addresses of the members that send no response, not even an error."""
         path, _ = UnaryMethod.STATUS.value
 
         async def is_silent(member: MemberConnection) -> bool:
@@ -320,9 +305,7 @@ class EtcdConnections:
             closing.add_done_callback(self._leaving.discard)
 
     async def stream_once(self, call: StreamMethod, request: bytes) -> Any:
-        """Send one request on a new stream and return the first response. The request may be
-        retried.
-        """
+        """Send a retryable request on a new stream and return the first response."""
 
         async def attempt(
             member: MemberConnection, metadata: Metadata, timeout_seconds: float
@@ -349,9 +332,7 @@ class EtcdConnections:
     async def _call_with_failover(
         self, attempt: Attempt, *, repeatable: bool, anonymous: bool = False
     ) -> Any:
-        """Try the members in turn until one succeeds, the deadline passes or an error cannot be
-        retried.
-        """
+        """Try the members in turn until success, the deadline or a non-retryable error."""
         deadline = self._clock.monotonic() + self._options.timeout_seconds
         tokens = tries = 0
         while True:
@@ -376,9 +357,7 @@ class EtcdConnections:
                 await self._clock.sleep(pause)
 
     def _pause_seconds(self, tries: int) -> float:
-        """Return the backoff before the next attempt. It is zero within a round of all members and
-        grows after each round.
-        """
+        """Return the backoff, which is zero until all members were tried and then grows."""
         rounds, remainder = divmod(tries, len(self._members))
         if remainder:
             return 0.0
@@ -389,8 +368,7 @@ class EtcdConnections:
         self, attempt: Attempt, member: MemberConnection, metadata: Metadata, deadline: float
     ) -> Any:
         """Make one attempt within the deadline, converting gRPC errors to CallFailed. Raise
-        OutcomeUnknown if this client closes during it.
-        """
+        OutcomeUnknown if this client closes during it."""
         left = deadline - self._clock.monotonic()
         if len(self._members) > 1:
             left = min(left, self._options.attempt_seconds)
@@ -415,9 +393,7 @@ class EtcdConnections:
     def _raise_unless_retryable(
         self, kind: FailureKind, error: CallFailed, member: MemberConnection, *, repeatable: bool
     ) -> None:
-        """Raise the appropriate error for a failed call, unless it can be retried on another
-        member.
-        """
+        """Raise the error for a failed call, unless it can be retried on another member."""
         if kind is FailureKind.NOT_APPLIED or (kind is FailureKind.LOST and repeatable):
             return
         if kind is FailureKind.LOST:
@@ -466,9 +442,7 @@ async def _close(member: MemberConnection) -> None:
 
 
 def _credentials(files: TlsFiles) -> FileReloader[grpc.ChannelCredentials]:
-    """Return reloading gRPC credentials. They default to the system's CAs instead of grpcio's
-    bundled ones.
-    """
+    """Return reloading gRPC credentials that default to the system's CAs, not grpcio's."""
 
     def read() -> grpc.ChannelCredentials:
         # Unlike grpcio, this rejects a key that does not match the certificate.

@@ -189,9 +189,7 @@ def decode_range(response: Any, revision: int, *, strict: bool = False) -> Range
 
 
 def decode_txn(txn: Txn, response: Any, revision: int) -> TxnResult:
-    """Decode the TxnResponse for `txn`. `revision` is the store's revision after the whole
-    batch.
-    """
+    """Decode the TxnResponse for `txn`. `revision` is the revision after the whole batch."""
     succeeded = response.succeeded
     operations = txn.success if succeeded else txn.failure
     return TxnResult(succeeded, revision, _results(operations, response.responses, revision))

@@ -11,22 +11,14 @@ _PORT_DEFAULT = 2379
 
 @dataclass(frozen=True, slots=True)
 class EtcdOptions:
-    """The settings of an etcd client. The constructor raises ValueError if they are
-    inconsistent.
-    """
+    """The settings of an etcd client. Inconsistent settings raise ValueError."""
 
     endpoints: tuple[str, ...]
-    """One `http://host:port` or `https://host:port` URL per member. All must use the same
-    scheme.
-    """
+    """One `http://host:port` or `https://host:port` URL per member, all with the same scheme."""
     endpoints_file: str = ""
-    """A file with one endpoint per line. It is read again when a member fails, because members can
-    be replaced.
-    """
+    """A file with one endpoint per line, which is read again whenever a member fails."""
     files: TlsFiles = NO_FILES
-    """The CA and client certificate files. If etcd authenticates by certificate, the CN is the user
-    name.
-    """
+    """The CA and client certificate files. etcd may use the certificate's CN as the user name."""
     user: str | None = None
     password: str | None = field(default=None, repr=False)
     timeout_seconds: float = 5.0
@@ -40,13 +32,9 @@ class EtcdOptions:
     writes_in_flight: int = 2
     """Maximum number of transaction batches in flight."""
     data_prefixes: tuple[bytes, ...] = ()
-    """Prefixes of the keys that may not be added when etcd is nearly at its quota
-    (write_limit.py).
-    """
+    """Prefixes of the keys that cannot be added when etcd is nearly at its quota."""
     maintenance_ignores_hostnames: bool = False
-    """Whether maintenance requests accept any certificate signed by the CA, whatever its host
-    name.
-    """
+    """Whether maintenance requests accept a certificate from the CA for any host name."""
 
     def __post_init__(self) -> None:
         if not self.endpoints:
@@ -75,9 +63,7 @@ class EtcdOptions:
         return tuple(_split(url)[1] for url in self.endpoints)
 
     def newest_addresses(self) -> tuple[str, ...]:
-        """Read the current addresses from `endpoints_file`. Raise OSError or ValueError if it is
-        unusable.
-        """
+        """Read the current addresses from `endpoints_file`, or raise OSError or ValueError."""
         return replace(self, endpoints=read_endpoints_file(self.endpoints_file)).addresses
 
 

@@ -25,25 +25,20 @@ _DIGITS = 8
 
 class _Density(NamedTuple):
     """The key density of a page: its keys share `depth` leading bytes, and the following bytes
-    differ by `spread` per key on average.
-    """
+    differ by `spread` per key on average."""
 
     depth: int
     spread: float
 
 
 class PageEstimator:
-    """Estimates page ends from the key density of recently read ranges, which are identified by
-    their end.
-    """
+    """Estimates where a page of keys ends from the key density of recently read ranges."""
 
     def __init__(self) -> None:
         self._known: dict[bytes, _Density] = {}
 
     def estimate_ends(self, request: Range) -> tuple[bytes, ...]:
-        """Return the estimated range ends to try, in ascending order, or nothing if the density is
-        unknown.
-        """
+        """Return the estimated range ends to try, in ascending order. There may be none."""
         end = request.range_end
         known = self._known.get(end) if end and request.limit >= LIMIT_MIN else None
         if known is None or end is None or request.count_only:
@@ -66,9 +61,7 @@ class PageEstimator:
     def learn(
         self, request: Range, kvs: Sequence[KeyValue], count: int, *, is_partial: bool
     ) -> None:
-        """Update the density estimate from a page. `count` is the number of keys in the requested
-        range.
-        """
+        """Update the density estimate from a page of a range that contains `count` keys."""
         end = request.range_end
         if not end or request.limit < LIMIT_MIN or request.count_only:
             return

@@ -65,9 +65,7 @@ from placement.runtime.clock import Clock, Randomness, SystemClock, SystemRandom
 from placement.runtime.cpu_pressure import RunQueueDelay
 
 SHARED_READ_KEYS_MAX = 16
-"""Reads that may return more keys than this are not batched, so that they do not delay small
-reads.
-"""
+"""Reads that may return more keys are not batched, so that they do not delay small reads."""
 
 
 class BatchStats(NamedTuple):
@@ -101,9 +99,7 @@ class EtcdStatus(NamedTuple):
 
 
 class EtcdMetastore:
-    """A `Metastore` backed by etcd. Reads are linearizable, and a transaction is applied at most
-    once.
-    """
+    """A `Metastore` backed by etcd. Reads are linearizable, and writes apply at most once."""
 
     def __init__(self, options: EtcdOptions, *, clock: Clock, randomness: Randomness) -> None:
         """Create the client without connecting. All calls must come from the current event loop."""
@@ -161,15 +157,10 @@ class EtcdMetastore:
             return tuple(result.kvs[0] if result.kvs else None for result in results)
 
     async def get_by_majority(self, keys: Sequence[bytes]) -> tuple[bytes | None, ...]:
-        """Return the values of these keys as most members have them. Raises
-        MetastoreUnavailable.
-        """
         return await read_by_majority(self._members, keys)
 
     async def list_without_checksum(self, request: Range) -> tuple[list[KeyValue], bytes | None]:
-        """Return the records of one page that have no checksum, and the page's last key if more
-        follow.
-        """
+        """Return a page's records that lack a checksum, and its last key if more follow."""
         page = await self._read(UnaryMethod.RANGE, encode_range(request))
         unchecked = [decode_key_value(kv) for kv in page.kvs if not has_checksum(kv.value)]
         return unchecked, page.kvs[-1].key if page.more else None
@@ -203,9 +194,7 @@ class EtcdMetastore:
             return await self._read_pages(requests, requests)
 
     async def txn(self, txn: Txn) -> TxnResult:
-        """Apply a transaction atomically and durably. Raise MetastoreFull if etcd has no room for
-        it.
-        """
+        """Apply a transaction atomically and durably. Raise MetastoreFull if etcd is full."""
         check_txn(txn)
         self._limit.admit(txn)
         if self._alarm.active:
@@ -297,8 +286,7 @@ class EtcdMetastore:
         self, requests: Sequence[Range], parts: Sequence[Range]
     ) -> tuple[RangeResult, ...]:
         """Read the ranges in `parts` and update the page estimates. Each is the matching range in
-        `requests` or a leading part of it.
-        """
+        `requests` or a leading part of it."""
         pinned = [request.revision > 0 for request in parts]
         responses, revision = await self._read_snapshot(list(map(encode_range, parts)), pinned)
         results = [decode_range(one, revision, strict=True) for one in responses]
@@ -310,9 +298,7 @@ class EtcdMetastore:
     async def _read_with_estimates(
         self, requests: Sequence[Range], guesses: Sequence[tuple[bytes, ...]]
     ) -> tuple[RangeResult, ...]:
-        """Read each range up to its first estimated end, then complete short pages at the same
-        revision.
-        """
+        """Read each range to its estimated end, then fill short pages at the same revision."""
         parts = [
             msgspec.structs.replace(request, range_end=ends[0]) if ends else request
             for request, ends in zip(requests, guesses, strict=True)
@@ -328,9 +314,7 @@ class EtcdMetastore:
     async def _complete_page(
         self, request: Range, ends: tuple[bytes, ...], result: RangeResult
     ) -> RangeResult:
-        """Complete a page. `result` covers the range up to `ends[0]`, and the other ends are tried
-        in turn.
-        """
+        """Complete a page that `result` covers up to `ends[0]`, trying the other ends in turn."""
         kvs, more = list(result.kvs), result.more
         begin, revision = ends[0], request.revision or result.revision
         for end in (*ends[1:], request.range_end):
@@ -378,9 +362,7 @@ class EtcdMetastore:
         return [first, *await asyncio.gather(*remainder)], revision
 
     async def _send_reads(self, batch: list[QueuedRead]) -> Sequence[Any]:
-        """Send a batch of reads, and return each member's RangeResponses with the snapshot's
-        revision.
-        """
+        """Send a batch of reads, and return each read's responses with their revision."""
         messages = [request for item in batch for request in item.requests]
         responses, revision = await self._read_snapshot(messages, [False] * len(messages))
         if not self.writes_checksums and any(
@@ -448,9 +430,7 @@ def _is_small(request: Range) -> bool:
 async def open_etcd(
     options: EtcdOptions, *, clock: Clock | None = None, randomness: Randomness | None = None
 ) -> EtcdMetastore:
-    """Connect to etcd and check it with a read. Raise MetastoreUnavailable or MetastoreDenied on
-    failure.
-    """
+    """Connect to etcd and check it with a read, or raise MetastoreUnavailable."""
     store = EtcdMetastore(
         options, clock=clock or SystemClock(), randomness=randomness or SystemRandomness()
     )

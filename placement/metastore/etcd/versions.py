@@ -40,8 +40,7 @@ def loses_writes_when_killed(version: str) -> bool:
 
 def worst_known_bug(version: str) -> str:
     """Describe the worst known bug of an etcd version, as a phrase such as "may apply a transaction
-    partially". Return "" if none is known.
-    """
+    partially". Return "" if none is known."""
     numbers = version.partition("-")[0].split(".")
     if len(numbers) != 3 or not all(number.isdecimal() for number in numbers):
         return ""

@@ -62,8 +62,7 @@ async def watch(
     start_revision: int,
 ) -> AsyncIterator[WatchBatch]:
     """Yield every change to a range, reconnecting as needed. Raise Compacted or
-    MetastoreUnavailable if the watch cannot continue.
-    """
+    MetastoreUnavailable if the watch cannot continue."""
     position = start_revision
     first = True
     lost_at: float | None = None
@@ -93,8 +92,7 @@ async def compacted_error(
     members: EtcdConnections, options: EtcdOptions, error: RevisionUnavailable
 ) -> Compacted:
     """Return a Compacted error that carries a revision etcd can still serve. Raise
-    MetastoreUnavailable if etcd cannot be queried.
-    """
+    MetastoreUnavailable if etcd cannot be queried."""
     # The revision is from another incarnation of the store, so report the current one.
     if error.future:
         request = pb.RangeRequest(key=_SOME_KEY, count_only=True)

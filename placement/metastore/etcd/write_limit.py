@@ -49,9 +49,7 @@ def headroom_bytes(members: Iterable[MemberStatus]) -> int | None:
 
 
 def adds_data(txn: Txn, prefixes: tuple[bytes, ...]) -> bool:
-    """Return whether a transaction puts a key under one of the prefixes without deleting such a
-    key.
-    """
+    """Return whether a transaction puts keys under the prefixes and deletes none of them."""
     changes = [change for change in _changes(txn) if change.key.startswith(prefixes)]
     return bool(changes) and all(isinstance(change, Put) for change in changes)
 
@@ -76,9 +74,7 @@ class WriteLimit:
         self._checking: asyncio.Future[None] | None = None
 
     def admit(self, txn: Txn) -> None:
-        """Raise MetastoreFull if the transaction adds data and the limit is reached. This never
-        waits for etcd.
-        """
+        """Raise MetastoreFull if the transaction adds data at the limit. This never blocks."""
         if (
             self._prefixes
             and self._checking is None
@@ -96,9 +92,7 @@ class WriteLimit:
                 await self._checking
 
     async def _check(self) -> None:
-        """Check etcd's size. At the limit, keep polling so that writes succeed as soon as there is
-        room.
-        """
+        """Check etcd's size. At the limit, keep polling until there is room again."""
         try:
             headroom = await self._update()
             while self.reached:
