@@ -417,7 +417,7 @@ def test_an_empty_key_is_a_bug_of_the_caller(play: Play) -> None:
             Txn((Compare(b"a", Target.VALUE, Relation.EQUAL, 1),)),
             Txn((Compare(b"a", Target.VERSION, Relation.EQUAL, b"1"),)),
         ):
-            with pytest.raises(ValueError, match=r"compare|operation"):
+            with pytest.raises(ValueError, match=r"comparison|operation"):
                 await store.txn(txn)
         assert await put(store, b"a")
 

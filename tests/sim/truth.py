@@ -65,7 +65,7 @@ def held_shards(world: "World") -> Held:
 
 def all_entries(drive: object) -> list[tuple[bytes, bytes]]:
     """Every index entry of a drive that was written back."""
-    return list(drive.index.after(b"", 1 << 20))  # type: ignore[attr-defined]
+    return list(drive.index.list_after(b"", 1 << 20))  # type: ignore[attr-defined]
 
 
 async def unfinished(world: "World") -> str | None:
