@@ -59,7 +59,6 @@ class WriteTicket:
         self.done = done
 
     def settle(self, position: int, outcome: Outcome) -> None:
-        """Record the outcome of the shard at `position`."""
         self.outcomes[position] = outcome
         self._left -= 1
         if self._left == 0:

@@ -31,7 +31,6 @@ def is_scarce(free_bytes: int, size_bytes: int) -> bool:
 
 
 def release_reserve(files: FileLayer, root: str) -> None:
-    """Delete the drive's reserve file. Raises OSError."""
     with contextlib.suppress(FileNotFoundError):
         files.unlink(f"{root}/{RESERVE_NAME}")
 

@@ -88,7 +88,6 @@ def is_in_use(root: str) -> bool:
 
 
 def in_use_message(root: str) -> str:
-    """Return the error message for a drive that another process has locked."""
     return (
         f"drive {root} is in use by another ostraka process: stop that process first. A copy of a"
         " store needs its own copies of the drives, and a new store needs empty drives"

@@ -91,13 +91,11 @@ class ShardStager:
         self._removals: set[asyncio.Task[None]] = set()
 
     async def close(self) -> None:
-        """Wait for pending removals of temporary files."""
         while self._removals:
             await asyncio.wait(list(self._removals))
 
     @property
     def count(self) -> int:
-        """Return the number of shards that are staged but not committed."""
         return len(self._staged)
 
     async def open(self, drive: Drive, shard: ShardId) -> tuple[int, str] | Outcome:

@@ -19,18 +19,15 @@ CLEAN_MARKER_NAME = "index.clean"
 
 
 def file_path(root: str, shard: ShardId) -> str:
-    """Return the path of a large shard's file."""
     name = shard.blob.hex()
     return f"{root}/{FILES}/{name[:2]}/{name}.{shard.index}"
 
 
 def file_directory(root: str, shard: ShardId) -> str:
-    """Return the directory that contains a large shard's file."""
     return f"{root}/{FILES}/{shard.blob.hex()[:2]}"
 
 
 def quarantine_path(root: str, shard: ShardId) -> str:
-    """Return the path to which a damaged shard file is moved."""
     return f"{root}/{QUARANTINE}/{shard.blob.hex()}.{shard.index}"
 
 

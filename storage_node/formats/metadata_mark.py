@@ -60,7 +60,6 @@ class MetadataMark(NamedTuple):
 
 
 def encode_mark(mark: MetadataMark) -> bytes:
-    """Encode a mark, followed by its checksum."""
     fields = _FIELDS.pack(_MAGIC, _VERSION, *mark)
     return fields + xxhash.xxh3_64_digest(fields)
 

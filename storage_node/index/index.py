@@ -263,7 +263,6 @@ class ShardIndex:
             raise IndexDamaged(str(error)) from error
 
     def find_blob(self, blob: bytes) -> list[tuple[bytes, bytes]]:
-        """Return the (key, entry) pairs of all shards of a blob."""
         try:
             rows: dict[bytes, bytes] = dict(
                 self._reader.execute(
@@ -322,7 +321,6 @@ class ShardIndex:
             self.unmark(key)
 
     def move(self, key: bytes, entry: bytes) -> None:
-        """Update the location of an existing shard."""
         self._recent[key] = entry
 
     def remove(self, key: bytes) -> None:

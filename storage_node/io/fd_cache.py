@@ -39,7 +39,6 @@ class FdCache:
             self._close(self._fds.pop(next(iter(self._fds))))
 
     def drop(self, path: str) -> None:
-        """Close and evict the descriptor of `path`, if one is cached."""
         self.drop_count += 1
         fd = self._fds.pop(path, -1)
         if fd >= 0:

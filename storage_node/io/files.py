@@ -82,9 +82,7 @@ class FileLayer(Protocol):
         """Flush data and metadata. Use this for directories, whose entries fdatasync may skip."""
         ...
 
-    def rename(self, source: str, target: str) -> None:
-        """Rename `source`, replacing `target` if it exists."""
-        ...
+    def rename(self, source: str, target: str) -> None: ...
 
     def unlink(self, path: str) -> None: ...
 
@@ -92,9 +90,7 @@ class FileLayer(Protocol):
         """Create a directory. Its parent must exist."""
         ...
 
-    def listdir(self, path: str) -> list[str]:
-        """Return the names in a directory, in arbitrary order."""
-        ...
+    def listdir(self, path: str) -> list[str]: ...
 
     def stat(self, path: str) -> FileStatus: ...
 
@@ -230,7 +226,6 @@ class RealFiles:
 
 
 def fsync_directory(files: FileLayer, path: str) -> None:
-    """Make the entries of a directory durable."""
     fd = files.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
         files.fsync(fd)

@@ -42,11 +42,9 @@ class FlushGroup:
 
     @property
     def pending_count(self) -> int:
-        """Return the number of files whose flush is still running."""
         return len(self._pending)
 
     def end(self, position: int, error: OSError | None) -> None:
-        """Record the result of the flush of the file at `position`."""
         if position in self._pending:
             self._pending.remove(position)
             self.seconds[position] = self._loop.time() - self._began

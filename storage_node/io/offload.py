@@ -11,9 +11,7 @@ T = TypeVar("T")
 class Offload(Protocol):
     """An executor for calls that may block."""
 
-    def __call__(self, work: Callable[[], T]) -> "asyncio.Future[T]":
-        """Start `work` and return a future for its result."""
-        ...
+    def __call__(self, work: Callable[[], T]) -> "asyncio.Future[T]": ...
 
     def close(self) -> None:
         """Wait for running calls and shut down."""

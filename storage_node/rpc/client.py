@@ -286,7 +286,6 @@ class NodeClient:
         return tuple([wire.report_from_wire(report) for report in _read_reports(reply.header)])
 
     async def stats(self) -> NodeStats:
-        """Return the node's counters, for metrics."""
         return _read_counters((await self._call(NodeVerb.STATS, wire.encode(None))).header)
 
     async def close(self) -> None:

@@ -68,7 +68,6 @@ class DirectReadStats:
     seconds: float = 0.0
 
     def add(self, reads: int, read_bytes: int, seconds: float) -> None:
-        """Count a batch of reads."""
         self.reads += reads
         self.read_bytes += read_bytes
         self.seconds += seconds

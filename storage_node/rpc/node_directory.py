@@ -75,7 +75,6 @@ class NodeDirectory(Mapping[str, NodeInterface]):
         return name in self._clients
 
     async def close(self) -> None:
-        """Close all clients."""
         with suppress(ValueError):
             self._view.changed.remove(self._update_clients)
         clients, self._clients = self._clients, {}

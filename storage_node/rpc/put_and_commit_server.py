@@ -48,7 +48,6 @@ class _BatchResponse:
         self._left = count
 
     def add(self, number: int, response: PutAndCommitResponse) -> None:
-        """Record the response to the write at position `number`."""
         self._responses[number] = response
         self._left -= 1
         if self._left == 0:

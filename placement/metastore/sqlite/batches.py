@@ -56,7 +56,6 @@ class Batch:
 
 
 def count_client_txns(waiting: list[QueuedTxn]) -> int:
-    """Return the number of transactions that clients are waiting for."""
     return len(waiting) - sum([txn.is_background for txn in waiting])
 
 

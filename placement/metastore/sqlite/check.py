@@ -92,7 +92,6 @@ class RowVerifier:
         self._valid_until = float("-inf")
 
     def apply(self, changes: Sequence[Change]) -> None:
-        """Record changes that the open transaction makes."""
         self._changes += changes
 
     def write(self, connection: sqlite3.Connection, revision: int) -> None:
@@ -101,14 +100,12 @@ class RowVerifier:
         write_header(connection, self._header._replace(revision=revision, sums=self._sums.encode()))
 
     def commit(self) -> None:
-        """Accept the recorded changes after the transaction has committed."""
         self._sums.commit()
         if self._running is not None:
             self._running.apply(self._changes)
         self._changes.clear()
 
     def undo(self) -> None:
-        """Discard the recorded changes after a rollback."""
         self._sums.undo()
         self._changes.clear()
 

@@ -46,7 +46,6 @@ def note_damage(path: str, error: BaseException) -> None:
 
 
 def has_damage_marker(path: str) -> bool:
-    """Return whether a reader has marked the database as corrupt."""
     return os.path.exists(path + DAMAGE_MARKER_SUFFIX)
 
 

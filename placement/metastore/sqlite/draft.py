@@ -118,7 +118,6 @@ class MetadataDraft:
             raise MetastoreUnavailable(f"cannot write {self._path}: {error}") from error
 
     def drop(self) -> None:
-        """Close and delete the draft."""
         self._connection.close()
         with contextlib.suppress(OSError):
             remove_database(self._draft)

@@ -67,7 +67,6 @@ class SpaceReserve:
         return None
 
     def release(self) -> None:
-        """Delete the reserve file."""
         with contextlib.suppress(FileNotFoundError):
             os.unlink(self._path)
             _log.warning(

@@ -63,7 +63,6 @@ def checksum_seed(created: int, modified: int, version: int, lease: int) -> int:
 
 
 def checksum_of(kv: KeyValue) -> bytes:
-    """Return the checksum of a key's row."""
     seed = checksum_seed(kv.create_revision, kv.mod_revision, kv.version, kv.lease)
     return digest(kv.key + kv.value, seed)
 
@@ -107,7 +106,6 @@ def verify_rows(rows: Sequence[tuple[bytes, bytes, int, bytes]]) -> tuple[list[b
 
 
 def row_damaged_error(key: object) -> RowDamaged:
-    """Return the exception for a row that fails its checksum."""
     return RowDamaged(f"the row of key {key!r:.200} fails its checksum")
 
 
@@ -132,22 +130,18 @@ class RowSums:
         self.committed: Sums = self._present
 
     def apply(self, changes: Iterable[Change]) -> None:
-        """Add the changes of the open transaction to the sums."""
         if self._present is self.committed:
             self._present = dict(self.committed)
         for change in changes:
             add_change(self._present, change)
 
     def commit(self) -> None:
-        """Accept the open transaction's sums after a commit."""
         self.committed = self._present
 
     def undo(self) -> None:
-        """Return to the committed sums after a rollback."""
         self._present = self.committed
 
     def encode(self) -> bytes:
-        """Encode the sums, including the open transaction, for the header row."""
         return encode_sums(self._present)
 
 
@@ -162,14 +156,12 @@ def add_change(sums: Sums, change: Change) -> None:
 
 
 def add_rows(sums: Sums, keys: Iterable[bytes], checksums: Iterable[bytes]) -> None:
-    """Add the checksums of rows to `sums`."""
     for key, checksum in zip(keys, checksums, strict=True):
         kind = key[:KIND_SIZE_BYTES]
         sums[kind] = (sums.get(kind, 0) + _checksum_to_int(checksum)) & _SUM_MASK
 
 
 def encode_sums(sums: Sums) -> bytes:
-    """Encode checksum sums for the header row."""
     return msgspec.msgpack.encode({kind: total for kind, total in sums.items() if total})
 
 

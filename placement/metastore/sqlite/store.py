@@ -117,7 +117,6 @@ class SqliteOwner(GroupCommit):
 
     @property
     def keeps_log(self) -> bool:
-        """Return whether the store has a log on its drives."""
         return self._database.log_state.has_log
 
     def unconfirmed_blobs(self) -> set[bytes]:

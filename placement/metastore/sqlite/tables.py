@@ -364,7 +364,6 @@ class SqliteSpace:
         self.rows_written += len(dirty)
 
     def begin_journal(self) -> None:
-        """Start a new, empty journal."""
         self.journal = {}
         self.journal_size_bytes = 0
 
