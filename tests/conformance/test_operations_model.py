@@ -1,4 +1,4 @@
-"""Our registry against the service model that the SDKs are made from."""
+"""Compare the operation registry with the service model from which the SDKs are generated."""
 
 import re
 
@@ -18,7 +18,7 @@ from gateway.unsupported_operations import (
 
 MODEL = get_session().get_service_model("s3")
 NOT_IN_THE_MODEL = {"PostObject", "ListenNotification", "ListenBucketNotification"}
-"""Browsers send the first, MinIO's clients the others."""
+"""Browsers send the first of these operations, and MinIO's clients send the others."""
 
 
 def offered() -> dict[str, RouteMatch]:
@@ -30,7 +30,7 @@ def offered() -> dict[str, RouteMatch]:
 
 
 def model_match(name: str) -> tuple[str, ResourceKind, set[str]]:
-    """Method, resource, and the subresources of the request URI in the model."""
+    """Return the method, resource kind and subresources of an operation in the model."""
     http = MODEL.operation_model(name).http
     path, _, query = re.sub(r"\{[^}]*\}", "x", http["requestUri"]).partition("?")
     depth = len([piece for piece in path.split("/") if piece])
@@ -49,7 +49,7 @@ def required_arguments(name: str) -> set[str]:
     }
 
 
-def test_every_operation_is_offered_or_unsupported() -> None:
+def test_every_operation_is_implemented_or_listed_as_unsupported() -> None:
     rows = {row.name for row in UNSUPPORTED}
     names = set(MODEL.operation_names) - OTHER_ENDPOINT_OPERATIONS - set(ALIASES)
     assert names - rows - set(offered()) == set()
@@ -57,12 +57,12 @@ def test_every_operation_is_offered_or_unsupported() -> None:
     assert set(ALIASES.values()) <= rows | set(offered())
 
 
-def test_nothing_is_both_offered_and_unsupported() -> None:
+def test_no_operation_is_both_implemented_and_unsupported() -> None:
     assert {row.name for row in UNSUPPORTED} & set(offered()) == set()
 
 
 @pytest.mark.parametrize("row", UNSUPPORTED, ids=lambda row: row.name)
-def test_unsupported_rows_agree_with_the_model(row: UnsupportedOperation) -> None:
+def test_unsupported_routes_match_the_model(row: UnsupportedOperation) -> None:
     method, resource, query = model_match(row.name)
     assert (row.match.method, row.match.resource) == (method, resource)
     assert {part.partition("=")[0] for part in query} >= set(row.match.query) - {
@@ -74,16 +74,16 @@ def test_unsupported_rows_agree_with_the_model(row: UnsupportedOperation) -> Non
     )
 
 
-def test_offered_rows_agree_with_the_model() -> None:
+def test_implemented_routes_match_the_model() -> None:
     for name, match in offered().items():
         method, resource, query = model_match(name)
         assert (match.method, match.resource) == (method, resource), name
         required = query | required_arguments(name)
-        # Where an id is missing the operation says so: the request is for nothing else.
+        # The operation itself reports a missing ID, because no other route matches the request.
         assert set(match.query) | (required & {"id"}) == required, name
 
 
-def test_every_header_of_the_offered_operations_is_handled_or_refused() -> None:
+def test_every_header_of_implemented_operations_is_handled_or_rejected() -> None:
     handled = {
         *("cache-control", "content-disposition", "content-encoding", "content-language"),
         *("content-length", "content-md5", "content-type", "expires", "if-match", "range"),
@@ -102,7 +102,7 @@ def test_every_header_of_the_offered_operations_is_handled_or_refused() -> None:
         *("x-amz-object-ownership", "x-amz-acl"),
         *("x-amz-grant-full-control", "x-amz-grant-read", "x-amz-grant-read-acp"),
         *("x-amz-grant-write", "x-amz-grant-write-acp"),
-        # The root of an account keeps the say over its policy in any case.
+        # An account's root can always change its bucket policies, so this header has no effect.
         "x-amz-confirm-remove-self-bucket-access",
     }
     for name in offered():
@@ -112,14 +112,14 @@ def test_every_header_of_the_offered_operations_is_handled_or_refused() -> None:
             if member.serialization.get("location") != "header":
                 continue
             if header.startswith("x-amz-checksum-"):
-                continue  # every algorithm is computed or refused by gateway.s3.checksums
+                continue  # gateway.s3.checksums computes or rejects every algorithm
             if "server-side-encryption" in header:
-                continue  # taken or refused by gateway.domain.encryption
+                continue  # gateway.domain.encryption accepts or rejects these
             assert header in handled or header in _ACCEPTED_VALUES, (name, header)
 
 
-def test_an_object_that_is_missing_is_told_only_to_those_who_may_list() -> None:
-    """`EXISTING_OBJECT_ACTIONS` has the actions on an object that must be there."""
+def test_existing_object_actions_are_complete() -> None:
+    """`EXISTING_OBJECT_ACTIONS` lists every action that requires the object to exist."""
     makes_or_ends_it = {
         *("s3:PutObject", "s3:DeleteObject"),
         *("s3:AbortMultipartUpload", "s3:ListMultipartUploadParts"),

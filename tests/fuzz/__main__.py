@@ -1,8 +1,8 @@
 """Fuzz the parsers: `python -m tests.fuzz [TARGET …] --seconds 600`.
 
-Each target runs in a process of its own, guided by coverage (atheris, which is not among the pinned
-packages: `pip install atheris`). A finding is printed with its input and ends that target; a hang
-is an input that takes more than five seconds.
+Each target runs in its own process under atheris, a coverage-guided fuzzer. Atheris is not a pinned
+dependency, so run `pip install atheris` first. A failure stops its target and is printed with the
+input. An input that takes more than five seconds counts as a hang.
 """
 
 import argparse
@@ -16,7 +16,7 @@ from typing import Any
 
 
 def _fuzz(name: str, seconds: int, folder: str) -> None:
-    """In the process of one target: does not return."""
+    """Fuzz one target in the current process. This function does not return."""
     atheris: Any = importlib.import_module("atheris")
     with atheris.instrument_imports(include=["gateway"]):
         from tests.fuzz.targets import TARGETS
@@ -33,7 +33,7 @@ def _fuzz(name: str, seconds: int, folder: str) -> None:
 
 
 def main() -> int:
-    """Run the targets one after another; 1 when any has a finding."""
+    """Run the targets in sequence. Return 1 if any target fails."""
     parser = argparse.ArgumentParser(prog="tests.fuzz", description=__doc__)
     parser.add_argument("targets", nargs="*")
     parser.add_argument("--seconds", type=int, default=60)
@@ -54,7 +54,7 @@ def main() -> int:
 
 
 def _run(name: str, seconds: int, folder: Path) -> bool:
-    """One target in its process; whether it found nothing. Prints what it did."""
+    """Fuzz one target in a subprocess, print a summary and return whether it passed."""
     command = [sys.executable, "-m", "tests.fuzz", name, "--in", str(folder)]
     command += ["--seconds", str(seconds)]
     ended = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)

@@ -1,4 +1,4 @@
-"""Seed inputs for fuzzing: valid ones of each kind, and earlier findings."""
+"""Seed inputs for fuzzing: valid inputs of each kind, and regression cases."""
 
 from typing import Final
 

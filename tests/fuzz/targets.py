@@ -1,7 +1,8 @@
 """Fuzz targets: every parser of client input, as a function of bytes.
 
-A target returns when the bytes were taken or refused as documented; whatever else it raises is a
-finding. What was taken is used as the server uses it: judged, verified, written and read again.
+A target returns if the input is accepted or rejected with a documented error. Any other exception
+is a failure. Accepted input is then used as the server would use it: evaluated, verified,
+serialized and parsed again.
 """
 
 import asyncio
@@ -60,7 +61,7 @@ _HEADERS_MAX: Final = 100
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """A parser, and bytes that it takes or nearly takes, to begin with."""
+    """A parser, and valid or nearly valid seed inputs for it."""
 
     name: str
     feed: Callable[[bytes], None]
@@ -68,10 +69,10 @@ class Target:
 
 
 class _Facts:
-    """Answers every condition key with values that look like anything."""
+    """A source of arbitrary values for every condition key."""
 
     def values(self, key: str) -> tuple[str, ...] | None:
-        """Some of every kind; nothing for every third key."""
+        """Return values of every type, or None for about a third of the keys."""
         kind = len(key) % 3
         if kind == 0:
             return None
@@ -79,7 +80,7 @@ class _Facts:
 
 
 def _answer(error: S3Error) -> None:
-    """A refusal is one that a client may see."""
+    """Check that the error can be returned to a client."""
     assert error.code is not ErrorCode.INTERNAL_ERROR, error
     render_error(error, "/bucket/key", "request", "host")
 
@@ -172,7 +173,10 @@ def _cors(data: bytes) -> None:
 
 
 def _chunked(data: bytes) -> None:
-    """The first byte says which kind of body and how it is cut; the second how much it declares."""
+    """Decode a chunked body.
+
+    The first byte selects the body type and how it is split. The second sets the declared size.
+    """
     if len(data) < 2:
         return
     kind, declared, wire = data[0], data[1], data[2:]
@@ -238,7 +242,7 @@ def _post_document(data: bytes) -> None:
 
 
 def _request(data: bytes) -> None:
-    """A whole head: framing, address, query, signature in all its forms, payload."""
+    """Parse a request head: framing, address, query, every signature form and payload headers."""
     head = HeadParser(_HEADERS_MAX).parse(data + b"\r\n\r\n")
     raw_path, raw_query = split_target(head.target)
     host = head.headers.get("host", "")
@@ -262,7 +266,7 @@ def _request(data: bytes) -> None:
         verified = claim.verify("secret", NOW_SECONDS)
     except S3Error as error:
         _answer(error)
-        # What came before the signature did not hold; the payload's headers are read all the same.
+        # Authentication failed. Parse the payload headers anyway.
         form = head.headers.get("x-amz-content-sha256", "UNSIGNED-PAYLOAD")
         verified = VerifiedSignature(form, form.startswith("STREAMING-"), b"k" * 32)
         if verified.content_sha256 not in (STREAMING_SIGNED, STREAMING_UNSIGNED_TRAILER):
@@ -271,7 +275,7 @@ def _request(data: bytes) -> None:
 
 
 def _proxy_header(data: bytes) -> None:
-    """What a proxy says before the bytes of a connection."""
+    """Parse the PROXY protocol header that precedes a connection's data."""
     try:
         header = read_proxy_header(data)
     except ValueError:
@@ -283,7 +287,7 @@ def _proxy_header(data: bytes) -> None:
 
 
 def _forwarded(data: bytes) -> None:
-    """The same text in every header that tells of a client, alone and beside another."""
+    """Parse the same text in every forwarding header, alone and together with another header."""
     text, connection = data.decode("latin-1"), ClientInfo("10.0.0.1", False)
     proxies = TrustedProxies(["10.0.0.0/8"])
     names = ("forwarded", "x-forwarded-for", "x-forwarded-proto", "x-forwarded-host")

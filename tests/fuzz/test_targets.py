@@ -14,14 +14,14 @@ CASES = [
 
 
 @pytest.mark.parametrize(("target", "seed"), CASES)
-def test_a_seed_that_is_cut_anywhere_is_taken_or_refused(target, seed) -> None:
+def test_seed_truncated_anywhere_is_accepted_or_rejected(target, seed) -> None:
     for end in range(0, len(seed) + 1, 3):
         target.feed(seed[:end])
     target.feed(seed)
 
 
 @pytest.mark.parametrize("name", TARGETS)
-def test_seeds_with_other_bytes_in_them_are_taken_or_refused(name: str) -> None:
+def test_mutated_seeds_are_accepted_or_rejected(name: str) -> None:
     target = TARGETS[name]
     pieces = st.binary(max_size=6) | st.sampled_from(
         [b"\x00", b"\r\n", b"<", b"\xff\xfe", b'"', b"9" * 30, b"-1", "\u0661".encode(), b"%00"]

@@ -8,7 +8,7 @@ from gateway.objects.encrypted import BlobCipher
 DATA_KEY, SALT = bytes(range(32)), bytes(range(16))
 
 
-def test_a_short_blob() -> None:
+def test_short_blob_bytes_are_stable() -> None:
     stored = BlobCipher(DATA_KEY, SALT).seal_all(b"ostraka")
     assert stored.hex() == "721bca5901b1198c17f091138a4f2719718d0fc8e12a3b"
     assert (
@@ -17,7 +17,7 @@ def test_a_short_blob() -> None:
     )
 
 
-def test_a_blob_of_several_blocks() -> None:
+def test_multi_block_blob_bytes_are_stable() -> None:
     stored = BlobCipher(DATA_KEY, SALT).seal_all(bytes(200_000))
     assert len(stored) == 200_000 + 4 * 16
     assert (
@@ -26,7 +26,7 @@ def test_a_blob_of_several_blocks() -> None:
     )
 
 
-def test_a_data_key_under_a_customers_key() -> None:
+def test_data_key_wrapped_by_a_customer_key_is_stable() -> None:
     wrapped = bytes.fromhex(
         "000102030405060708090a0b0c0d0e0f9d2c4f050418b18218b75b5d39bd1ece0f2b79de23cbc8d0da8e00369877e44a2b445d4468e747b6ee21feb2c7b1acc3"
     )

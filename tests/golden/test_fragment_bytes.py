@@ -23,9 +23,7 @@ GOLDEN = [
 
 @pytest.mark.parametrize("direct", [True, False])
 @pytest.mark.parametrize(("k", "m", "size", "expected"), GOLDEN)
-def test_fragments_of_the_bytes_one_two_three(
-    k: int, m: int, size: int, expected: str, direct: bool
-) -> None:
+def test_fragment_bytes_are_stable(k: int, m: int, size: int, expected: str, direct: bool) -> None:
     stripe = bytes(range(1, size + 1))
     fragments = [bytes(part).hex() for part in Codec(k, m, direct=direct).encode(stripe)]
     assert fragments == expected.split()
@@ -37,12 +35,12 @@ def test_a_stripe_reads_back_from_recorded_parity() -> None:
     assert codec_for(4, 2).decode(left, 11) == bytes(range(1, 12))
 
 
-def test_the_checksum_before_a_fragment() -> None:
+def test_fragment_checksum_is_stable() -> None:
     assert checksum_bytes(b"").hex() == "c294d3380580062d"
     assert checksum_bytes(bytes.fromhex("010203")).hex() == "3b73ae32769bceeb"
 
 
-def test_the_checksum_of_a_fragment_of_several_stripes_says_where_it_belongs() -> None:
+def test_multi_stripe_fragment_checksum_depends_on_its_position() -> None:
     blob, fragment = bytes(range(16)), bytes.fromhex("010203")
     place = shard_seed(blob, 3, 4)
     stored = checksum_bytes(fragment, stripe_seed(place, 7))

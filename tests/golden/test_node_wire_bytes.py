@@ -28,7 +28,7 @@ REPORT = DriveReport(
 )
 
 D, B = "c410" + "64" * 16, "c410" + "62" * 16
-"""A drive and a blob in MessagePack: 16 bytes of binary."""
+"""These are a drive ID and a blob ID in MessagePack, each 16 bytes of binary."""
 
 MESSAGES = [
     (NodeVerb.PUT, [PUT], f"01 91 96 {D} {B} 03 c403656e76 00 0d"),
@@ -62,7 +62,7 @@ MESSAGES = [
 
 
 @pytest.mark.parametrize(("verb", "message", "expected"), MESSAGES)
-def test_requests(verb: NodeVerb, message: object, expected: str) -> None:
+def test_request_bytes_are_stable(verb: NodeVerb, message: object, expected: str) -> None:
     assert wire.encode(message) == bytes.fromhex(expected), verb.name
 
 
@@ -84,7 +84,7 @@ def test_verbs_and_outcomes_keep_their_numbers() -> None:
     ]
 
 
-def test_answers() -> None:
+def test_response_bytes_are_stable() -> None:
     assert wire.encode_outcomes(list(Outcome)) == bytes.fromhex("01 00 01 02 03 04 05")
     assert wire.encode_outcomes([Outcome.STORED] * 3) == bytes.fromhex("01 00 00 00")
     info = f"96 {D} {B} 03 ce00011170 c403656e76 cb3ff8000000000000"
@@ -111,7 +111,7 @@ def test_answers() -> None:
         assert told == bytes.fromhex(f"01 9{9 + number:x} {fields}{bytes_added}")
 
 
-def test_answers_are_read_back() -> None:
+def test_responses_round_trip() -> None:
     assert wire.decode_outcomes(bytes.fromhex("01 00 01 02 03 04 05"), 6) == tuple(Outcome)
     infos: MessageDecoder[wire.InfoTuple] = MessageDecoder(wire.InfoTuple)
     assert wire.info_from_wire(infos(wire.encode(wire.info_to_wire(INFO)))) == INFO
@@ -137,19 +137,19 @@ def test_answers_are_read_back() -> None:
         f"01 93 {D} {B} 03 00",
     ],
 )
-def test_other_bytes_are_refused(data: str) -> None:
+def test_invalid_bytes_are_rejected(data: str) -> None:
     shards: MessageDecoder[wire.ShardTuple] = MessageDecoder(wire.ShardTuple)
     with pytest.raises(ProtocolError):
         shards(bytes.fromhex(data))
 
 
 @pytest.mark.parametrize("data", ["", "01", "01 00 00", "02 00", "01 06", "01 ff"])
-def test_other_outcomes_are_refused(data: str) -> None:
+def test_unknown_outcomes_are_rejected(data: str) -> None:
     with pytest.raises(ProtocolError):
         wire.decode_outcomes(bytes.fromhex(data), 1)
 
 
-def test_conditions_and_outcomes_of_a_newer_node_are_refused() -> None:
+def test_conditions_and_outcomes_of_a_newer_node_are_rejected() -> None:
     with pytest.raises(ProtocolError):
         wire.outcome_from_wire(6)
     reports: MessageDecoder[wire.ReportMessage] = MessageDecoder(wire.ReportMessage)

@@ -35,14 +35,14 @@ UNEVEN = ClusterMap(
         (4095, (6, 2, 7, 5, 0, 4, 3, 1), (9, 11, 7, 6, 2, 10, 5, 3, 1, 0, 4, 8)),
     ],
 )
-def test_orders_of_known_maps(
+def test_drive_orders_of_known_maps_are_stable(
     partition: int, flat: tuple[int, ...], uneven: tuple[int, ...]
 ) -> None:
     assert order_of(FLAT, Partition(partition)) == flat
     assert order_of(UNEVEN, Partition(partition)) == uneven
 
 
-def test_a_stored_map_with_classes() -> None:
+def test_map_with_classes_has_stable_bytes() -> None:
     stored = bytes.fromhex(
         "01"  # version
         "97 02 cd1000 930402ce00100000 90 90 90"  # epoch 2; no drives, open epochs and lineage
@@ -55,7 +55,7 @@ def test_a_stored_map_with_classes() -> None:
     assert value.encode() == stored
 
 
-def test_a_stored_map_of_version_1() -> None:
+def test_version_1_map_has_stable_bytes() -> None:
     stored = bytes.fromhex(
         "01"  # version
         "95 07 cd1000 930402ce00100000"  # epoch 7, 4096 partitions, 4+2 in stripes of 1 MiB
@@ -75,10 +75,10 @@ def test_a_stored_map_of_version_1() -> None:
     assert value.encode() == stored
 
 
-def test_a_stored_balanced_map() -> None:
+def test_balanced_map_has_stable_bytes() -> None:
     stored = bytes.fromhex(
         "02"  # version
-        "92"  # pulls, and the fields of version 1
+        "92"  # effective weights, then the fields of version 1
         "92 cb3ff8000000000000 cb4004000000000000"  # 1.5, and 2.5 as the weight
         "95 07 cd1000 930402ce00100000"
         "92 97 00 c41061616161616161616161616161616161 a16e a168 a17a cb3ff0000000000000 a27570"
@@ -93,11 +93,12 @@ def test_a_stored_balanced_map() -> None:
     assert ClusterMap.decode(stored) == value
     assert value.encode() == stored
     newest = replace(value, binds_fragments=True)
-    assert newest.encode() == b"\x03" + stored[1:]  # version 0.1.0 reads 2, and not 3
+    # release 0.1.0 reads format version 2, but not 3
+    assert newest.encode() == b"\x03" + stored[1:]
     assert ClusterMap.decode(newest.encode()) == newest
 
 
-def test_orders_of_a_balanced_map_follow_its_pulls() -> None:
+def test_drive_orders_of_a_balanced_map_follow_effective_weights() -> None:
     pulls = [1.0, 1.0, 1.0, 1.0, 4.0, 1.0, 1.0, 1.0]
     drives = [replace(d, tuned_weight=pull) for d, pull in zip(FLAT.drives, pulls, strict=True)]
     tuned = replace(FLAT, drives=tuple(drives), balanced=True)

@@ -55,7 +55,7 @@ async def answer_of(gateway: Gateway, http: HttpRequest) -> S3Response:
 
 
 class Unreadable:
-    """A body that must not be touched."""
+    """A body that fails the test if it is read."""
 
     def __init__(self, size_bytes: int | None = 10) -> None:
         self.size_bytes = size_bytes
@@ -98,7 +98,7 @@ async def open_up(rig: Rig, policy: bytes = OPEN) -> None:
     await rig.metadata.change_bucket("bucket", OWNER, change)
 
 
-def test_the_owners_root_in_a_plain_bucket_needs_no_admission() -> None:
+def test_owners_root_skips_authorization_in_a_bucket_without_settings() -> None:
     async def scenario(rig: Rig) -> None:
         await put(rig, "k")
         context = context_of(rig)
@@ -116,7 +116,7 @@ def test_the_owners_root_in_a_plain_bucket_needs_no_admission() -> None:
     run(scenario)
 
 
-def test_a_policy_set_through_another_gateway_is_not_passed_over() -> None:
+def test_policy_set_through_another_gateway_is_enforced() -> None:
     async def scenario(rig: Rig) -> None:
         await put(rig, "k")
         stale = rig.gateway()
@@ -130,7 +130,7 @@ def test_a_policy_set_through_another_gateway_is_not_passed_over() -> None:
     run(scenario)
 
 
-def test_anothers_object_in_ones_own_bucket_needs_an_admission() -> None:
+def test_another_accounts_object_in_own_bucket_needs_authorization() -> None:
     async def scenario(rig: Rig) -> None:
         await put(rig, "theirs", owner=OTHER.account_id)
         with pytest.raises(NotBucketOwner):
@@ -146,7 +146,7 @@ def test_anothers_object_in_ones_own_bucket_needs_an_admission() -> None:
     run(scenario)
 
 
-def test_a_version_is_judged_by_whose_it_is_before_its_new_list_is_read() -> None:
+def test_version_owner_is_checked_before_the_new_acl_is_read() -> None:
     async def scenario(rig: Rig) -> None:
         await put(rig, "theirs", owner=OTHER.account_id)
         await put(rig, "mine")
@@ -163,7 +163,7 @@ def test_a_version_is_judged_by_whose_it_is_before_its_new_list_is_read() -> Non
 
 
 async def user_with(rig: Rig, name: str, *statements: dict[str, Any]) -> tuple[str, str]:
-    """The keys of a new user of whom a policy says this."""
+    """Create a user whose policy has these statements, and return its access key and secret."""
     document = json.dumps({"Version": "2012-10-17", "Statement": statements})
     told = {"UserName": name, "PolicyName": "p", "PolicyDocument": document}
     await run_operator_action(rig.metadata, "root", "CreateUser", told)
@@ -172,7 +172,7 @@ async def user_with(rig: Rig, name: str, *statements: dict[str, Any]) -> tuple[s
     return made["AccessKey"]["AccessKeyId"], made["AccessKey"]["SecretAccessKey"]
 
 
-def test_buckets_are_made_where_a_policy_says() -> None:
+def test_policy_can_restrict_the_region_of_new_buckets() -> None:
     async def scenario(rig: Rig) -> None:
         gateway = Gateway(context_of(rig), OPERATIONS, domains=(), counts=RequestCounts())
         may = {"Effect": "Allow", "Action": "s3:CreateBucket", "Resource": "arn:aws:s3:::*"}
@@ -189,7 +189,7 @@ def test_buckets_are_made_where_a_policy_says() -> None:
     run(scenario)
 
 
-def test_buckets_are_made_with_the_tags_that_a_policy_asks_for() -> None:
+def test_policy_can_require_tags_on_new_buckets() -> None:
     async def scenario(rig: Rig) -> None:
         gateway = Gateway(context_of(rig), OPERATIONS, domains=(), counts=RequestCounts())
         may = {"Effect": "Allow", "Action": ["s3:CreateBucket", "s3:TagResource"], "Resource": "*"}
@@ -213,7 +213,7 @@ def test_buckets_are_made_with_the_tags_that_a_policy_asks_for() -> None:
     run(scenario)
 
 
-def test_inventories_tell_what_a_policy_lets_them() -> None:
+def test_policy_can_restrict_inventory_fields() -> None:
     async def scenario(rig: Rig) -> None:
         gateway = Gateway(context_of(rig), OPERATIONS, domains=(), counts=RequestCounts())
         fields = {"s3:InventoryAccessibleOptionalFields": ["Size", "ETag"]}
@@ -245,8 +245,8 @@ def test_inventories_tell_what_a_policy_lets_them() -> None:
     run(scenario)
 
 
-def test_who_began_an_upload_may_list_its_parts_and_abort_it(tmp_path: Path) -> None:
-    """Who may only store; unless that is forbidden."""
+def test_upload_initiator_may_list_parts_and_abort(tmp_path: Path) -> None:
+    """This holds for a user who may only put objects, unless a policy denies it."""
 
     async def main() -> None:
         service = Service(tmp_path)
@@ -281,7 +281,7 @@ def test_who_began_an_upload_may_list_its_parts_and_abort_it(tmp_path: Path) -> 
     asyncio.run(main())
 
 
-def test_what_nobody_uploaded_before_it_became_the_bucket_owners_is_judged_as_theirs() -> None:
+def test_anonymous_upload_is_authorized_as_the_bucket_owners_object() -> None:
     async def scenario(rig: Rig) -> None:
         await put(rig, "pub/k", owner=ANONYMOUS.account_id)
         await put(rig, "k", owner=ANONYMOUS.account_id)
@@ -300,7 +300,7 @@ def test_what_nobody_uploaded_before_it_became_the_bucket_owners_is_judged_as_th
     run(scenario)
 
 
-def test_what_is_missing_is_told_to_those_who_may_list() -> None:
+def test_missing_key_is_revealed_only_with_list_permission() -> None:
     async def scenario(rig: Rig) -> None:
         await open_up(rig)
         context = context_of(rig)
@@ -313,7 +313,7 @@ def test_what_is_missing_is_told_to_those_who_may_list() -> None:
     run(scenario)
 
 
-def test_a_copy_and_each_key_are_asked_apart() -> None:
+def test_copy_source_and_each_key_are_authorized_separately() -> None:
     async def scenario(rig: Rig) -> None:
         await put(rig, "pub/k")
         await put(rig, "k")
@@ -349,7 +349,7 @@ def test_a_copy_and_each_key_are_asked_apart() -> None:
         ("POST", b"/bucket/k?uploadId=" + b"0" * 32, 10),
     ],
 )
-def test_nobodys_body_is_not_read_before_it_is_let_in(
+def test_body_is_not_read_before_authorization(
     method: str, target: bytes, size_bytes: int | None
 ) -> None:
     async def scenario(rig: Rig) -> None:
@@ -363,7 +363,7 @@ def test_nobodys_body_is_not_read_before_it_is_let_in(
     run(scenario)
 
 
-def test_nobody_is_let_in_where_a_policy_says_so() -> None:
+def test_policy_can_allow_anonymous_access() -> None:
     async def scenario(rig: Rig) -> None:
         await open_up(rig)
         gateway = Gateway(context_of(rig), OPERATIONS, domains=(), counts=RequestCounts())
@@ -383,7 +383,7 @@ def signed(
     access_key: str = OWNER.access_key,
     secret: str = "root-secret",
 ) -> HttpRequest:
-    """A request whose body is read once, of the root's if no key is given."""
+    """Return a signed request whose body can be read once. By default, root signs it."""
     now = datetime.fromtimestamp(rig.clock.now_ns() / 1e9, UTC)
     headers = {
         "host": "h",
@@ -398,7 +398,7 @@ def signed(
 
 
 def test_presigned_urls_carry_headers_of_the_new_object(tmp_path: Path) -> None:
-    """The JavaScript SDK moves all of x-amz- there."""
+    """The JavaScript SDK moves all x-amz-* headers into the query."""
 
     async def main() -> None:
         service = Service(tmp_path)
@@ -425,10 +425,10 @@ def test_presigned_urls_carry_headers_of_the_new_object(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
-def test_what_was_read_before_policies_had_to_be_asked_is_stored_all_the_same(
+def test_body_read_before_a_late_authorization_is_still_stored(
     tmp_path: Path,
 ) -> None:
-    """The key was presumed new, and is another account's object."""
+    """The key was predicted to be new, but it holds another account's object."""
 
     async def main() -> None:
         service = Service(tmp_path)
@@ -452,7 +452,7 @@ def test_what_was_read_before_policies_had_to_be_asked_is_stored_all_the_same(
     ("sign", "minutes", "status"),
     [(signed_v4, 9, 204), (signed_v4, 11, 403), (signed_v2, 0, 403)],
 )
-def test_policies_know_how_a_form_is_signed_and_when(
+def test_policies_see_a_forms_signature_version_and_age(
     sign: Any, minutes: int, status: int, tmp_path: Path
 ) -> None:
     async def main() -> None:

@@ -45,14 +45,14 @@ def after(**time: float) -> str:
     return (NOW + timedelta(**time)).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
-def test_whether_a_service_of_aws_asks_is_always_told() -> None:
+def test_aws_service_keys_are_always_present() -> None:
     assert facts().values("aws:principalisawsservice") == ("false",)
     assert facts().values("aws:viaawsservice") == ("false",)
     assert facts(principal=ANONYMOUS).values("aws:principalisawsservice") is None
     assert facts(principal=ANONYMOUS).values("aws:viaawsservice") == ("false",)
 
 
-def test_sessions_tell_when_they_began_and_that_no_second_factor_was_asked() -> None:
+def test_session_has_token_issue_time_and_no_mfa() -> None:
     asked = facts(principal=OF_SESSION)
     assert asked.values("aws:tokenissuetime") == ("2029-12-31T23:59:59.500Z",)
     assert asked.values("aws:multifactorauthpresent") == ("false",)
@@ -64,7 +64,7 @@ def test_sessions_tell_when_they_began_and_that_no_second_factor_was_asked() -> 
     ("until", "days"),
     [({"days": 10}, "10"), ({"days": 9, "hours": 23}, "10"), ({"days": 10, "seconds": 1}, "11")],
 )
-def test_retention_is_told_in_days_from_now(until: dict[str, float], days: str) -> None:
+def test_retention_is_given_in_remaining_days(until: dict[str, float], days: str) -> None:
     key = "s3:object-lock-remaining-retention-days"
     header = {"x_amz_object_lock_retain_until_date": after(**until)}
     assert facts(**header).values(key) == (days,)  # type: ignore[arg-type]
@@ -85,13 +85,13 @@ def test_without_retention_there_are_no_days() -> None:
         assert asked.values("s3:object-lock-remaining-retention-days") is None
 
 
-def test_a_legal_hold_is_told_from_the_body_too() -> None:
+def test_legal_hold_is_also_read_from_the_body() -> None:
     asked = facts(query="legal-hold", document="<LegalHold><Status>ON</Status></LegalHold>")
     assert asked.values("s3:object-lock-legal-hold") == ("ON",)
     assert facts(query="legal-hold").values("s3:object-lock-legal-hold") is None
 
 
-def test_what_creates_an_object_is_told_from_what_prepares_one() -> None:
+def test_object_creation_key_is_false_for_multipart_preparation() -> None:
     key = "s3:objectcreationoperation"
     assert facts().values(key) == ("true",)
     assert facts(method="POST", query="uploadId").values(key) == ("true",)
@@ -100,7 +100,7 @@ def test_what_creates_an_object_is_told_from_what_prepares_one() -> None:
     assert facts(action="s3:GetObject").values(key) is None
 
 
-def test_the_age_of_a_signature_is_that_of_urls_and_forms() -> None:
+def test_signature_age_is_set_only_for_urls_and_forms() -> None:
     key, signed_at = "s3:signatureage", (NOW - timedelta(minutes=1)).strftime("%Y%m%dT%H%M%SZ")
     in_header = facts(authorization="AWS4-HMAC-SHA256 x", x_amz_date=signed_at)
     assert in_header.values(key) is None

@@ -26,14 +26,14 @@ HOMES = ("gateway.metadata.errors", "gateway.objects.errors", "placement.errors"
 
 
 @pytest.mark.parametrize("base", [MetadataError, ObjectsError, PlacementError])
-def test_every_class_has_a_row(base: type[Exception]) -> None:
+def test_every_error_class_is_mapped(base: type[Exception]) -> None:
     without = [
         kind.__name__ for kind in family(base) if kind.__module__ in HOMES and kind not in ERROR_MAP
     ]
     assert without == []
 
 
-def test_rows_answer_and_everything_else_is_our_bug() -> None:
+def test_known_errors_are_mapped_and_unknown_ones_are_not() -> None:
     answer = to_s3_error(NoSuchKey("é".encode()))
     assert answer is not None
     assert (answer.code, answer.details) == (ErrorCode.NO_SUCH_KEY, {"Key": "é"})
@@ -53,18 +53,18 @@ def test_rows_answer_and_everything_else_is_our_bug() -> None:
         (ObjectRecordDamaged("no record"), ErrorCode.INTERNAL_ERROR),
     ],
 )
-def test_data_that_cannot_be_read_are_no_bug(
+def test_unreadable_data_is_not_counted_as_a_bug(
     error: Exception, code: ErrorCode, caplog: pytest.LogCaptureFixture
 ) -> None:
     http = HttpRequest("GET", b"/b/k", {}, b"", False, "", 0.0, "id")  # type: ignore[arg-type]
     answer = classify_failure(http, error)
     assert answer.code is code
-    assert answer.message != code.message  # it says what to do
+    assert answer.message != code.message  # the message includes the remedy
     assert (http.met_bug, http.met_unreadable) == (False, True)
     assert [(line.levelname, line.exc_info) for line in caplog.records] == [("WARNING", None)]
 
 
-def test_a_bug_in_iam_counts_as_one() -> None:
+def test_unexpected_iam_exception_is_counted_as_a_bug() -> None:
     class Broken:
         async def identity(self, access_key: str) -> None:
             raise KeyError("bug")
@@ -83,7 +83,7 @@ def test_a_bug_in_iam_counts_as_one() -> None:
     assert http.met_bug
 
 
-def test_a_bucket_that_cannot_be_is_told_from_one_that_is_not() -> None:
+def test_invalid_bucket_name_is_distinguished_from_a_missing_bucket() -> None:
     for name, code in [
         *((name, ErrorCode.NO_SUCH_BUCKET) for name in ("abc", "Old_Name", "a" * 255)),
         *((name, ErrorCode.INVALID_BUCKET_NAME) for name in ("a", "s3:", "a+b", "é" * 3)),

@@ -1,4 +1,4 @@
-"""What a MinIO server says of the versions that it brings."""
+"""Parsing of the version times that a MinIO server sends with replicas."""
 
 import pytest
 
@@ -36,6 +36,6 @@ def test_a_time_is_the_same_in_every_zone(time: str) -> None:
 @pytest.mark.parametrize(
     "time", ["", "2024-05-06T07:08:09", "2024-05-06T07:08:09+24:00", "1969-12-31T23:59:59Z"]
 )
-def test_what_is_no_time_is_refused(time: str) -> None:
+def test_invalid_time_is_rejected(time: str) -> None:
     with pytest.raises(S3Error):
         order_told(time)

@@ -1,5 +1,8 @@
-"""What a request held goes with its last reference. What is left to the collector of cycles piles up
-until that comes (`ops.processes.startup.GC_THRESHOLD`): a hundred megabytes where it holds a body's bytes."""
+"""Reference counting alone frees the memory of a request.
+
+Objects in reference cycles accumulate until the garbage collector runs (see
+`ops.processes.startup.GC_THRESHOLD`). If they hold bodies, that can be a hundred megabytes.
+"""
 
 import asyncio
 import gc
@@ -27,14 +30,14 @@ from tests.unit.gateway.s3.test_chunked import DATA, FORMS, encode, payload_of
 
 @dataclass
 class Left:
-    """How many objects of some classes a block left behind."""
+    """The number of objects of the given classes that outlived a block."""
 
     count: int = -1
 
 
 @contextmanager
 def left_of(*kinds: type) -> Iterator[Left]:
-    """Counts at the block's end, without a collection meanwhile; only what the block has made."""
+    """Count the objects that the block creates and leaves alive, with the collector disabled."""
     left = Left()
     gc.collect()
     gc.freeze()
@@ -47,16 +50,16 @@ def left_of(*kinds: type) -> Iterator[Left]:
         gc.unfreeze()
 
 
-def test_a_read_that_did_not_wait_for_all_it_asked() -> None:
+def test_reader_with_cancelled_calls_is_freed() -> None:
     data = random.Random(1).randbytes(object_store.LARGE)
 
     async def scenario(f: object_store.Fixture) -> None:
         stored = await f.write(data)
         for node in f.nodes.values():
-            next(iter(node.drives.values())).slow_seconds = 0.5  # a spare comes before it
+            next(iter(node.drives.values())).slow_seconds = 0.5  # a spare responds first
         with left_of(BlobReader) as left:
             assert await f.read(stored) == data
-            await asyncio.sleep(0)  # what was cancelled ends
+            await asyncio.sleep(0)  # let the cancelled tasks finish
         assert f.nodes["n0"].calls.count("get") > 1
         assert left.count == 0
 
@@ -65,7 +68,7 @@ def test_a_read_that_did_not_wait_for_all_it_asked() -> None:
 
 @pytest.mark.parametrize("form", FORMS)
 @pytest.mark.parametrize("here", [True, False])
-def test_a_chunked_body(form: str, here: bool) -> None:
+def test_chunked_body_is_freed(form: str, here: bool) -> None:
     async def read() -> None:
         payload = payload_of(encode(DATA[:9000], form), 9000, form, here=here)
         assert await payload.read_all(9000) == DATA[:9000]
@@ -75,7 +78,7 @@ def test_a_chunked_body(form: str, here: bool) -> None:
     assert left.count == 0
 
 
-def test_a_request_that_needed_an_admission() -> None:
+def test_authorized_request_is_freed() -> None:
     async def scenario(rig: Rig) -> None:
         await admission.open_up(rig)
         gateway = Gateway(context_of(rig), OPERATIONS, domains=(), counts=RequestCounts())

@@ -128,10 +128,10 @@ def test_routes(method: str, path: str, headers: dict[str, str] | None, name: st
         ("PATCH", "/b/k", ErrorCode.METHOD_NOT_ALLOWED),
     ],
 )
-def test_what_is_not_offered(method: str, path: str, code: ErrorCode) -> None:
+def test_unsupported_requests_are_rejected(method: str, path: str, code: ErrorCode) -> None:
     assert code_of(method, path) is code
 
 
-def test_two_rows_with_the_same_requirements_are_refused() -> None:
+def test_duplicate_routes_are_rejected() -> None:
     with pytest.raises(AssertionError):
         Router([*OPERATIONS, operation("Other", "GET", BUCKET, "acl")])

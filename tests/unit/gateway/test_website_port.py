@@ -1,4 +1,4 @@
-"""Answers of the website port."""
+"""Responses of the website port."""
 
 from pathlib import Path
 
@@ -22,7 +22,7 @@ PUBLIC = (
 
 @pytest.fixture
 def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
-    """Runs a scenario."""
+    """Return a scenario runner."""
     return runner_in(tmp_path, monkeypatch)
 
 
@@ -36,13 +36,16 @@ async def ask(service: Service, path: str, method: str = "GET", **headers: str) 
 
 
 async def publish(service: Service) -> None:
-    """After the last write: with a policy, only admitted requests are served."""
+    """Make the bucket a public website.
+
+    Call this after the last write, because a bucket with a policy serves only authorized requests.
+    """
     await service.call("PutBucketWebsite", "PUT", "?website", WEBSITE)
     await service.call("PutBucketPolicy", "PUT", "?policy", PUBLIC)
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD"])
-def test_an_object_that_moved_says_so_for_ranges_and_on_conditions(run: Run, method: str) -> None:
+def test_object_redirect_applies_to_range_and_conditional_requests(run: Run, method: str) -> None:
     async def scenario(service: Service) -> None:
         made = await service.call("PutObject", "PUT", "film", b"")
         etag = dict(made.headers)["ETag"]
@@ -62,7 +65,7 @@ def test_an_object_that_moved_says_so_for_ranges_and_on_conditions(run: Run, met
     run(scenario)
 
 
-def test_other_websites_may_use_what_the_rules_of_the_bucket_allow(run: Run) -> None:
+def test_website_applies_the_buckets_cors_rules(run: Run) -> None:
     async def scenario(service: Service) -> None:
         rule = b"<AllowedOrigin>http://a.test</AllowedOrigin><AllowedMethod>GET</AllowedMethod>"
         rules = b"<CORSConfiguration><CORSRule>" + rule + b"</CORSRule></CORSConfiguration>"

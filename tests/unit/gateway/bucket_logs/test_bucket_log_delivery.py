@@ -1,4 +1,4 @@
-"""Delivery of access logs: under which day lines are stored."""
+"""Access log delivery: the day and the target bucket under which lines are stored."""
 
 import asyncio
 from types import SimpleNamespace
@@ -22,7 +22,7 @@ def bucket(target: LoggingTarget, owner: str = "1", bucket_id: bytes = b"first  
 
 
 class Scene:
-    """A worker whose requests are all of bucket b, as it is `now`, and where its logs went."""
+    """A worker that logs requests to bucket b and records the log objects that it stores."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, entry: Any) -> None:
         self.now_seconds = MIDNIGHT_SECONDS - 60
@@ -40,7 +40,7 @@ class Scene:
         self.logs = BucketLogs(cast("Context", context), ())
 
     async def _read_unchecked(self, name: str) -> Any:
-        """Each account has a bucket that is named after it."""
+        """Return a bucket whose owner is the last character of its name."""
         return SimpleNamespace(name=name, record=SimpleNamespace(owner=name[-1]))
 
     async def _account(self, account_id: str) -> Any:
@@ -67,10 +67,10 @@ class Scene:
 @pytest.mark.parametrize(
     ("partition", "day"), [(EVENT_TIME, "2025/12/21"), (DELIVERY_TIME, "2025/12/22")]
 )
-def test_what_was_asked_before_midnight_is_of_that_day(
+def test_request_before_midnight_is_filed_by_event_or_delivery_day(
     partition: str, day: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Lines wait for minutes before they are stored."""
+    """Lines are buffered for minutes, so they may be stored on the next day."""
 
     async def scene() -> list[str]:
         it = Scene(monkeypatch, bucket(LoggingTarget(bucket="logs-1", partition=partition)))
@@ -82,7 +82,7 @@ def test_what_was_asked_before_midnight_is_of_that_day(
     assert [key.rpartition("/")[0] for key in asyncio.run(scene())] == [f"1/r/b/{day}"]
 
 
-def test_who_makes_a_bucket_of_the_same_name_is_not_told_of_the_one_before(
+def test_recreated_bucket_does_not_get_its_predecessors_log_lines(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def scene() -> list[tuple[str, bool, bool]]:

@@ -32,17 +32,17 @@ VERBS = {operation.name: operation_log_name(operation) for operation in OPERATIO
         ("GetPublicAccessBlock", "REST.GET.PUBLIC_ACCESS_BLOCK"),
     ],
 )
-def test_operations_are_called_as_at_aws(operation: str, verb: str) -> None:
+def test_operation_names_match_aws(operation: str, verb: str) -> None:
     assert VERBS[operation] == verb
 
 
-def test_every_operation_has_a_name_of_one_word() -> None:
+def test_every_operation_name_is_a_single_word() -> None:
     for verb in VERBS.values():
         assert re.fullmatch(r"REST\.(GET|PUT|POST|DELETE|HEAD|COPY|OPTIONS)\.[A-Z_]+", verb), verb
 
 
 def line(target: bytes, headers: dict[str, str], key: str = "k", **noted: object) -> list[str]:
-    """The fields of the request's line."""
+    """Return the fields of the log line for a request."""
     http = HttpRequest(
         "GET",
         target,
@@ -66,7 +66,7 @@ def line(target: bytes, headers: dict[str, str], key: str = "k", **noted: object
     return FIELD.findall(made)
 
 
-def test_signatures_and_tokens_stay_out() -> None:
+def test_signatures_and_tokens_are_redacted() -> None:
     told = line(
         b"/b/k?X-Amz-Credential=me&X-Amz-Signature=abc&x-amz-security%2Dtoken=def&versionId=v1",
         {"host": "h"},
@@ -95,7 +95,7 @@ def test_a_client_can_forge_neither_lines_nor_fields() -> None:
         (DELIVERY_TIME, "p/1/r/s/2001/09/09/2001-09-09-01-46-40-U"),
     ],
 )
-def test_keys_of_logs(partition: str, key: str) -> None:
+def test_log_object_key_format(partition: str, key: str) -> None:
     target = LoggingTarget(bucket="t", prefix="p/", partition=partition)
     made = log_key(target, account="1", region="r", source="s", at_seconds=10**9, unique="U")
     assert made == key

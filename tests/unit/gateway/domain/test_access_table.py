@@ -32,15 +32,18 @@ NO_DELETE = read_policy(
 )
 CALLERS: dict[str, tuple[PolicyCaller, tuple[Policy, ...]]] = {
     "the owner's root": (PolicyCaller(OWNER, f"arn:aws:iam::{OWNER}:root", "a" * 64), ()),
-    "a user whom IAM lets": (user(OWNER, "may"), (ALL,)),
-    "a user whom IAM lets all but delete": (user(OWNER, "keeps"), (NO_DELETE,)),
+    "a user allowed by IAM": (user(OWNER, "may"), (ALL,)),
+    "a user allowed everything but delete": (user(OWNER, "keeps"), (NO_DELETE,)),
     "a user without policies": (user(OWNER, "none"), ()),
-    "another root": (PolicyCaller(OTHER, f"arn:aws:iam::{OTHER}:root", OTHER_CANONICAL), ()),
-    "another's user whom IAM lets": (user(OTHER, "may"), (ALL,)),
-    "another's user without policies": (user(OTHER, "none"), ()),
+    "another account's root": (
+        PolicyCaller(OTHER, f"arn:aws:iam::{OTHER}:root", OTHER_CANONICAL),
+        (),
+    ),
+    "another account's user allowed by IAM": (user(OTHER, "may"), (ALL,)),
+    "another account's user without policies": (user(OTHER, "none"), ()),
     "nobody": (ANONYMOUS_CALLER, ()),
 }
-"""In this order the table's letters follow: A allow, D deny."""
+"""The letters of each case follow the order of these callers: A is allow, D is deny."""
 
 
 class RequestOf:
@@ -64,7 +67,7 @@ class RequestOf:
 
 @dataclass(frozen=True)
 class Case:
-    """One line: what is asked, of which bucket, and the eight answers."""
+    """One table row: the action, the bucket settings and the result for each of eight callers."""
 
     label: str
     answers: str
@@ -108,7 +111,9 @@ PUBLIC_READ = ((acl.ALL_USERS, acl.READ), (OWNER, acl.FULL_CONTROL))
 PUBLIC_WRITE = ((acl.ALL_USERS, acl.READ), (acl.ALL_USERS, acl.WRITE), (OWNER, acl.FULL_CONTROL))
 SIGNED_READ = ((acl.AUTHENTICATED_USERS, acl.READ), (OWNER, acl.FULL_CONTROL))
 OWN, ANYONE = "AAADDDDD", "AAAAAADA"
-"""The account's own, whom IAM lets; and all but another account's user that has no policy."""
+"""OWN allows the owner's root and its users that IAM allows. ANYONE allows every caller except
+another account's user without policies.
+"""
 
 
 def grants(permission: str) -> dict[str, Any]:
@@ -123,7 +128,7 @@ TABLE = (
     Case("plain: delete", "AADDDDDD", "s3:DeleteObject"),
     Case("plain: delete a version", "AADDDDDD", "s3:DeleteObjectVersion"),
     Case("plain: put a policy", OWN, "s3:PutBucketPolicy", None),
-    # Whom a policy names
+    # Principals
     Case("everybody may get", ANYONE, statements=(says(),)),
     Case("AWS * is everybody", ANYONE, statements=(says(principal=to("*")),)),
     Case("getting is not putting", OWN, "s3:PutObject", statements=(says(),)),
@@ -146,12 +151,12 @@ TABLE = (
         statements=(says(principal=to(f"arn:aws:iam::{OTHER}:user/may")),),
     ),
     Case(
-        "one of its users without IAM's leave", OWN,
+        "one of its users without IAM permission", OWN,
         statements=(says(principal=to(f"arn:aws:iam::{OTHER}:user/none")),),
     ),
-    Case("a user of one's own", "AAAADDDD", statements=(says(principal=to(NONE)),)),
-    Case("one's own account leaves it to IAM", OWN, statements=(says(principal=to(OWNER)),)),
-    Case("a service is nobody here", OWN, statements=(says(principal={"Service": "x.y"}),)),
+    Case("a user of the owner's account", "AAAADDDD", statements=(says(principal=to(NONE)),)),
+    Case("naming the owner's account defers to IAM", OWN, statements=(says(principal=to(OWNER)),)),
+    Case("a service principal matches no caller", OWN, statements=(says(principal={"Service": "x.y"}),)),
     # Deny
     Case("denied to everybody", "DDDDDDDD", statements=(says("Deny"),)),
     Case("deny wins over allow", "DDDDDDDD", statements=(says(), says("Deny"))),
@@ -170,47 +175,47 @@ TABLE = (
         ),
     ),
     Case(
-        "root keeps putting the policy", "ADDDDDDD", "s3:PutBucketPolicy", None,
+        "root can always put the policy", "ADDDDDDD", "s3:PutBucketPolicy", None,
         statements=(says("Deny", "s3:*", BUCKET),),
     ),
     Case(
-        "root keeps reading the policy", "ADDDDDDD", "s3:GetBucketPolicy", None,
+        "root can always read the policy", "ADDDDDDD", "s3:GetBucketPolicy", None,
         statements=(says("Deny", "s3:*", BUCKET),),
     ),
     Case(
-        "root keeps deleting the policy", "ADDDDDDD", "s3:DeleteBucketPolicy", None,
+        "root can always delete the policy", "ADDDDDDD", "s3:DeleteBucketPolicy", None,
         statements=(says("Deny", "s3:*", BUCKET),),
     ),
     Case(
-        "root keeps nothing else", "DDDDDDDD", "s3:PutBucketAcl", None,
+        "root has no other exemption", "DDDDDDDD", "s3:PutBucketAcl", None,
         statements=(says("Deny", "s3:*", BUCKET),),
     ),
     # Actions and resources
     Case("a wildcard in the action", ANYONE, statements=(says(action="s3:Get*"),)),
     Case("a question mark", ANYONE, statements=(says(action="s3:?etObject"),)),
-    Case("actions know no case", ANYONE, statements=(says(action="S3:getobject"),)),
+    Case("actions are case-insensitive", ANYONE, statements=(says(action="S3:getobject"),)),
     Case("all actions", ANYONE, "s3:PutObject", statements=(says(action="*"),)),
     Case("one of several", ANYONE, statements=(says(action=["s3:PutObject", "s3:GetObject"]),)),
     Case("the version's own action", OWN, "s3:GetObjectVersion", statements=(says(),)),
-    Case("not this action", ANYONE, statements=(says(NotAction="s3:DeleteObject"),)),
+    Case("NotAction, another action", ANYONE, statements=(says(NotAction="s3:DeleteObject"),)),
     Case(
-        "not this action, which it is", "AADDDDDD", "s3:DeleteObject",
+        "NotAction, the excluded action", "AADDDDDD", "s3:DeleteObject",
         statements=(says(NotAction="s3:DeleteObject"),),
     ),
     Case("within a prefix", ANYONE, key="pub/1", statements=(says(resource=f"{BUCKET}/pub/*"),)),
     Case("outside a prefix", OWN, key="pri/1", statements=(says(resource=f"{BUCKET}/pub/*"),)),
-    Case("resources know case", OWN, key="PUB/1", statements=(says(resource=f"{BUCKET}/pub/*"),)),
-    Case("not this resource", ANYONE, statements=(says(NotResource=f"{BUCKET}/secret/*"),)),
+    Case("resources are case-sensitive", OWN, key="PUB/1", statements=(says(resource=f"{BUCKET}/pub/*"),)),
+    Case("NotResource, another resource", ANYONE, statements=(says(NotResource=f"{BUCKET}/secret/*"),)),
     Case(
-        "not this resource, which it is", OWN, key="secret/1",
+        "NotResource, the excluded resource", OWN, key="secret/1",
         statements=(says(NotResource=f"{BUCKET}/secret/*"),),
     ),
     Case(
-        "a home by name", "AAAADDDD", key="home/none/x",
+        "the caller's home prefix", "AAAADDDD", key="home/none/x",
         statements=(says(resource=f"{BUCKET}/home/${{aws:username}}/*"),),
     ),
     Case(
-        "another's home", OWN, key="home/x/x",
+        "another user's home prefix", OWN, key="home/x/x",
         statements=(says(resource=f"{BUCKET}/home/${{aws:username}}/*"),),
     ),
     # Conditions
@@ -257,23 +262,23 @@ TABLE = (
         ),
     ),
     Case(
-        "a negation holds for what is absent", ANYONE,
+        "a negated operator matches an absent key", ANYONE,
         statements=(says(**when("StringNotEquals", "aws:Referer", "http://bad/")),),
     ),
     Case(
-        "if it exists, and it does not", ANYONE,
+        "IfExists with an absent key", ANYONE,
         statements=(says(**when("StringEqualsIfExists", "aws:Referer", "http://good/")),),
     ),
     Case(
         "the principal's ARN", "AAADDADD",
         statements=(says(**when("ArnLike", "aws:PrincipalArn", f"arn:aws:iam::{OTHER}:user/m*")),),
     ),
-    # Lists
+    # ACLs
     Case(
         "public-read: list", ANYONE, "s3:ListBucket", None, bucket={"grants": PUBLIC_READ}
     ),
     Case("public-read: put", OWN, "s3:PutObject", bucket={"grants": PUBLIC_READ}),
-    Case("the bucket's list is not the object's", OWN, bucket={"grants": PUBLIC_READ}),
+    Case("the bucket ACL does not apply to objects", OWN, bucket={"grants": PUBLIC_READ}),
     Case("public-read-write: put", ANYONE, "s3:PutObject", bucket={"grants": PUBLIC_WRITE}),
     Case(
         "public-read-write: delete", "AADADDDD", "s3:DeleteObject", bucket={"grants": PUBLIC_WRITE}
@@ -298,50 +303,50 @@ TABLE = (
         bucket=grants(acl.FULL_CONTROL),
     ),
     Case(
-        "no list gives the policy away", OWN, "s3:GetBucketPolicy", None,
+        "no ACL grants access to the policy", OWN, "s3:GetBucketPolicy", None,
         bucket=grants(acl.FULL_CONTROL),
     ),
     Case("a public object", ANYONE, existing=ObjectRules(OWNER, PUBLIC_READ)),
-    Case("its list is not public", OWN, "s3:GetObjectAcl", existing=ObjectRules(OWNER, PUBLIC_READ)),
-    Case("an object for who signs", "AAAAAADD", existing=ObjectRules(OWNER, SIGNED_READ)),
+    Case("a public object's ACL is private", OWN, "s3:GetObjectAcl", existing=ObjectRules(OWNER, PUBLIC_READ)),
+    Case("an object for authenticated users", "AAAAAADD", existing=ObjectRules(OWNER, SIGNED_READ)),
     Case("another's object", "DDDDAADD", existing=FOREIGN),
-    Case("another's object: its list", "DDDDAADD", "s3:GetObjectAcl", existing=FOREIGN),
+    Case("another's object: its ACL", "DDDDAADD", "s3:GetObjectAcl", existing=FOREIGN),
     Case("another's object: its tags", OWN, "s3:GetObjectTagging",
          existing=FOREIGN),
     Case("another's object: delete", "AADDDDDD", "s3:DeleteObject", existing=FOREIGN),
     Case("another's object: replace", OWN, "s3:PutObject", existing=FOREIGN),
-    Case("no policy gives it away", "DDDDAADD", existing=FOREIGN, statements=(says(),)),
+    Case("a bucket policy cannot grant another's object", "DDDDAADD", existing=FOREIGN, statements=(says(),)),
     Case("a policy may deny it", "DDDDDDDD", existing=FOREIGN, statements=(says("Deny"),)),
     Case(
         "bucket-owner-full-control", "AAADAADD",
         existing=ObjectRules(OTHER, ((OTHER, acl.FULL_CONTROL), (OWNER, acl.FULL_CONTROL))),
     ),
-    Case("users need IAM for their account's lists", OWN, "s3:GetBucketAcl", None),
+    Case("users need IAM to use their account's ACL grants", OWN, "s3:GetBucketAcl", None),
     # Ownership
     Case(
-        "lists do not count", OWN, "s3:ListBucket", None,
+        "ACLs are disabled", OWN, "s3:ListBucket", None,
         bucket={"grants": PUBLIC_READ, "ownership": "BucketOwnerEnforced"},
     ),
-    Case("nor objects' owners", OWN, existing=FOREIGN, bucket={"ownership": "BucketOwnerEnforced"}),
+    Case("object owners are ignored", OWN, existing=FOREIGN, bucket={"ownership": "BucketOwnerEnforced"}),
     Case(
-        "so a policy gives it away", ANYONE, existing=FOREIGN, statements=(says(),),
+        "a bucket policy can grant any object", ANYONE, existing=FOREIGN, statements=(says(),),
         bucket={"ownership": "BucketOwnerEnforced"},
     ),
     # Public access blocks
     Case(
-        "public lists are ignored", OWN, "s3:ListBucket", None,
+        "public bucket ACLs are ignored", OWN, "s3:ListBucket", None,
         bucket={"grants": PUBLIC_READ, "block": PublicAccessBlock(ignore_public_acls=True)},
     ),
     Case(
-        "of objects too", OWN, existing=ObjectRules(OWNER, PUBLIC_READ),
+        "public object ACLs are ignored", OWN, existing=ObjectRules(OWNER, PUBLIC_READ),
         bucket={"block": PublicAccessBlock(ignore_public_acls=True)},
     ),
     Case(
-        "a public policy is for one's own", "AAAADDDD", statements=(says(),),
+        "a public policy is restricted to the owner", "AAAADDDD", statements=(says(),),
         bucket={"block": PublicAccessBlock(restrict_public_buckets=True)},
     ),
     Case(
-        "one that is not public is not restricted", "AAADAADD",
+        "a non-public policy is not restricted", "AAADAADD",
         statements=(says(principal=to(OTHER)),),
         bucket={"block": PublicAccessBlock(restrict_public_buckets=True)},
     ),
@@ -353,13 +358,13 @@ def test_the_table_is_large() -> None:
 
 
 @pytest.mark.parametrize("case", TABLE, ids=lambda case: case.label)
-def test_each_caller_may_what_aws_documents(case: Case) -> None:
+def test_access_decisions_match_aws_documentation(case: Case) -> None:
     answers = ["A" if may(case, *who) else "D" for who in CALLERS.values()]
     assert "".join(answers) == case.answers, list(CALLERS)
 
 
 def may(case: Case, caller: PolicyCaller, identity: tuple[Policy, ...]) -> bool:
-    """Whether that caller is let do it."""
+    """Return whether the caller is allowed to perform the case's action."""
     policy = None
     if case.statements:
         text = json.dumps({"Version": "2012-10-17", "Statement": list(case.statements)})

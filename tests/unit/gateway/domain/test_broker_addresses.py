@@ -1,4 +1,4 @@
-"""Addresses of message brokers: what they name, and what is refused."""
+"""Parsing and validation of message broker addresses."""
 
 import pytest
 
@@ -28,7 +28,7 @@ from gateway.domain.broker_addresses import (
         ("mqtts://a/b", "mqtt", (("a", 8883),), True, "b", {}),
     ],
 )
-def test_an_address_names_servers_and_what_to_publish_to(
+def test_address_is_parsed_into_servers_and_destination(
     url: str,
     system: str,
     hosts: tuple[tuple[str, int], ...],
@@ -63,12 +63,12 @@ def test_an_address_names_servers_and_what_to_publish_to(
         ("mqtt://a/b c", "spaces"),
     ],
 )
-def test_what_nothing_can_be_published_to_is_refused(url: str, why: str) -> None:
+def test_invalid_address_is_rejected(url: str, why: str) -> None:
     with pytest.raises(BrokerAddressInvalid, match=why):
         parse_broker_address(url)
 
 
-def test_credentials_are_a_user_and_password_or_a_token_where_there_are_such() -> None:
+def test_credentials_are_user_and_password_or_token_if_supported() -> None:
     assert parse_broker_credentials("kafka", "ann:ol:ive") == ("ann", "ol:ive")
     assert parse_broker_credentials("nats", "token") == ("", "token")
     assert parse_broker_credentials("redis", ":olive") == ("", "olive")

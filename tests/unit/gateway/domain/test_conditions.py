@@ -60,7 +60,7 @@ def test_reads_follow_the_precedence_of_http(
     assert read(**conditions).outcome is verdict
 
 
-def test_a_date_in_the_future_is_no_if_modified_since() -> None:
+def test_future_if_modified_since_is_ignored() -> None:
     conditions = ReadConditions(if_modified_since=AFTER, if_unmodified_since=AFTER)
     assert conditions.without_future_date(AFTER * 1000) is conditions
     assert conditions.without_future_date(AT * 1000) == ReadConditions(if_unmodified_since=AFTER)
@@ -92,7 +92,9 @@ def test_a_copy_fails_exactly_where_a_read_would_not_proceed() -> None:
         (WriteConditions(if_match=ANY), None, ConditionOutcome.NO_SUCH_KEY),
     ],
 )
-def test_writes(conditions: WriteConditions, etag: str | None, verdict: ConditionOutcome) -> None:
+def test_write_conditions(
+    conditions: WriteConditions, etag: str | None, verdict: ConditionOutcome
+) -> None:
     assert evaluate_write(conditions, etag).outcome is verdict
 
 
@@ -114,7 +116,7 @@ def test_deletes_name_the_condition_that_failed(conditions: DeleteConditions, he
     assert (judgement.outcome is ConditionOutcome.PROCEED) == (header == "")
 
 
-def test_a_delete_with_if_match_asks_for_an_object() -> None:
+def test_conditional_delete_of_missing_object_fails_only_with_if_match() -> None:
     asked = evaluate_delete_of_missing(DeleteConditions(if_match=ANY))
     assert asked == ConditionResult(ConditionOutcome.NO_SUCH_KEY, "If-Match")
     assert evaluate_delete_of_missing(DeleteConditions(None, 7, AT)) is PROCEED

@@ -40,12 +40,12 @@ def _rule(origin: str = "http://a", more: str = "") -> str:
         ("ab*ba", "abba", True),
     ],
 )
-def test_an_origin_fits_a_pattern(pattern: str, origin: str, allowed: bool) -> None:
+def test_origin_pattern_matching(pattern: str, origin: str, allowed: bool) -> None:
     rules = (CorsRule(origins=(pattern,), methods=("GET",)),)
     assert (find_cors_rule(rules, origin, "GET") is not None) is allowed
 
 
-def test_the_first_rule_that_allows_everything_answers() -> None:
+def test_first_fully_matching_rule_is_used() -> None:
     rules = (
         CorsRule(origins=("http://a",), methods=("PUT",), id="no method"),
         CorsRule(origins=("http://a",), methods=("GET",), headers=("x-b",), id="no header"),
@@ -60,7 +60,7 @@ def test_the_first_rule_that_allows_everything_answers() -> None:
     assert find_cors_rule(rules[:2], "http://a", "GET", asked) is None
 
 
-def test_a_rule_for_anybody_gives_no_credentials() -> None:
+def test_wildcard_origin_does_not_allow_credentials() -> None:
     anybody = dict(headers_for_rule(CorsRule(origins=("*",), methods=("GET", "PUT")), "http://a"))
     assert anybody["Access-Control-Allow-Origin"] == "*"
     assert anybody["Access-Control-Allow-Methods"] == "GET, PUT"
@@ -102,14 +102,14 @@ def test_a_rule_for_anybody_gives_no_credentials() -> None:
         (_document(_rule(more=f"<ID>{'i' * (ID_LENGTH_MAX + 1)}</ID>")), "InvalidRequest", "255"),
     ],
 )
-def test_a_document_that_aws_refuses_is_refused(document: bytes, code: str, words: str) -> None:
+def test_invalid_document_is_rejected_as_by_aws(document: bytes, code: str, words: str) -> None:
     with pytest.raises(S3Error) as raised:
         parse_cors(document)
     assert raised.value.code.code == code
     assert words in raised.value.message
 
 
-def test_rules_come_back_as_they_were_read_and_stored() -> None:
+def test_rules_round_trip_through_xml_and_storage() -> None:
     more = (
         "<ID>i</ID><AllowedHeader>*</AllowedHeader><ExposeHeader>ETag</ExposeHeader>"
         "<MaxAgeSeconds>60</MaxAgeSeconds>"
@@ -120,12 +120,12 @@ def test_rules_come_back_as_they_were_read_and_stored() -> None:
     assert unpack_cors(pack_cors(rules), "b") == rules
 
 
-def test_stored_rules_that_are_damaged_allow_nothing() -> None:
+def test_corrupt_stored_rules_allow_nothing() -> None:
     assert unpack_cors(b"damaged", "b") == ()
 
 
 @given(st.text(max_size=300), st.text(max_size=40))
-def test_no_text_makes_the_reader_fail_otherwise_than_by_refusing(text: str, value: str) -> None:
+def test_random_documents_raise_only_s3_errors(text: str, value: str) -> None:
     for document in (text.encode(), _document(_rule(value)), _document(_rule(more=text))):
         with contextlib.suppress(S3Error):
             parse_cors(document)

@@ -74,14 +74,14 @@ KMS_RULE = DefaultEncryption("aws:kms", "ruled", bucket_key=True)
         (CUSTOMER, KMS_RULE, EncryptionSpec(EncryptionKind.SSE_C, customer=BROUGHT)),
     ],
 )
-def test_what_a_write_asks_for(
+def test_write_encryption_headers_are_parsed(
     headers: dict[str, str], default: DefaultEncryption | None, wanted: EncryptionSpec | None
 ) -> None:
     assert requested_encryption(headers, default) == wanted
 
 
 def but(**changes: str | None) -> dict[str, str]:
-    """The customer's headers with one changed or (None) left out."""
+    """Return the SSE-C headers with some values changed. None removes a header."""
     names = {"algorithm": CUSTOMER_ALGORITHM, "key": CUSTOMER_KEY, "md5": CUSTOMER_KEY_MD5}
     changed = CUSTOMER | {names[name]: value for name, value in changes.items()}
     return {name: value for name, value in changed.items() if value is not None}
@@ -143,7 +143,7 @@ def in_base64(data: bytes) -> str:
         (but(md5="é"), EncryptionErrorCode.INVALID_ARGUMENT, CUSTOMER_KEY_MD5),
     ],
 )
-def test_what_a_write_may_not_ask(
+def test_invalid_write_encryption_headers_are_rejected(
     headers: dict[str, str], refusal: EncryptionErrorCode, argument: str
 ) -> None:
     with pytest.raises(EncryptionError) as raised:
@@ -151,7 +151,7 @@ def test_what_a_write_may_not_ask(
     assert (raised.value.code, raised.value.argument) == (refusal, argument)
 
 
-def test_a_refusal_never_repeats_a_key() -> None:
+def test_error_never_contains_the_customer_key() -> None:
     for headers in (but(key=in_base64(b"short")), but(md5=in_base64(bytes(16)))):
         with pytest.raises(EncryptionError) as raised:
             requested_encryption(headers, None)
@@ -159,7 +159,7 @@ def test_a_refusal_never_repeats_a_key() -> None:
     assert "kkkk" not in repr(BROUGHT)
 
 
-def test_a_blocked_form_is_refused_and_others_are_not() -> None:
+def test_only_the_blocked_encryption_type_is_rejected() -> None:
     blocking = DefaultEncryption("AES256", blocked=("SSE-C",))
     with pytest.raises(EncryptionError) as raised:
         requested_encryption(CUSTOMER, blocking)
@@ -167,7 +167,7 @@ def test_a_blocked_form_is_refused_and_others_are_not() -> None:
     assert requested_encryption({}, blocking) == EncryptionSpec(EncryptionKind.SSE_S3)
 
 
-def test_a_copys_source_has_headers_of_its_own() -> None:
+def test_copy_source_uses_its_own_headers() -> None:
     renamed = {name.replace("x-amz-", SOURCE): value for name, value in CUSTOMER.items()}
     assert parse_customer_key(renamed, SOURCE) == BROUGHT
     assert parse_customer_key(renamed) is None
@@ -201,7 +201,7 @@ def test_a_master_key_may_be_named_by_id_or_arn(text: str, key_id: str) -> None:
         (False, "what", False, False),
     ],
 )
-def test_a_key_is_taken_only_where_nobody_can_listen(
+def test_customer_key_requires_a_secure_connection(
     secure: bool, remote: str, over_http: bool, allowed: bool
 ) -> None:
     for headers in (CUSTOMER, {f"{SOURCE}server-side-encryption-customer-key": "x"}):
@@ -236,7 +236,7 @@ OTHER = CustomerKey(b"o" * 32, "b3RoZXI=")
         ("SSE-C", BROUGHT, None, None),
     ],
 )
-def test_whose_key_fits(
+def test_customer_key_must_match_for_reads_and_parts(
     kind: str,
     customer: CustomerKey | None,
     of_read: EncryptionErrorCode | None,
@@ -252,7 +252,7 @@ def test_whose_key_fits(
 
 
 @pytest.mark.parametrize("name", [ENCRYPTION, KEY_ID, CONTEXT, BUCKET_KEY])
-def test_a_read_names_no_method(name: str) -> None:
+def test_read_rejects_write_only_encryption_headers(name: str) -> None:
     reject_write_only_headers(CUSTOMER)
     with pytest.raises(EncryptionError):
         reject_write_only_headers({name: "x"})
@@ -271,7 +271,7 @@ def test_a_read_names_no_method(name: str) -> None:
         ("aws:kms", "no spaces", EncryptionErrorCode.INVALID_ARGUMENT),
     ],
 )
-def test_which_rules_a_bucket_may_have(
+def test_bucket_encryption_rules_are_validated(
     algorithm: str, key_id: str, refusal: EncryptionErrorCode | None
 ) -> None:
     if refusal is None:
@@ -287,7 +287,7 @@ def test_which_rules_a_bucket_may_have(
 ARN = "arn:aws:kms:us-east-1:111122223333:key/team/a"
 
 
-def test_an_update_names_a_master_key_by_its_whole_arn() -> None:
+def test_encryption_update_requires_a_full_key_arn() -> None:
     wanted = EncryptionSpec(EncryptionKind.SSE_KMS, "team/a")
     assert validate_encryption_update("SSE-KMS", ARN, "") == wanted
     assert validate_encryption_update("SSE-KMS", ARN, "false") == wanted
@@ -308,7 +308,7 @@ def test_an_update_names_a_master_key_by_its_whole_arn() -> None:
 
 
 @pytest.mark.parametrize("kind", [None, *EncryptionKind])
-def test_only_what_master_keys_protect_can_be_updated(kind: EncryptionKind | None) -> None:
+def test_only_objects_under_master_keys_can_be_updated(kind: EncryptionKind | None) -> None:
     value = None if kind is None else kind.value
     if kind in (EncryptionKind.SSE_S3, EncryptionKind.SSE_KMS):
         require_updatable(value)

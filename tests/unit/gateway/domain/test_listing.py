@@ -19,7 +19,7 @@ from gateway.domain.listing import (
 
 
 class Keys:
-    """A page source over a list, which counts what it hands out."""
+    """A page source over a list that counts the keys it returns."""
 
     def __init__(self, keys: list[bytes]) -> None:
         self.keys = sorted(keys)
@@ -43,7 +43,7 @@ def follows(key: bytes, start: ListingPosition) -> bool:
 
 
 def model(keys: list[bytes], question: ListingQuery) -> tuple[list[bytes], list[bytes], bool]:
-    """The rule in its plainest form: roll everything up, then cut."""
+    """Compute the expected listing naively: group all common prefixes, then truncate."""
     things: list[tuple[bytes, bool]] = []
     for key in sorted(keys):
         if not key.startswith(question.prefix):
@@ -74,7 +74,7 @@ delimiters = st.sampled_from([b"", b"/", b"ab", b"//", b"\x00", "é".encode()])
 
 
 @given(names, text, delimiters, text, st.integers(0, 12))
-def test_a_listing_is_what_the_model_says(
+def test_listing_matches_the_model(
     keys: list[bytes], prefix: bytes, delimiter: bytes, marker: bytes, keys_max: int
 ) -> None:
     after = after_marker(marker, prefix, delimiter)
@@ -88,7 +88,7 @@ def test_a_listing_is_what_the_model_says(
 
 
 @given(names, text, delimiters, st.integers(1, 5))
-def test_pages_put_together_are_the_whole(
+def test_concatenated_pages_equal_the_full_listing(
     keys: list[bytes], prefix: bytes, delimiter: bytes, keys_max: int
 ) -> None:
     source = Keys(keys)
@@ -109,7 +109,7 @@ def test_pages_put_together_are_the_whole(
 
 
 @given(names, delimiters, st.integers(1, 5))
-def test_a_marker_of_version_one_goes_on_like_a_position(
+def test_v1_marker_resumes_like_a_position(
     keys: list[bytes], delimiter: bytes, keys_max: int
 ) -> None:
     """ListObjects' NextMarker is only a string."""
@@ -128,7 +128,7 @@ def test_a_marker_of_version_one_goes_on_like_a_position(
     pytest.fail("the listing does not end")
 
 
-def test_common_prefixes_are_sought_past_not_read_through() -> None:
+def test_listing_seeks_past_common_prefixes() -> None:
     keys = [b"%03d/%05d" % (folder, number) for folder in range(10) for number in range(3000)]
     source = Keys(keys)
     listing = ask(source, ListingQuery(b"", b"/"))
@@ -136,7 +136,7 @@ def test_common_prefixes_are_sought_past_not_read_through() -> None:
     assert source.read < 1000
 
 
-def test_a_flat_listing_reads_no_more_than_it_shows() -> None:
+def test_flat_listing_reads_no_more_keys_than_it_returns() -> None:
     source = Keys([b"%05d" % number for number in range(3000)])
     listing = ask(source, ListingQuery(keys_max=1000))
     assert len(listing.keys) == source.read == 1000
@@ -144,13 +144,13 @@ def test_a_flat_listing_reads_no_more_than_it_shows() -> None:
 
 
 @pytest.mark.parametrize("marker", [b"a/", b"a/1", b"a/2"])
-def test_a_marker_in_a_common_prefix_stands_behind_all_of_it(marker: bytes) -> None:
+def test_marker_inside_a_common_prefix_skips_the_whole_prefix(marker: bytes) -> None:
     source = Keys([b"a/1", b"a/2", b"b"])
     behind = ask(source, ListingQuery(b"", b"/", after_marker(marker, b"", b"/")))
     assert (behind.prefixes, behind.keys) == ([], [b"b"])
 
 
-def test_start_after_inside_a_common_prefix_still_shows_the_rest_of_it() -> None:
+def test_start_after_inside_a_common_prefix_still_lists_the_prefix() -> None:
     source = Keys([b"a/1", b"a/2", b"b"])
     inside = ask(source, ListingQuery(b"", b"/", after_start(b"a/1", b"", b"/")))
     assert inside.prefixes == [b"a/"]

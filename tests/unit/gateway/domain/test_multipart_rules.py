@@ -47,7 +47,7 @@ def test_ascending_lists_of_known_parts_complete_an_upload(numbers: tuple[int, .
 
 
 @pytest.mark.parametrize("numbers", [(2, 1), (1, 1), (1, 5, 2, 9), (7, 6)])
-def test_order_is_judged_before_presence(numbers: tuple[int, ...]) -> None:
+def test_part_order_is_checked_before_existence(numbers: tuple[int, ...]) -> None:
     assert check_part_list(listed(*numbers), KNOWN) == PartsNotAscending()
 
 
@@ -73,7 +73,7 @@ def test_the_etag_is_the_md5_of_md5s() -> None:
     assert etag_of_parts([b"a" * 16, b"b" * 16]) == hashlib.md5(b"a" * 16 + b"b" * 16).digest()
 
 
-def test_tokens_tell_part_lists_apart() -> None:
+def test_different_part_lists_have_different_tokens() -> None:
     lists = [listed(1), listed(2), listed(1, 2), [ListedPart(1, "00" * 16)]]
     assert len({completion_token(parts) for parts in lists}) == len(lists)
     assert completion_token([ListedPart(1, "AB")]) == completion_token([ListedPart(1, "ab")])
@@ -84,7 +84,7 @@ def test_tokens_tell_part_lists_apart() -> None:
 
 @dataclass
 class Stored:
-    """A page source over a sorted list, as the metadata keeps it."""
+    """A page source over a list of uploads, sorted as in the metadata store."""
 
     uploads: list[tuple[bytes, bytes, bool]]
     pages: int = 0
@@ -112,7 +112,7 @@ class Stored:
 def expected(
     uploads: list[tuple[bytes, bytes, bool]], prefix: bytes, delimiter: bytes
 ) -> list[tuple[bytes, bytes]]:
-    """The dumb way: everything, in order; common prefixes have no id."""
+    """Return the full expected listing, in order. Common prefixes have no upload ID."""
     lines: list[tuple[bytes, bytes]] = []
     for key, upload_id, is_open in sorted(uploads):
         if not is_open or not key.startswith(prefix):
@@ -138,7 +138,7 @@ UPLOADS = st.lists(
     delimiter=st.sampled_from([b"", b"/", b"b", b"//"]),
     step=st.integers(1, 7),
 )
-def test_pages_of_any_size_add_up_to_the_whole(
+def test_pages_of_any_size_equal_the_full_listing(
     uploads: list[tuple[bytes, bytes, bool]], prefix: bytes, delimiter: bytes, step: int
 ) -> None:
     source = Stored(uploads)
@@ -171,7 +171,7 @@ def test_a_key_marker_alone_skips_all_uploads_of_the_key() -> None:
     assert [(item.key, item.upload_id) for item in listing.items] == [(b"a", b"2"), (b"b", b"1")]
 
 
-def test_a_key_marker_in_a_common_prefix_stands_behind_all_of_it() -> None:
+def test_key_marker_inside_a_common_prefix_skips_the_whole_prefix() -> None:
     source = Stored([(b"a/1", b"1", True), (b"a/2", b"1", True), (b"b", b"1", True)])
     for key, upload_id in ((b"a/", b""), (b"a/1", b""), (b"a/1", b"1")):
         question = UploadQuery(b"", b"/", after_markers(key, upload_id, b"", b"/"))
@@ -179,11 +179,11 @@ def test_a_key_marker_in_a_common_prefix_stands_behind_all_of_it() -> None:
         assert ([item.key for item in listing.items], listing.prefixes) == ([b"b"], [])
 
 
-def test_an_upload_id_marker_without_a_key_marker_means_nothing() -> None:
+def test_upload_id_marker_is_ignored_without_a_key_marker() -> None:
     assert after_markers(b"", b"1", b"", b"/") is None
 
 
-def test_no_uploads_asked_for_is_not_a_truncated_answer() -> None:
+def test_zero_max_uploads_is_not_truncated() -> None:
     source = Stored([(b"a", b"1", True)])
     listing = asyncio.run(list_uploads(source, UploadQuery(uploads_max=0)))
     assert (listing.items, listing.prefixes, listing.next) == ([], [], None)

@@ -48,7 +48,7 @@ def test_an_arn_names_a_destination(kind: str, arn: str, name: str | None) -> No
         ("ObjectRemoved:DeleteMarkerCreated", "anything", None),
     ],
 )
-def test_the_rule_of_an_event(event: str, key: str, told_by: str | None) -> None:
+def test_event_selects_the_matching_rule(event: str, key: str, told_by: str | None) -> None:
     rules = (
         rule("ObjectCreated:*", id="images", prefix="in/", suffix=".jpg"),
         rule("ObjectRemoved:Delete", id="gone"),
@@ -73,14 +73,14 @@ def test_the_rule_of_an_event(event: str, key: str, told_by: str | None) -> None
         ),
     ],
 )
-def test_no_event_may_be_told_by_two_rules(
+def test_overlapping_rules_are_detected(
     one: NotificationRule, other: NotificationRule, expected: bool
 ) -> None:
     assert has_overlapping_rules((one, other)) is expected
     assert has_overlapping_rules((other, one)) is expected
 
 
-def test_every_event_is_told_apart() -> None:
-    """What overlaps with everything would be a mistake in the table."""
+def test_identical_rules_overlap_for_every_event() -> None:
+    """Every event must match itself, or the event table has a mistake."""
     for event in EVENTS:
         assert has_overlapping_rules((rule(event[3:]), rule(event[3:])))

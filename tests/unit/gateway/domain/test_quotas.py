@@ -1,4 +1,4 @@
-"""Quotas in writing processes: refusals, and the possible overshoot."""
+"""Quota enforcement in gateway processes, and how far a quota can be exceeded."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -29,7 +29,7 @@ amounts = st.builds(UsageAmount, st.integers(-100, 100), st.integers(-3, 3))
 
 
 @given(amounts, amounts, st.integers(0, 100), st.integers(0, 3))
-def test_what_shrinks_fits_always_and_what_fits_keeps_the_quota(
+def test_shrinking_is_always_allowed_and_allowed_growth_stays_in_quota(
     held: UsageAmount, growth: UsageAmount, size_bytes_max: int, objects_max: int
 ) -> None:
     refused = exceeded_limit(Quota(size_bytes_max, objects_max), held, growth)
@@ -56,7 +56,7 @@ def run(scenario: Callable[[Rig], Awaitable[None]]) -> None:
 async def put(
     rig: Rig, metadata: Metadata, key: str, size_bytes: int, bucket: str = "bucket"
 ) -> None:
-    """An object of that size, committed through that process."""
+    """Commit an object of the given size through the given process."""
     entry, previous = await metadata.lookup(bucket, key, OWNER)
     record: ObjectRecord = msgspec.structs.replace(rig.record(), size_bytes=size_bytes)
     await metadata.commits.commit(
@@ -65,7 +65,7 @@ async def put(
 
 
 async def admitted(rig: Rig, metadata: Metadata, keys_: list[str], size_bytes: int) -> int:
-    """How many such writes, all at once, are not refused."""
+    """Run the writes concurrently and return how many were accepted."""
 
     async def one(key: str) -> bool:
         try:
@@ -85,13 +85,13 @@ async def versioned(rig: Rig, state: str) -> None:
 
 
 async def load(*processes: Metadata) -> None:
-    """What a running watch would have told them by now."""
+    """Load the quotas and usage that a running watch would have delivered."""
     for metadata in processes:
         await metadata.quotas.mirror.load()
 
 
 async def counted(rig: Rig, duty: BucketAccounting) -> None:
-    """Let the keeper count until it has nothing more to publish."""
+    """Run the keeper's accounting until it has nothing more to publish."""
     await rig.metadata.quotas.mirror.load()
     for _ in range(200):
         rig.clock.seconds += 1.0
@@ -102,21 +102,21 @@ async def counted(rig: Rig, duty: BucketAccounting) -> None:
         if not more and done and (duty._is_watch_live or not duty._counts):
             await rig.metadata.quotas.mirror.load()
             return
-    raise AssertionError("it is never done")
+    raise AssertionError("accounting did not finish")
 
 
 def test_one_process_never_exceeds_a_quota_by_its_own_writes() -> None:
     async def scenario(rig: Rig) -> None:
         await set_bucket_quota(rig.metadata, "bucket", Quota(size_bytes_max=100))
         await load(rig.metadata)
-        # Nobody counts: what it wrote itself is known all the same, also what is under way.
+        # No keeper runs. The process still counts its own writes, including those in flight.
         assert await admitted(rig, rig.metadata, [f"k{i}" for i in range(30)], 10) == 10
         with pytest.raises(QuotaExceeded, match="bucket bucket, 100 bytes"):
             await put(rig, rig.metadata, "more", 1)
         entry = await rig.metadata.bucket("bucket", OWNER)
         found = await rig.memory.get_many([entry.object_key(f"k{i}") for i in range(30)])
         there = f"k{next(i for i, kv in enumerate(found) if kv is not None)}"
-        await put(rig, rig.metadata, there, 10)  # in the place of another of its size
+        await put(rig, rig.metadata, there, 10)  # replaces an object of the same size
         await put(rig, rig.metadata, there, 4)
         await put(rig, rig.metadata, "more", 6)
         with pytest.raises(QuotaExceeded):
@@ -136,7 +136,7 @@ def test_objects_are_limited_like_bytes() -> None:
     run(scenario)
 
 
-def test_several_processes_exceed_it_by_no_more_than_was_free_for_each() -> None:
+def test_each_process_overshoots_by_at_most_the_free_space_it_saw() -> None:
     async def scenario(rig: Rig) -> None:
         await put(rig, rig.metadata, "before", 40)
         await set_bucket_quota(rig.metadata, "bucket", Quota(size_bytes_max=100))
@@ -144,13 +144,13 @@ def test_several_processes_exceed_it_by_no_more_than_was_free_for_each() -> None
         duty = BucketAccounting(rig.metadata, rig.clock, rig.randomness)
         await counted(rig, duty)
         await load(*processes)
-        # Each knows of 60 free bytes, and of no write of the others: 3 times 60, as is documented.
+        # Each process sees 60 free bytes and none of the others' writes, so 3 * 60 bytes fit.
         found = [
             await admitted(rig, one, [f"{n}-{i}" for i in range(20)], 10)
             for n, one in enumerate(processes)
         ]
         assert found == [6, 6, 6]
-        # Once the keeper has published, all of them know.
+        # After the keeper publishes the usage, every process sees it.
         await counted(rig, duty)
         await load(*processes)
         for one in processes:
@@ -161,12 +161,12 @@ def test_several_processes_exceed_it_by_no_more_than_was_free_for_each() -> None
     run(scenario)
 
 
-def test_what_is_published_replaces_what_a_process_added_by_itself() -> None:
+def test_published_usage_replaces_the_local_estimate() -> None:
     async def scenario(rig: Rig) -> None:
         await set_bucket_quota(rig.metadata, "bucket", Quota(size_bytes_max=100))
         duty = BucketAccounting(rig.metadata, rig.clock, rig.randomness)
         await load(rig.metadata)
-        for size_bytes in (30, 50, 70, 100):  # each in the place of the one before
+        for size_bytes in (30, 50, 70, 100):  # each write replaces the previous one
             await put(rig, rig.metadata, "k", size_bytes)
             await counted(rig, duty)
             entry = await rig.metadata.bucket("bucket", OWNER)
@@ -185,7 +185,7 @@ def test_what_is_published_replaces_what_a_process_added_by_itself() -> None:
     run(scenario)
 
 
-def test_an_accounts_quota_is_for_all_its_buckets_together() -> None:
+def test_account_quota_covers_all_its_buckets() -> None:
     async def scenario(rig: Rig) -> None:
         await rig.metadata.create_bucket("second", OWNER, "us-east-1")
         await set_account_quota(rig.metadata, "root", Quota(size_bytes_max=100))
@@ -209,8 +209,8 @@ def test_an_accounts_quota_is_for_all_its_buckets_together() -> None:
     run(scenario)
 
 
-def test_buckets_that_are_gone_before_they_are_counted_take_no_room() -> None:
-    """Tests of applications make such buckets, and delete them within a second."""
+def test_buckets_deleted_before_accounting_use_no_quota() -> None:
+    """Application test suites create buckets and delete them within a second."""
 
     async def scenario(rig: Rig) -> None:
         await set_account_quota(rig.metadata, "root", Quota(objects_max=2))
@@ -234,7 +234,7 @@ def test_buckets_that_are_gone_before_they_are_counted_take_no_room() -> None:
 
 
 @pytest.mark.parametrize("state", ["Enabled", "Suspended"])
-def test_versions_count(state: str) -> None:
+def test_versions_count_against_the_quota(state: str) -> None:
     async def scenario(rig: Rig) -> None:
         await set_bucket_quota(rig.metadata, "bucket", Quota(size_bytes_max=30, objects_max=3))
         await load(rig.metadata)
@@ -277,7 +277,7 @@ def test_a_new_bucket_of_the_same_name_has_no_quota() -> None:
     run(scenario)
 
 
-def test_what_is_no_quota_is_refused() -> None:
+def test_invalid_quota_is_rejected() -> None:
     async def scenario(rig: Rig) -> None:
         for quota in (Quota(), Quota(-1), Quota(1, -1), Quota(1 << 63)):
             with pytest.raises(QuotaInvalid):
@@ -291,7 +291,7 @@ def test_what_is_no_quota_is_refused() -> None:
     run(scenario)
 
 
-def test_a_running_process_hears_of_quotas_and_settings() -> None:
+def test_running_process_picks_up_quota_and_setting_changes() -> None:
     async def scenario(rig: Rig) -> None:
         other = rig.gateway()
         other.start()

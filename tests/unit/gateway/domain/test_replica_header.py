@@ -14,7 +14,7 @@ VERSION = new_stamp(ENABLED, above=0, now_ns=10**18, random=bytes(range(16))).ve
 
 @pytest.mark.parametrize("version_id", [VERSION, b""])
 @pytest.mark.parametrize("modified_ms", [0, 1_700_000_000_000, 9_223_372_036_854])
-def test_it_is_read_as_it_was_written(version_id: bytes, modified_ms: int) -> None:
+def test_header_round_trips(version_id: bytes, modified_ms: int) -> None:
     replica = Replica(version_id, modified_ms)
     assert parse_replica(replica_text(replica)) == replica
     assert format_http_date(modified_ms // 1000)
@@ -27,11 +27,11 @@ def test_it_is_read_as_it_was_written(version_id: bytes, modified_ms: int) -> No
         *("null 9223372036855", "null " + "9" * 15, "null " + "9" * 5000),
     ],
 )
-def test_what_cannot_be_kept_is_refused(text: str) -> None:
+def test_invalid_header_is_rejected(text: str) -> None:
     assert parse_replica(text) is None
 
 
-def test_a_bucket_says_that_the_header_is_known_there(
+def test_head_bucket_advertises_the_replica_header(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario(service: Service) -> None:

@@ -34,20 +34,20 @@ def test_rules_with_different_destinations_all_apply() -> None:
     assert chosen(rule("one", "x", 1), rule("two", "y", 2)) == ["one", "two"]
 
 
-def test_of_rules_with_the_same_destination_the_one_of_the_highest_priority_counts() -> None:
+def test_highest_priority_rule_wins_for_a_destination() -> None:
     rules = rule("low", "x", 1), rule("high", "x", 9), rule("other", "y", 5), rule("mid", "x", 3)
     assert chosen(*rules) == ["high", "other"]
     assert chosen(*rules, rule("no", "x", 10, prefix="c/")) == ["high", "other"]
 
 
-def test_a_destination_is_the_same_in_every_partition() -> None:
+def test_destination_ignores_the_arn_partition() -> None:
     elsewhere = ReplicationRule(
         id="cn", is_enabled=True, arn="arn:aws-cn:s3:::x/copies", priority=2, prefix=""
     )
     assert chosen(rule("one", "x", 1), elsewhere) == ["cn"]
 
 
-def test_markers_go_where_the_rule_that_counts_says_so() -> None:
+def test_winning_rule_decides_delete_marker_replication() -> None:
     rules = rule("x", "x", 1, markers=True), rule("y", "y", 2)
     assert chosen(*rules, marker=True) == ["x"]
     assert chosen(*rules, rule("over x", "x", 3), marker=True) == []
@@ -71,7 +71,7 @@ def test_a_version_is_completed_when_all_destinations_have_it(
     assert overall_status(statuses) == told
 
 
-def test_what_names_no_destination_went_to_the_only_one_there_was() -> None:
+def test_legacy_destination_is_the_earlier_or_only_destination() -> None:
     one, two = rule("one", "x", 1), rule("two", "y", 2)
     assert Replication(role="r", rules=(one,)).legacy_destination == "x/copies"
     assert Replication(role="r", rules=(one, two)).legacy_destination == ""

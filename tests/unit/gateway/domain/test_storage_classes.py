@@ -19,14 +19,14 @@ SCHEMES = Schemes(Scheme(4, 2), (("COLD", Scheme(8, 2)), ("SAFE", Scheme(4, 4)))
 LARGE = 1 << 20
 
 
-def test_names_of_classes() -> None:
+def test_storage_class_names_are_validated() -> None:
     for name in ("STANDARD_IA", "ONEZONE_IA", "GLACIER_IR", "REDUCED_REDUNDANCY", "LUKEWARM", "X1"):
         assert unmappable_reason(name) is None
     for name in ("STANDARD", "GLACIER", "DEEP_ARCHIVE", "OUTPOSTS", "", "cold", "1A", "A" * 33):
         assert unmappable_reason(name) is not None
 
 
-def test_an_object_is_kept_by_its_class_else_by_its_bucket() -> None:
+def test_scheme_comes_from_the_class_then_the_bucket() -> None:
     assert choose_storage("", None, SCHEMES) == StorageChoice()
     assert choose_storage("", (2, 1), SCHEMES) == StorageChoice("", Scheme(2, 1))
     assert choose_storage("COLD", (2, 1), SCHEMES) == StorageChoice("COLD", Scheme(8, 2))
@@ -34,7 +34,7 @@ def test_an_object_is_kept_by_its_class_else_by_its_bucket() -> None:
         choose_storage("OTHER", None, SCHEMES)
 
 
-def test_a_class_of_s3_is_stored_as_standard_until_it_has_a_scheme() -> None:
+def test_s3_class_without_a_scheme_is_stored_as_standard() -> None:
     assert choose_storage("STANDARD_IA", None, SCHEMES) == StorageChoice("STANDARD_IA")
     assert choose_storage("REDUCED_REDUNDANCY", (2, 1), SCHEMES) == StorageChoice(
         "REDUCED_REDUNDANCY", Scheme(2, 1)
@@ -42,7 +42,8 @@ def test_a_class_of_s3_is_stored_as_standard_until_it_has_a_scheme() -> None:
     mapped = Schemes(Scheme(4, 2), (("STANDARD_IA", Scheme(8, 2)),))
     assert choose_storage("STANDARD_IA", None, mapped) == StorageChoice("STANDARD_IA", Scheme(8, 2))
     with pytest.raises(ClassNotMapped):
-        choose_storage("GLACIER", None, SCHEMES)  # it is not read at once
+        # an archive class, which cannot be read immediately
+        choose_storage("GLACIER", None, SCHEMES)
 
 
 @pytest.mark.parametrize(
@@ -59,7 +60,7 @@ def test_a_class_of_s3_is_stored_as_standard_until_it_has_a_scheme() -> None:
         pytest.param(StorageChoice("SAFE", Scheme(4, 4)), None, BlobLayout(Scheme(1, 2), 9), False, id="more"),
     ],
 )  # fmt: skip
-def test_bytes_stay_where_they_lie_as_wanted(
+def test_blobs_are_reused_if_they_already_have_the_scheme(
     kept: StorageChoice, named: tuple[int, int] | None, blob: BlobLayout, stays: bool
 ) -> None:
     assert already_has_scheme(kept, named, [blob], SCHEMES) is stays
@@ -72,7 +73,7 @@ def _map(drives: int) -> ClusterMap:
     return ClusterMap(Epoch(1), tuple(places), Scheme(4, 2))
 
 
-def test_the_map_gives_classes_their_schemes() -> None:
+def test_map_assigns_schemes_to_classes() -> None:
     now = with_class(with_class(_map(6), "B", Scheme(2, 1)), "A", Scheme(5, 1))
     assert now.epoch == 3
     again = ClusterMap.decode(now.encode())
@@ -86,13 +87,13 @@ def test_the_map_gives_classes_their_schemes() -> None:
         without_class(left, "A")
 
 
-def test_a_map_without_classes_is_stored_as_ever() -> None:
-    """Older programs read it, and its bytes did not change."""
+def test_map_without_classes_keeps_its_encoding() -> None:
+    """The encoding is unchanged, so older releases can read it."""
     now = _map(6)
     assert without_class(with_class(now, "A", Scheme(2, 1)), "A").encode()[3:] == now.encode()[3:]
 
 
-def test_a_class_must_fit_the_drives_in_use_and_a_drain_must_leave_enough() -> None:
+def test_class_needs_enough_drives_even_after_a_drain() -> None:
     with pytest.raises(MapChangeError):
         with_class(_map(6), "A", Scheme(5, 2))
     now = with_class(_map(7), "A", Scheme(5, 2))
@@ -110,7 +111,7 @@ def test_classes_are_bounded() -> None:
         with_class(now, "ONE_MORE", Scheme(2, 1))
 
 
-def test_what_may_fail_without_loss_is_told_by_the_weakest_scheme() -> None:
+def test_fault_tolerance_is_that_of_the_weakest_scheme() -> None:
     assert Schemes(Scheme(4, 2)).tolerance == 2
     assert Schemes(Scheme(4, 2), (("A", Scheme(4, 3)),)).tolerance == 2
     assert Schemes(Scheme(4, 2), (("A", Scheme(4, 3)), ("B", Scheme(5, 1)))).tolerance == 1

@@ -1,4 +1,4 @@
-"""Tag sets: the rules, the document, the header."""
+"""Tag sets: validation, the XML document and the x-amz-tagging header."""
 
 import pytest
 from hypothesis import given
@@ -16,7 +16,7 @@ LETTERS = st.text(st.sampled_from("abcXYZ019 +-=._:/@é中"), min_size=1, max_si
 
 
 def made(query: str = "", **headers: str) -> S3Request:
-    """A PUT with x-amz-* headers, given without their prefix."""
+    """Return a PUT request with x-amz-* headers, which are passed without the prefix."""
     named = {f"x-amz-{name.replace('_', '-')}": text for name, text in headers.items()}
     return request_of("PUT", f"http://localhost/bucket/key?{query}", named)
 
@@ -26,7 +26,7 @@ def numbered(count: int) -> Tags:
 
 
 @pytest.mark.parametrize("count_max", [OBJECT_TAGS_MAX, BUCKET_TAGS_MAX])
-def test_a_set_may_be_full_but_not_fuller(count_max: int) -> None:
+def test_tag_count_limit_is_enforced(count_max: int) -> None:
     assert check_tags(numbered(count_max), count_max=count_max) == tuple(
         sorted(numbered(count_max))
     )
@@ -44,7 +44,7 @@ def test_a_set_may_be_full_but_not_fuller(count_max: int) -> None:
         ("awsome", "aws:value"),
     ],
 )
-def test_longest_and_widest_tags_are_taken(tag: tuple[str, str]) -> None:
+def test_maximum_length_and_unicode_tags_are_accepted(tag: tuple[str, str]) -> None:
     assert check_tags([tag], count_max=10) == (tag,)
 
 
@@ -64,13 +64,13 @@ def test_longest_and_widest_tags_are_taken(tag: tuple[str, str]) -> None:
         ([("k", "1"), ("k", "2")], "same key"),
     ],
 )
-def test_tags_that_break_a_rule_are_refused(tags: list[tuple[str, str]], reason: str) -> None:
+def test_invalid_tags_are_rejected(tags: list[tuple[str, str]], reason: str) -> None:
     with pytest.raises(TagError, match=reason):
         check_tags(tags, count_max=10)
 
 
 @given(st.lists(st.tuples(LETTERS, LETTERS), max_size=10))
-def test_a_document_is_read_as_it_was_written(tags: list[tuple[str, str]]) -> None:
+def test_tagging_document_round_trips(tags: list[tuple[str, str]]) -> None:
     lines = [f"<Tag>{element('Key', key)}{element('Value', value)}</Tag>" for key, value in tags]
     text = document("Tagging", ["<TagSet>", *lines, "</TagSet>"])
     assert parse_tagging(text) == tuple(tags)
@@ -91,7 +91,7 @@ def test_a_document_is_read_as_it_was_written(tags: list[tuple[str, str]]) -> No
         b"<Tagging><TagSet></TagSet></Tagging>trailing",
     ],
 )
-def test_other_documents_are_malformed(text: bytes) -> None:
+def test_invalid_documents_are_malformed_xml(text: bytes) -> None:
     with pytest.raises(S3Error) as caught:
         parse_tagging(text)
     assert caught.value.code is ErrorCode.MALFORMED_XML
@@ -120,19 +120,19 @@ def test_a_presigned_query_may_carry_the_header() -> None:
 
 
 @pytest.mark.parametrize("text", ["k=1&k=2", "k=%", "k=%zz", "%ff=1", "k=\xff"])
-def test_a_misspelt_header_is_an_invalid_argument(text: str) -> None:
+def test_malformed_header_is_an_invalid_argument(text: str) -> None:
     with pytest.raises(S3Error) as caught:
         request_tags(made(tagging=text))
     assert caught.value.code is ErrorCode.INVALID_ARGUMENT
 
 
 @pytest.mark.parametrize("text", ["a=1&=", "=v", "aws:k=v"])
-def test_the_rules_hold_for_the_header_too(text: str) -> None:
+def test_tags_in_the_header_are_validated(text: str) -> None:
     with pytest.raises(TagError):
         request_tags(made(tagging=text))
 
 
-def test_a_copy_takes_its_own_tags_only_when_told_to() -> None:
+def test_copy_uses_request_tags_only_with_replace_directive() -> None:
     assert copy_tags(made(tagging="k=v")) is None
     assert copy_tags(made(tagging="k=v", tagging_directive="COPY")) is None
     assert copy_tags(made(tagging="k=v", tagging_directive="REPLACE")) == (("k", "v"),)

@@ -41,7 +41,7 @@ def _at(day: int, *rules: LifecycleRule, present: str = "", size_bytes: int = LA
     )
 
 
-def test_an_object_moves_on_the_day_and_only_once() -> None:
+def test_object_transitions_once_on_the_due_day() -> None:
     rule = _rule(_after(3, "COLD"), _after(6, "COLDER"))
     assert _at(2, rule) is None
     assert _at(3, rule) == "COLD"
@@ -51,19 +51,19 @@ def test_an_object_moves_on_the_day_and_only_once() -> None:
     assert _at(9, rule, present="COLDER") is None
 
 
-def test_a_date_moves_what_is_there_then() -> None:
+def test_date_rule_transitions_objects_from_that_date() -> None:
     rule = _rule(Transition(storage_class="COLD", at_ms=5 * DAY_MS))
     assert _at(4, rule) is None
     assert _at(5, rule) == "COLD"
 
 
-def test_only_what_a_rule_concerns_moves() -> None:
+def test_only_matching_objects_transition() -> None:
     for fields in ({"prefix": "other/"}, {"tags": (("a", "1"),)}, {"size_above_bytes": LARGE}):
         assert _at(9, _rule(_after(1, "COLD"), **fields)) is None
     assert _at(9, msgspec.structs.replace(_rule(_after(1, "COLD")), enabled=False)) is None
 
 
-def test_of_the_classes_of_s3_none_is_moved_up_the_waterfall() -> None:
+def test_s3_classes_never_transition_to_a_warmer_class() -> None:
     infrequent, instant = _rule(_after(60, "STANDARD_IA")), _rule(_after(1, "GLACIER_IR"))
     assert _at(99, infrequent, instant) == "GLACIER_IR"
     assert _at(99, infrequent, present="GLACIER_IR") is None
@@ -83,7 +83,7 @@ def test_of_the_classes_of_s3_none_is_moved_up_the_waterfall() -> None:
         (ALL_CLASSES, "GLACIER_IR", {"size_above_bytes": 1}, True),
     ],
 )
-def test_small_objects_stay_unless_something_else_is_said(
+def test_small_objects_do_not_transition_by_default(
     minimum: str, storage_class: str, fields: dict[str, int], moves: bool
 ) -> None:
     rule = _rule(_after(1, storage_class), transition_minimum=minimum, **fields)
@@ -91,7 +91,7 @@ def test_small_objects_stay_unless_something_else_is_said(
     assert _at(2, rule, size_bytes=LARGE) == storage_class
 
 
-def test_versions_move_by_the_age_of_their_successor_and_the_newest_may_stay() -> None:
+def test_noncurrent_versions_transition_by_successor_age_except_newest() -> None:
     rule = _rule(noncurrent_transitions=(_after(2, "COLD", kept=1),), transitions=())
 
     def at(day: int, newer: int, present: str = "") -> str | None:
@@ -128,9 +128,7 @@ def test_versions_move_by_the_age_of_their_successor_and_the_newest_may_stay() -
         (_rule(Transition(storage_class="COLD", at_ms=DAY_MS), expire_at_ms=DAY_MS), "Date"),
     ],
 )
-def test_rules_that_contradict_themselves_are_refused(
-    rule: LifecycleRule, word: str | None
-) -> None:
+def test_contradictory_rules_are_rejected(rule: LifecycleRule, word: str | None) -> None:
     reason = find_transition_error(rule)
     assert (reason is None) if word is None else (reason is not None and word in reason)
 
@@ -147,7 +145,7 @@ def _move(*, name: str = "Transition", since: str = "<Days>1</Days>", to: str = 
 NONCURRENT = "NoncurrentVersionTransition"
 
 
-def test_a_document_is_read_and_shown_as_it_was() -> None:
+def test_transition_document_round_trips() -> None:
     actions = (
         _move(since="<Days>0</Days>")
         + _move(since="<Days>9</Days>", to="COLDER")
@@ -172,7 +170,7 @@ def test_a_document_is_read_and_shown_as_it_was() -> None:
         assert part in shown
 
 
-def test_rules_that_were_stored_before_there_were_transitions_are_read() -> None:
+def test_stored_rules_without_transition_fields_are_readable() -> None:
     rule = LifecycleRule(id="r", enabled=True, expire_days=1)
     older = list(msgspec.structs.astuple(rule))[:14]
     decoded = msgspec.msgpack.decode(
@@ -204,7 +202,7 @@ def test_rules_that_were_stored_before_there_were_transitions_are_read() -> None
          ErrorCode.INVALID_ARGUMENT),
     ],
 )  # fmt: skip
-def test_documents_that_are_no_good(actions: str, code: ErrorCode) -> None:
+def test_invalid_transition_documents_are_rejected(actions: str, code: ErrorCode) -> None:
     with pytest.raises(S3Error) as caught:
         parse_lifecycle(_document(actions))
     assert caught.value.code is code

@@ -17,11 +17,11 @@ from gateway.domain.version_listing import (
 )
 
 Stored = list[tuple[bytes, int]]
-"""(key, order), in listing order."""
+"""Versions as (key, order) pairs, in listing order."""
 
 
 class Source:
-    """Pages of at most `limit` versions, and now and then fewer."""
+    """A page source that returns at most `limit` versions, and sometimes fewer."""
 
     def __init__(self, stored: Stored, stingy: bool) -> None:
         self._stored = stored
@@ -56,7 +56,7 @@ def follows(version: tuple[bytes, int], start: VersionPosition) -> bool:
 
 
 def model(stored: Stored, prefix: bytes, delimiter: bytes) -> list[bytes | tuple[bytes, int]]:
-    """Everything in one answer: versions, and common prefixes where they come."""
+    """Return the full expected listing, with versions and common prefixes interleaved."""
     answer: list[bytes | tuple[bytes, int]] = []
     for key, order in stored:
         if not key.startswith(prefix):
@@ -80,7 +80,7 @@ names = st.text(alphabet="ab/", min_size=1, max_size=4).map(str.encode)
     st.integers(1, 5),
     st.booleans(),
 )
-def test_pages_joined_are_the_whole(
+def test_concatenated_pages_equal_the_full_listing(
     counts: dict[bytes, int], prefix: bytes, delimiter: bytes, size: int, stingy: bool
 ) -> None:
     stored = [(key, order) for key in sorted(counts) for order in range(10 * counts[key], 0, -10)]
@@ -91,7 +91,7 @@ def test_pages_joined_are_the_whole(
 async def joined_pages(
     source: Source, prefix: bytes, delimiter: bytes, size: int
 ) -> list[bytes | tuple[bytes, int]]:
-    """One page after the other, each as long as it was asked for but the last."""
+    """Concatenate all pages, checking that every page but the last is full."""
     joined: list[bytes | tuple[bytes, int]] = []
     after: VersionPosition | None = None
     while True:
@@ -118,13 +118,13 @@ def in_order(
     return [each for _, _, each in sorted(found, key=lambda one: one[:2])]
 
 
-def test_nothing_is_read_when_nothing_may_be_listed() -> None:
+def test_zero_max_keys_reads_nothing() -> None:
     source = Source([(b"a", 1)], stingy=False)
     listing = asyncio.run(list_versions(source, VersionQuery(keys_max=0)))
     assert (listing.items, listing.last, source.reads) == ([], None, 0)
 
 
-def test_a_common_prefix_is_sought_past_however_much_it_covers() -> None:
+def test_listing_seeks_past_a_common_prefix_of_any_size() -> None:
     stored = [(b"a/%05d" % number, 1) for number in range(10_000)] + [(b"b", 1)]
     source = Source(stored, stingy=False)
     listing = asyncio.run(list_versions(source, VersionQuery(b"", b"/", None, 5)))

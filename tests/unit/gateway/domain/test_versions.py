@@ -36,7 +36,7 @@ randoms = st.binary(min_size=16, max_size=16)
 
 
 @given(orders, randoms)
-def test_an_id_tells_the_order_and_goes_through_text(now_ns: int, random: bytes) -> None:
+def test_version_id_encodes_its_order_and_round_trips(now_ns: int, random: bytes) -> None:
     stamp = new_stamp(ENABLED, above=-1, now_ns=now_ns, random=random)
     assert order_of(stamp.version_id) == stamp.order == now_ns
     text = version_text(stamp.version_id)
@@ -46,7 +46,7 @@ def test_an_id_tells_the_order_and_goes_through_text(now_ns: int, random: bytes)
 
 
 @given(st.from_regex(r"[A-Za-z0-9._]{32}", fullmatch=True))
-def test_an_id_of_somebody_else_is_read_without_complaint(text: str) -> None:
+def test_foreign_version_id_is_accepted(text: str) -> None:
     assert version_text(version_bytes(text)) == text
     assert 0 <= order_of(version_bytes(text)) < 1 << 64
 
@@ -63,12 +63,12 @@ def test_an_id_of_somebody_else_is_read_without_complaint(text: str) -> None:
         ("x" * 31 + "\n", VersionIdKind.MALFORMED),
     ],
 )
-def test_arguments_are_told_apart(text: str | None, meaning: VersionIdKind) -> None:
+def test_version_id_arguments_are_classified(text: str | None, meaning: VersionIdKind) -> None:
     assert classify_version_id(text) is meaning
 
 
 @given(orders, orders, st.sampled_from([ENABLED, SUSPENDED]))
-def test_a_new_version_is_above_the_last_whatever_the_clock_says(
+def test_new_version_sorts_after_the_last_regardless_of_the_clock(
     above: int, now_ns: int, state: str
 ) -> None:
     stamp = new_stamp(state, above=above, now_ns=now_ns, random=RANDOM)
@@ -78,7 +78,7 @@ def test_a_new_version_is_above_the_last_whatever_the_clock_says(
     assert not is_valid_stamp(stamp, state, above=stamp.order)
 
 
-def test_a_stamp_of_another_state_does_not_fit() -> None:
+def test_stamp_from_another_versioning_state_does_not_match() -> None:
     named = new_stamp(ENABLED, above=0, now_ns=5, random=RANDOM)
     assert not is_valid_stamp(named, SUSPENDED, above=0)
     assert not is_valid_stamp(VersionStamp(b"", 5), ENABLED, above=0)
@@ -105,7 +105,7 @@ LATER, LATEST, PAST = NOW + 1, NOW + 2, NOW
         (ObjectLock((GOVERNANCE, LATER), legal_hold=True), True, True),
     ],
 )
-def test_what_is_locked_stays(lock: ObjectLock, bypass: bool, locked: bool) -> None:
+def test_locked_version_cannot_be_deleted(lock: ObjectLock, bypass: bool, locked: bool) -> None:
     assert is_locked(lock, now_ms=NOW, bypass=bypass) is locked
 
 
@@ -127,14 +127,14 @@ def test_what_is_locked_stays(lock: ObjectLock, bypass: bool, locked: bool) -> N
         ((COMPLIANCE, LATER), None, False, False),
     ],
 )
-def test_retention_grows_and_only_governance_shrinks(
+def test_retention_can_be_shortened_only_in_governance_mode(
     current: Retention | None, wanted: Retention | None, plainly: bool, bypassing: bool
 ) -> None:
     assert may_change_retention(current, wanted, now_ms=NOW, bypass=False) is plainly
     assert may_change_retention(current, wanted, now_ms=NOW, bypass=True) is bypassing
 
 
-def test_default_retention_counts_days_and_years_of_365() -> None:
+def test_default_retention_counts_a_year_as_365_days() -> None:
     day = 24 * 60 * 60 * 1000
     assert default_retention(None, NOW) is None
     assert default_retention((GOVERNANCE, 2, DAYS), NOW) == (GOVERNANCE, NOW + 2 * day)

@@ -11,7 +11,7 @@ from gateway.http.access_log import AccessLog
 from placement.runtime.clock import SystemClock
 
 
-def test_a_disk_that_was_full_costs_lines_and_joins_none(
+def test_full_disk_drops_lines_without_merging_them(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     write, room = os.write, [10]
@@ -32,7 +32,7 @@ def test_a_disk_that_was_full_costs_lines_and_joins_none(
         log.flush()
         log.write_line("fourth\n")
         log.flush()
-        while log.lost_total < 3:  # noqa: ASYNC110 - counted by its thread
+        while log.lost_total < 3:  # noqa: ASYNC110 - counted by the writer thread
             await asyncio.sleep(0.001)
         room[0] = 1000
         log.write_line("fifth\n")

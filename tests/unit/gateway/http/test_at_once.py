@@ -21,18 +21,18 @@ def name(request: HttpRequest) -> S3Response:
 
 
 def names(transport: FakeTransport) -> list[bytes]:
-    """The targets that were answered, in order."""
+    """Return the targets of the requests that got a response, in order."""
     return [line for line in bytes(transport.sent).split(b"\n") if line.startswith(b"/b/")]
 
 
 def deliver(connection: Connection, data: bytes) -> None:
-    """One read of the transport."""
+    """Deliver the data as a single read from the transport."""
     buffer = connection.protocol.get_buffer(65536)
     buffer[: len(data)] = data
     connection.protocol.buffer_updated(len(data))
 
 
-def test_an_answer_at_once_leaves_in_the_same_step_and_without_a_task() -> None:
+def test_immediate_response_is_sent_synchronously_without_a_task() -> None:
     async def scenario() -> None:
         connection = Connection(name)
         deliver(connection, GET % 1)
@@ -44,7 +44,7 @@ def test_an_answer_at_once_leaves_in_the_same_step_and_without_a_task() -> None:
 
 
 @pytest.mark.parametrize("piece", [1 << 20, 1, 3, 50])
-def test_pipelined_requests_are_answered_in_order_however_they_are_cut(piece: int) -> None:
+def test_pipelined_responses_are_in_order_for_any_split(piece: int) -> None:
     async def scenario() -> None:
         connection = Connection(name)
         await connection.feed(GET % 1 + PUT + b"hello world" + b"\r\n" + GET % 2, piece=piece)
@@ -55,12 +55,12 @@ def test_pipelined_requests_are_answered_in_order_however_they_are_cut(piece: in
     run(scenario())
 
 
-def test_a_row_of_requests_takes_one_turn_each() -> None:
+def test_pipelined_requests_yield_to_other_connections() -> None:
     async def scenario() -> None:
         busy, other = Connection(name), Connection(name)
         deliver(busy, b"".join([GET % number for number in range(MANY)]))
         deliver(other, GET % 7)
-        assert len(busy.log) == 1, "others come between"
+        assert len(busy.log) == 1, "other connections run between pipelined requests"
         assert len(other.log) == 1
         for _ in range(MANY + 1):
             await asyncio.sleep(0)
@@ -69,7 +69,7 @@ def test_a_row_of_requests_takes_one_turn_each() -> None:
     run(scenario())
 
 
-def test_a_client_that_ends_after_a_row_of_requests_gets_its_answers() -> None:
+def test_half_closed_client_gets_all_pipelined_responses() -> None:
     async def scenario() -> None:
         connection = Connection(name)
         deliver(connection, GET % 1 + GET % 2 + GET % 3)
@@ -77,14 +77,14 @@ def test_a_client_that_ends_after_a_row_of_requests_gets_its_answers() -> None:
         assert names(connection.transport) == [b"/b/1", b"/b/2", b"/b/3"]
         half = Connection(name)
         deliver(half, GET % 1 + (GET % 2)[:9])
-        assert not half.protocol.eof_received(), "half a request is nobody's"
+        assert not half.protocol.eof_received(), "an incomplete request is dropped"
         await settle()
         assert names(half.transport) == [b"/b/1"]
 
     run(scenario())
 
 
-def test_the_next_request_waits_until_the_client_took_the_answer() -> None:
+def test_next_request_waits_until_the_response_is_drained() -> None:
     async def scenario() -> None:
         connection = Connection(name)
         connection.transport.stuck = True
@@ -98,10 +98,10 @@ def test_the_next_request_waits_until_the_client_took_the_answer() -> None:
 
 
 @pytest.mark.parametrize("end", [FakeTransport.unstick, FakeTransport.close])
-def test_an_answer_that_waits_for_its_client_counts_among_the_requests_served(
+def test_undrained_response_counts_against_the_request_limit(
     end: Callable[[FakeTransport], None],
 ) -> None:
-    """Its bytes are held in memory: slow clients must not gather more than admission allows."""
+    """Unsent responses stay in memory, so they must count against the admission limit."""
 
     async def scenario() -> None:
         connection = Connection(name, HttpSettings(requests_max=1))
@@ -117,7 +117,7 @@ def test_an_answer_that_waits_for_its_client_counts_among_the_requests_served(
     run(scenario())
 
 
-def test_a_client_that_leaves_before_it_took_the_answer_is_noted() -> None:
+def test_disconnect_before_the_response_is_drained_is_recorded() -> None:
     async def scenario() -> None:
         connection = Connection(name)
         connection.transport.stuck = True
@@ -129,19 +129,21 @@ def test_a_client_that_leaves_before_it_took_the_answer_is_noted() -> None:
     run(scenario())
 
 
-def test_a_shutdown_between_two_requests_lets_the_next_be_the_last() -> None:
+def test_shutdown_between_requests_makes_the_next_one_the_last() -> None:
     async def scenario() -> None:
         connection = Connection(name)
         deliver(connection, GET % 1 + GET % 2 + GET % 3)
         connection.protocol.shutdown()
         await settle()
         assert names(connection.transport) == [b"/b/1", b"/b/2"]
-        assert connection.transport.eof_written, "closed so that the answer can be read"
+        assert connection.transport.eof_written, (
+            "half-closed so that the client can read the response"
+        )
 
     run(scenario())
 
 
-def test_bodies_that_nobody_read_are_swallowed() -> None:
+def test_unread_bodies_are_discarded() -> None:
     async def scenario() -> None:
         connection = Connection(name)
         await connection.feed(PUT)

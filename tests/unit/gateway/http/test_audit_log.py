@@ -1,4 +1,4 @@
-"""The audit log: what is told of whom, and what is lost."""
+"""The audit log: contents of entries, and delivery to webhooks."""
 
 import asyncio
 import json
@@ -16,7 +16,7 @@ from tests.unit.gateway.http.test_request_watch import finished
 
 
 class Kept:
-    """Lines in memory."""
+    """A log sink that keeps lines in memory."""
 
     def __init__(self) -> None:
         self.lost_total = 0
@@ -37,7 +37,7 @@ def told(**noted: Any) -> list[dict[str, Any]]:
     return [json.loads(line) for line in kept.lines]
 
 
-def test_it_says_who_did_what_from_where_and_no_secret() -> None:
+def test_entry_has_caller_action_and_address_but_no_secret() -> None:
     (line,) = told(
         access_key="KEY1", key="a\n{\x1b[2J\u009b}", operation="DeleteObject", status=204
     )
@@ -49,7 +49,7 @@ def test_it_says_who_did_what_from_where_and_no_secret() -> None:
     }  # fmt: skip
 
 
-def test_who_only_claims_to_be_somebody_is_not_named() -> None:
+def test_unauthenticated_caller_is_not_named() -> None:
     (line,) = told(access_key="KEY1", status=403, error_code="SignatureDoesNotMatch")
     assert "requester" not in line
     assert line["access_key"] == "KEY1"
@@ -66,7 +66,7 @@ def test_each_key_of_a_batch_has_its_line() -> None:
     ]
 
 
-def test_the_admin_port_tells_names_and_no_secrets() -> None:
+def test_admin_entries_have_names_but_no_secrets() -> None:
     made = {"name": "ada", "secret_key": "s3cret", "access_key": "KEY2"}
     assert named_in(json.dumps(made).encode()) == "name=ada"
     parameters = {"UserName": "bob", "SecretAccessKey": "s3cret", "PolicyDocument": "{}"}
@@ -77,7 +77,7 @@ def test_the_admin_port_tells_names_and_no_secrets() -> None:
     assert signer_of("AWS4-HMAC-SHA256 Credential=KEY1/2026/x, Signature=0123") == "KEY1"
 
 
-def test_a_webhook_gets_every_line_or_they_are_counted(monkeypatch: Any) -> None:
+def test_lines_are_delivered_to_the_webhook_or_counted_as_lost(monkeypatch: Any) -> None:
     async def scene() -> None:
         taken: list[str] = []
         failures = [DeliveryFailed("away"), None]
@@ -106,7 +106,7 @@ def test_a_webhook_gets_every_line_or_they_are_counted(monkeypatch: Any) -> None
     asyncio.run(scene())
 
 
-def test_a_process_that_ends_tries_a_webhook_again_that_was_away(monkeypatch: Any) -> None:
+def test_shutdown_retries_an_offline_webhook(monkeypatch: Any) -> None:
     async def scene() -> None:
         taken: list[str] = []
         tries: list[bytes] = []

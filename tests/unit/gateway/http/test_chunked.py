@@ -1,4 +1,4 @@
-"""The chunked transfer coding, however the bytes are cut."""
+"""The chunked transfer coding, with input split at arbitrary positions."""
 
 from itertools import pairwise
 
@@ -11,7 +11,7 @@ from gateway.http.error_responses import InvalidHttpError
 
 
 def decode(data: bytes, *, cuts: list[int] | None = None) -> tuple[bytes, bool, bytes]:
-    """Payload, whether it ended, and what came after it."""
+    """Return the payload, whether the body ended, and the bytes that follow it."""
     decoder = ChunkedDecoder()
     edges = [0, *sorted(cuts or []), len(data)]
     payload = b""
@@ -25,21 +25,21 @@ def decode(data: bytes, *, cuts: list[int] | None = None) -> tuple[bytes, bool, 
 WHOLE = b"5\r\nhello\r\n6;ext=1\r\n world\r\n0\r\nx-trailer: v\r\n\r\nGET"
 
 
-def test_a_whole_body_with_extension_trailer_and_surplus() -> None:
+def test_body_with_extension_trailer_and_extra_bytes_is_decoded() -> None:
     assert decode(WHOLE) == (b"hello world", True, b"GET")
 
 
-def test_byte_by_byte_gives_the_same() -> None:
+def test_decoding_byte_by_byte_gives_the_same_result() -> None:
     assert decode(WHOLE, cuts=list(range(1, len(WHOLE)))) == (b"hello world", True, b"GET")
 
 
 @given(st.lists(st.integers(0, len(WHOLE)), max_size=8))
-def test_any_cuts_give_the_same(cuts: list[int]) -> None:
+def test_any_split_gives_the_same_result(cuts: list[int]) -> None:
     assert decode(WHOLE, cuts=cuts) == (b"hello world", True, b"GET")
 
 
 @given(st.lists(st.binary(min_size=1, max_size=50), max_size=8), st.binary(max_size=20))
-def test_what_is_encoded_is_decoded(chunks: list[bytes], surplus: bytes) -> None:
+def test_chunks_round_trip(chunks: list[bytes], surplus: bytes) -> None:
     wire = b"".join(b"%x\r\n%s\r\n" % (len(chunk), chunk) for chunk in chunks)
     assert decode(wire + b"0\r\n\r\n" + surplus) == (b"".join(chunks), True, surplus)
 
@@ -70,7 +70,7 @@ def test_what_is_encoded_is_decoded(chunks: list[bytes], surplus: bytes) -> None
         b"0\r\n\n",
     ],
 )
-def test_malformed_codings_are_refused_whole_and_byte_by_byte(data: bytes) -> None:
+def test_malformed_input_is_rejected_whole_and_byte_by_byte(data: bytes) -> None:
     with pytest.raises(InvalidHttpError):
         decode(data + b"more\r\n")
     with pytest.raises(InvalidHttpError):
@@ -84,13 +84,13 @@ def test_lines_and_trailers_are_bounded() -> None:
         decode(b"0\r\n" + b"name: value\r\n" * 1000)
 
 
-def test_an_unfinished_body_is_not_finished() -> None:
+def test_truncated_body_is_not_reported_as_finished() -> None:
     assert decode(b"5\r\nhel") == (b"hel", False, b"")
     assert decode(b"5\r\nhello\r\n0\r\n") == (b"hello", False, b"")
 
 
 @given(st.binary(max_size=200))
-def test_random_bytes_are_decoded_or_refused(data: bytes) -> None:
+def test_random_bytes_are_decoded_or_rejected(data: bytes) -> None:
     try:
         payload, _, surplus = decode(data)
     except InvalidHttpError:

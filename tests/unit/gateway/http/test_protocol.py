@@ -32,7 +32,7 @@ GET = b"GET /b/g HTTP/1.1\r\nHost: h\r\n\r\n"
 
 
 def bodies(sent: bytes) -> list[bytes]:
-    """The bodies of the responses, by their Content-Length."""
+    """Split the sent bytes by Content-Length and return the response bodies."""
     found = []
     while sent:
         head, _, rest = sent.partition(b"\r\n\r\n")
@@ -44,7 +44,7 @@ def bodies(sent: bytes) -> list[bytes]:
 
 
 @pytest.mark.parametrize("piece", [1 << 20, 1, 2, 3, 50])
-def test_pipelined_requests_are_answered_in_order_however_they_are_cut(piece: int) -> None:
+def test_pipelined_responses_are_in_order_for_any_split(piece: int) -> None:
     async def scenario() -> None:
         connection = Connection(echo)
         await connection.feed(b"\r\n" + PUT + CHUNKED + GET + PUT, piece=piece)
@@ -62,7 +62,7 @@ def test_pipelined_requests_are_answered_in_order_however_they_are_cut(piece: in
 
 @given(st.lists(st.integers(1, 120), min_size=1, max_size=12))
 @settings(deadline=None)
-def test_any_cuts_give_the_same_answers(sizes: list[int]) -> None:
+def test_any_split_gives_the_same_responses(sizes: list[int]) -> None:
     async def scenario() -> None:
         connection = Connection(echo)
         data = PUT + CHUNKED + GET
@@ -117,7 +117,7 @@ def test_random_input_neither_raises_nor_hangs(
     run(scenario())
 
 
-def test_an_oversized_head_is_refused_whole_and_unfinished() -> None:
+def test_oversized_head_is_rejected_whether_complete_or_not() -> None:
     async def scenario() -> None:
         for end in (b"\r\n\r\n", b""):
             connection = Connection(echo)
@@ -223,7 +223,7 @@ def test_continue_is_sent_when_the_body_is_first_read() -> None:
     run(scenario())
 
 
-def test_an_answer_without_continue_is_the_last() -> None:
+def test_response_without_100_continue_closes_the_connection() -> None:
     async def scenario() -> None:
         connection = Connection(ignore)
         await connection.feed(PUT[:-11].replace(b"Host", b"Expect: 100-continue\r\nHost"))
@@ -241,8 +241,8 @@ EMPTY_PUT = (
 )
 
 
-def test_an_expectation_without_bytes_is_met_before_a_success() -> None:
-    # botocore takes a final answer in place of 100 for the status of the connection's next answer.
+def test_empty_body_gets_100_continue_before_a_success() -> None:
+    # If a final response replaces the 100, botocore uses its status for the next response too.
     async def accept(_: HttpRequest) -> S3Response:
         return S3Response(200)
 
@@ -257,7 +257,7 @@ def test_an_expectation_without_bytes_is_met_before_a_success() -> None:
     run(scenario())
 
 
-def test_an_expectation_without_bytes_that_is_refused_ends_the_connection() -> None:
+def test_rejected_empty_body_with_expect_closes_the_connection() -> None:
     async def refuse(_: HttpRequest) -> S3Response:
         return S3Response(403)
 
@@ -270,7 +270,7 @@ def test_an_expectation_without_bytes_that_is_refused_ends_the_connection() -> N
     run(scenario())
 
 
-def test_a_small_unread_body_is_swallowed_and_a_large_one_ends_the_connection() -> None:
+def test_small_unread_body_is_discarded_and_large_one_closes() -> None:
     async def scenario() -> None:
         connection = Connection(ignore)
         await connection.feed(PUT[:-11])
@@ -281,7 +281,7 @@ def test_a_small_unread_body_is_swallowed_and_a_large_one_ends_the_connection() 
         assert connection.transport.sent.endswith(b"Connection: close\r\n\r\nno")
         assert connection.transport.eof_written
         await connection.feed(bytes(100_000))
-        assert not connection.transport.closed, "lingering lets the client read the answer"
+        assert not connection.transport.closed, "lingering lets the client read the response"
         connection.sweep_after(100)
         assert connection.transport.aborted
 
@@ -318,7 +318,7 @@ def test_unread_bytes_are_bounded() -> None:
     run(scenario())
 
 
-def test_the_next_request_waits_until_the_client_took_the_answer() -> None:
+def test_next_request_waits_until_the_response_is_drained() -> None:
     async def scenario() -> None:
         connection = Connection(echo)
         connection.transport.stuck = True
@@ -331,7 +331,7 @@ def test_the_next_request_waits_until_the_client_took_the_answer() -> None:
     run(scenario())
 
 
-def test_a_stalled_body_is_answered_with_a_timeout_and_its_reader_told() -> None:
+def test_stalled_body_times_out_for_client_and_reader() -> None:
     async def scenario() -> None:
         told: list[str] = []
 
@@ -370,7 +370,7 @@ def test_idle_half_sent_and_unread_connections_time_out() -> None:
     run(scenario())
 
 
-def test_an_early_end_of_the_body_is_incomplete() -> None:
+def test_truncated_body_is_an_incomplete_body_error() -> None:
     async def scenario() -> None:
         connection = Connection(whole)
         await connection.feed(PUT[:-5])
@@ -381,7 +381,7 @@ def test_an_early_end_of_the_body_is_incomplete() -> None:
     run(scenario())
 
 
-def test_a_client_that_sends_no_more_still_gets_its_answer() -> None:
+def test_half_closed_client_gets_its_response() -> None:
     async def scenario() -> None:
         go = asyncio.Event()
 
@@ -410,9 +410,7 @@ def test_a_client_that_sends_no_more_still_gets_its_answer() -> None:
         (PUT[:-5], 4),
     ],
 )
-def test_a_client_that_sends_no_more_gets_the_answers_to_all_its_requests(
-    last: bytes, answers: int
-) -> None:
+def test_half_closed_client_gets_all_pipelined_responses(last: bytes, answers: int) -> None:
     async def scenario() -> None:
         go = asyncio.Event()
 
@@ -455,7 +453,7 @@ def test_an_exception_or_unsafe_header_of_the_application_is_an_internal_error()
     run(scenario())
 
 
-def test_bytes_that_wait_when_a_connection_begins_hold_up_no_answer() -> None:
+def test_unsent_handshake_bytes_do_not_block_responses() -> None:
     async def scenario() -> None:
         async def answer(request: HttpRequest) -> S3Response:
             return S3Response(200, [], b"told")
@@ -469,7 +467,7 @@ def test_bytes_that_wait_when_a_connection_begins_hold_up_no_answer() -> None:
     run(scenario())
 
 
-def test_beyond_admission_the_answer_is_slow_down() -> None:
+def test_request_over_the_admission_limit_gets_slow_down() -> None:
     async def scenario() -> None:
         go = asyncio.Event()
 
@@ -496,7 +494,7 @@ def test_beyond_admission_the_answer_is_slow_down() -> None:
     run(scenario())
 
 
-def test_too_many_connections_are_turned_away() -> None:
+def test_connections_over_the_limit_are_rejected() -> None:
     async def scenario() -> None:
         connection = Connection(echo, HttpSettings(connections_max=1))
         second = HttpProtocol(connection.service, server_state=connection.state)
@@ -511,7 +509,7 @@ def test_too_many_connections_are_turned_away() -> None:
 @pytest.mark.parametrize(
     "limits", [HttpSettings(connections_max=2), HttpSettings(descriptors_max=2)]
 )
-def test_who_waited_longest_for_nothing_gives_way_to_a_new_connection(limits: HttpSettings) -> None:
+def test_longest_idle_connection_is_evicted_for_a_new_one(limits: HttpSettings) -> None:
     async def scenario() -> None:
         never = asyncio.Event()
 
@@ -547,9 +545,9 @@ def test_who_waited_longest_for_nothing_gives_way_to_a_new_connection(limits: Ht
         last = await connect(GET)
         assert later.closed
         assert b"200 OK" in last.sent
-        assert not connection.transport.closed, "it waits for its answer"
+        assert not connection.transport.closed, "it is waiting for its response"
         newest = await connect(GET)
-        assert last.closed, "though nobody has looked at it yet"
+        assert last.closed, "even though no sweep has seen it yet"
         assert b"200 OK" in newest.sent
 
     run(scenario())
@@ -573,7 +571,7 @@ def test_shutdown_closes_idle_connections_and_lets_requests_finish() -> None:
     run(scenario())
 
 
-def test_a_client_that_has_just_connected_gets_its_answer_while_the_port_stops() -> None:
+def test_new_connection_gets_its_response_during_shutdown() -> None:
     async def scenario() -> None:
         fresh, silent = Connection(echo), Connection(echo)
         for connection in (fresh, silent):

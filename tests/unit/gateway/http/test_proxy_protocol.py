@@ -1,4 +1,4 @@
-"""The header of the PROXY protocol: both versions, whole, in pieces, and broken."""
+"""PROXY protocol headers of both versions: complete, fragmented and invalid."""
 
 import asyncio
 import socket
@@ -36,19 +36,21 @@ HEADERS = [
     (binary("203.0.113.9"), "203.0.113.9", None, ""),
     (binary("2a00::1", value(0x04, b"padding") + TLS), "2a00::1", True, "1.3"),
     (binary("203.0.113.9", value(0x20, bytes(5))), "203.0.113.9", False, ""),
-    (binary("203.0.113.9", command=0x20), "", None, ""),  # the proxy looks whether we live
+    (binary("203.0.113.9", command=0x20), "", None, ""),  # a health check by the proxy
     (binary("203.0.113.9", family=0x31), "", None, ""),
 ]
 
 
 @pytest.mark.parametrize(("data", "remote", "secure", "version"), HEADERS)
-def test_headers(data: bytes, remote: str, secure: bool | None, version: str) -> None:
+def test_valid_headers_are_parsed(
+    data: bytes, remote: str, secure: bool | None, version: str
+) -> None:
     assert read_proxy_header(data + b"GET /") == ProxyHeader(len(data), remote, secure, version)
     assert all(read_proxy_header(data[:size]) is None for size in range(len(data)))
 
 
 @pytest.mark.parametrize("data", [b"GET / HTTP/1.1", b"PROPFIND /", b"\x16\x03\x01", b"\r\nGET /"])
-def test_connections_that_begin_otherwise(data: bytes) -> None:
+def test_connection_without_a_proxy_header_is_detected(data: bytes) -> None:
     assert read_proxy_header(data) == NO_HEADER
 
 
@@ -67,19 +69,19 @@ def test_connections_that_begin_otherwise(data: bytes) -> None:
         SIGNATURE + b"\x21\x11\xff\xff",
     ],
 )
-def test_what_is_not_valid(data: bytes) -> None:
-    with pytest.raises(ValueError):  # noqa: PT011 - of several parsers
+def test_invalid_headers_are_rejected(data: bytes) -> None:
+    with pytest.raises(ValueError):  # noqa: PT011 - several parsers raise it
         read_proxy_header(data)
 
 
-def test_what_is_told_of_tls_counts_for_the_client() -> None:
+def test_tls_info_from_the_proxy_applies_to_the_client() -> None:
     connection = ClientInfo("10.0.0.1", True, "1.2")
     assert ProxyHeader(9, "1.1.1.1").client(connection) == ClientInfo("1.1.1.1", True, "1.2")
     assert ProxyHeader(9, "1.1.1.1", False).client(connection) == ClientInfo("1.1.1.1", False)
     assert NO_HEADER.client(connection) == connection
 
 
-def test_the_header_alone_is_taken_off_the_connection() -> None:
+def test_only_the_header_is_consumed_from_the_connection() -> None:
     async def scene() -> None:
         proxy, connection = socket.socketpair()
         with proxy, connection:

@@ -86,7 +86,7 @@ def test_malformed_header_lines_are_bad_requests(line: bytes) -> None:
         (b"GET http://u@h/k HTTP/1.1", error_responses.BAD_HOST),
     ],
 )
-def test_request_lines_that_are_refused(start: bytes, expected: ErrorResponse) -> None:
+def test_invalid_request_lines_are_rejected(start: bytes, expected: ErrorResponse) -> None:
     assert refusal(with_headers(start=start)) is expected
 
 
@@ -98,7 +98,7 @@ def test_request_lines_that_are_refused(start: bytes, expected: ErrorResponse) -
         (b"http://b.example?x=/", b"/?x=/", "b.example"),
     ],
 )
-def test_absolute_targets_are_reduced_and_their_authority_wins(
+def test_absolute_target_is_reduced_to_a_path_and_overrides_host(
     target: bytes, path: bytes, host: str
 ) -> None:
     head = parse(b"GET " + target + b" HTTP/1.1\r\nHost: other\r\n\r\n")
@@ -132,11 +132,11 @@ def test_host_is_required_once_and_checked() -> None:
         ([b"Transfer-Encoding: identity"], error_responses.TRANSFER_ENCODING),
     ],
 )
-def test_framings_that_are_refused(lines: list[bytes], expected: ErrorResponse) -> None:
+def test_invalid_body_framing_is_rejected(lines: list[bytes], expected: ErrorResponse) -> None:
     assert refusal(with_headers(*lines)) is expected
 
 
-def test_chunked_is_refused_before_http_1_1() -> None:
+def test_chunked_is_rejected_before_http_1_1() -> None:
     text = with_headers(b"Transfer-Encoding: chunked", start=b"PUT / HTTP/1.0")
     assert refusal(text) is error_responses.BAD_REQUEST
 
@@ -163,7 +163,7 @@ def test_an_upgrade_is_ignored() -> None:
     assert head.content_length == 3
 
 
-def test_too_many_headers_are_refused() -> None:
+def test_too_many_headers_are_rejected() -> None:
     lines = [b"x-%d: v" % number for number in range(9)]
     assert len(parse(with_headers(*lines), headers_max=10).headers) == 10
     with pytest.raises(InvalidHttpError) as caught:
@@ -171,14 +171,14 @@ def test_too_many_headers_are_refused() -> None:
     assert caught.value.response is error_responses.HEAD_TOO_LARGE
 
 
-def test_hopeless_beginnings_are_recognised() -> None:
+def test_invalid_head_prefix_is_detected_early() -> None:
     assert cannot_become_head(b"\x16\x03\x01")
     assert cannot_become_head(b"GET / HTTP/1.1\nHost: h\n\n")
     assert not cannot_become_head(b"GET / HT")
 
 
 @given(st.binary(max_size=300))
-def test_random_bytes_are_parsed_or_refused(data: bytes) -> None:
+def test_random_bytes_are_parsed_or_rejected(data: bytes) -> None:
     try:
         head = parse(data + b"\r\n\r\n")
     except InvalidHttpError:
@@ -195,7 +195,7 @@ _PIECES = st.sampled_from(
 
 
 @given(st.lists(_PIECES, max_size=30))
-def test_likely_bytes_are_parsed_or_refused_and_never_with_two_framings(
+def test_plausible_heads_are_rejected_or_have_one_framing(
     pieces: list[bytes],
 ) -> None:
     try:
@@ -219,7 +219,7 @@ _VALUES = st.text("ab:, \t;=\xe9\xff", max_size=12).map(lambda text: text.encode
 
 
 @given(st.lists(st.tuples(st.sampled_from([b"a", b"X-b", b"x-B", b"c!~"]), _VALUES), max_size=8))
-def test_headers_are_what_httptools_finds(pairs: list[tuple[bytes, bytes]]) -> None:
+def test_headers_match_httptools(pairs: list[tuple[bytes, bytes]]) -> None:
     text = with_headers(*(name + b":" + value for name, value in pairs))
     witness = _Witness()
     httptools.HttpRequestParser(witness).feed_data(text)
@@ -233,8 +233,8 @@ def test_headers_are_what_httptools_finds(pairs: list[tuple[bytes, bytes]]) -> N
     "line",
     ["Connection: close", "connection: Close", "Connection: keep-alive, close", "Upgrade: h2c"],
 )
-def test_a_client_that_hangs_up_does_not_spoil_the_next_ones_head(line: str) -> None:
-    """Heads of all connections go through one parser."""
+def test_connection_close_does_not_affect_the_next_head(line: str) -> None:
+    """All connections share one parser, so no state may carry over between heads."""
     parser = HeadParser(100)
     plain = b"GET /b HTTP/1.1\r\nHost: x\r\n\r\n"
     for version in ("1.1", "1.0"):
@@ -268,7 +268,7 @@ _STARTS = st.sampled_from(
         max_size=6,
     )
 )
-def test_what_came_before_changes_nothing(heads: list[bytes]) -> None:
+def test_parser_keeps_no_state_between_heads(heads: list[bytes]) -> None:
     shared = HeadParser(100)
 
     def outcome(parser: HeadParser, text: bytes) -> object:

@@ -21,7 +21,7 @@ from ops.monitoring.metrics import DriveCounts
 
 
 class Hands:
-    """A clock that a test sets."""
+    """A clock that the test advances manually."""
 
     def __init__(self) -> None:
         self.now = 100.0
@@ -46,7 +46,7 @@ def finished(**noted: Any) -> HttpRequest:
     return request
 
 
-def test_each_watcher_sees_what_it_wants_once_and_no_secret() -> None:
+def test_watcher_gets_matching_requests_once_without_secrets() -> None:
     watch = RequestWatch(Hands())  # type: ignore[arg-type]
     slow = TracePoll(
         "slow", filter=TraceFilter(bucket="b", key_prefix="a/", status="5", slower_ms=100)
@@ -67,7 +67,7 @@ def test_each_watcher_sees_what_it_wants_once_and_no_secret() -> None:
     assert watch.collect(every).requests == []
 
 
-def test_watching_is_bounded_and_ends_by_itself() -> None:
+def test_watch_is_bounded_and_expires() -> None:
     hands = Hands()
     watch = RequestWatch(hands)  # type: ignore[arg-type]
     for number in range(WATCHERS_MAX + 5):
@@ -79,7 +79,7 @@ def test_watching_is_bounded_and_ends_by_itself() -> None:
     assert (len(sight.requests), sight.lost) == (BUFFERED_REQUESTS_MAX, 3)
     hands.now += WATCHER_TIMEOUT_SECONDS + 1
     watch.note(finished())
-    assert not watch.is_on, "nobody asks any more: nothing is kept, and nothing is spent"
+    assert not watch.is_on, "after polling stops, nothing is recorded"
 
 
 def test_counts_are_by_operation_and_bucket_and_bounded() -> None:
@@ -98,7 +98,7 @@ def test_counts_are_by_operation_and_bucket_and_bounded() -> None:
     assert places["…", "…"].requests == 10
 
 
-def test_a_key_forges_no_line() -> None:
+def test_object_key_cannot_forge_a_trace_line() -> None:
     shown = {
         "at_ms": 0, "request_id": "ID1", "remote": "", "operation": "PutObject", "bucket": "b",
         "key": "a\n00:00 ID2 \x1b[31mfine", "status": 503, "error_code": "SlowDown", "bytes_in": 2_000_000,
@@ -110,7 +110,7 @@ def test_a_key_forges_no_line() -> None:
     )
 
 
-def test_drives_are_shown_by_what_was_done_meanwhile() -> None:
+def test_drive_stats_are_deltas_since_the_last_sample() -> None:
     before = [
         {"drive": "d1", "operations": {"put": 5}, "bytes": {"put": 50}, "seconds": {"put": 1}}
     ]

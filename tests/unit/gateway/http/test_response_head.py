@@ -20,7 +20,7 @@ def test_a_head_has_all_parts_in_order() -> None:
     )
 
 
-def test_the_last_answer_says_close() -> None:
+def test_last_response_has_connection_close() -> None:
     assert encode(S3Response(404), keep_alive=False).endswith(b"\r\nConnection: close\r\n\r\n")
 
 
@@ -32,7 +32,7 @@ def test_line_breaks_in_values_and_names_are_never_sent(value: str) -> None:
         encode(S3Response(200, [(value, "x"), ("b", "y")]))
 
 
-def test_latin_1_goes_back_as_received_and_the_rest_as_utf_8() -> None:
+def test_header_values_are_latin_1_if_possible_else_utf_8() -> None:
     head = encode(S3Response(200, [("x-amz-meta-a", "v\xc3\xa9"), ("x-amz-meta-b", "λ")]))
     assert b"x-amz-meta-a: v\xc3\xa9\r\n" in head
     assert b"x-amz-meta-b: \xce\xbb\r\n" in head
@@ -46,7 +46,7 @@ def test_204_and_304_have_neither_body_nor_length() -> None:
     assert has_body("GET", 404)
 
 
-def test_the_date_has_the_form_of_http() -> None:
+def test_date_header_uses_the_http_format() -> None:
     text = fixed_headers(now_seconds=0, host_id="h")
     assert text == ("Date: Thu, 01 Jan 1970 00:00:00 GMT\r\nServer: Ostraka\r\nx-amz-id-2: h\r\n")
 
@@ -59,15 +59,15 @@ def test_admission_bounds_requests_and_body_memory() -> None:
     assert admission.cost_bytes(60) == 60
     assert admission.cost_bytes(1000) == 20, "too long to be gathered"
     assert admission.enter(60)
-    assert not admission.enter(60), "the memory is spoken for"
+    assert not admission.enter(60), "the body memory is fully reserved"
     assert admission.enter(40)
-    assert not admission.enter(0), "both requests are taken"
+    assert not admission.enter(0), "both request slots are in use"
     admission.leave(60)
     assert admission.enter(50)
     assert admission.rejected_total == 2
 
 
-def test_a_deadline_passes_when_neither_state_nor_progress_change() -> None:
+def test_deadline_expires_without_state_change_or_progress() -> None:
     deadline = Deadline(10)
     assert not deadline.has_expired(0, "a", 0, 5)
     assert not deadline.has_expired(4, "a", 9, 5)

@@ -1,4 +1,4 @@
-"""Bodies of answers that are made while they are sent."""
+"""Streamed response bodies."""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
@@ -14,12 +14,12 @@ GET = b"GET /b/g HTTP/1.1\r\nHost: h\r\n\r\n"
 
 
 class Pieces:
-    """A stream that reuses one buffer and notes how far it is asked."""
+    """A stream that reuses one buffer and counts how many pieces were requested."""
 
     def __init__(self, count: int, *, fail_at: int = -1, size_bytes: int | None = None) -> None:
         self.size_bytes = 4 * count if size_bytes is None else size_bytes
         self.count, self.fail_at = count, fail_at
-        self.error: Exception = RuntimeError("a shard is gone")
+        self.error: Exception = RuntimeError("a shard is missing")
         self.asked = 0
         self.closed = False
 
@@ -34,7 +34,7 @@ class Pieces:
             self.closed = True
 
 
-def test_a_stream_is_asked_for_more_only_when_the_transport_is_empty() -> None:
+def test_stream_is_read_only_when_the_transport_is_drained() -> None:
     async def scenario() -> None:
         stream = Pieces(3)
         connection = Connection(answer_with(stream))
@@ -59,7 +59,7 @@ def answer_with(stream: Pieces) -> Application:
 
 
 @pytest.mark.parametrize("stream", [Pieces(3, fail_at=1), Pieces(3, size_bytes=13)])
-def test_a_stream_that_breaks_off_or_is_short_cuts_the_connection(stream: Pieces) -> None:
+def test_failed_or_short_stream_aborts_the_connection(stream: Pieces) -> None:
     async def scenario() -> None:
         connection = Connection(answer_with(stream))
         await connection.feed(GET)
@@ -70,7 +70,7 @@ def test_a_stream_that_breaks_off_or_is_short_cuts_the_connection(stream: Pieces
     run(scenario())
 
 
-def test_a_stream_whose_data_cannot_be_read_is_no_bug(caplog: pytest.LogCaptureFixture) -> None:
+def test_unreadable_stream_data_is_not_logged_as_a_bug(caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
         stream = Pieces(3, fail_at=1)
         stream.error = DataUnreadable("lost")
@@ -84,7 +84,7 @@ def test_a_stream_whose_data_cannot_be_read_is_no_bug(caplog: pytest.LogCaptureF
     assert [(line.levelname, line.exc_info) for line in caplog.records] == [("WARNING", None)]
 
 
-def test_a_stream_without_end_ends_with_its_connection_and_before_the_port_does() -> None:
+def test_endless_stream_stops_on_disconnect_and_on_shutdown() -> None:
     class Endless(Pieces):
         async def chunks(self) -> AsyncIterator[Sequence[Buffer]]:
             try:
@@ -121,7 +121,7 @@ def test_a_stream_without_end_ends_with_its_connection_and_before_the_port_does(
         (b"GET /b/g HTTP/1.0\r\n\r\n", b"Connection: close\r\n\r\n00ab01ab"),
     ],
 )
-def test_a_stream_of_unknown_length_tells_its_end(request_head: bytes, sent: bytes) -> None:
+def test_stream_of_unknown_length_signals_its_end(request_head: bytes, sent: bytes) -> None:
     async def scenario() -> None:
         connection = Connection(answer_with(Pieces(2, size_bytes=UNSIZED)))
         await connection.feed(request_head)

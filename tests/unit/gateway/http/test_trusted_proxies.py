@@ -1,4 +1,4 @@
-"""Whom proxies name, and who is believed."""
+"""Client information from forwarding headers, and which proxies are trusted."""
 
 import time
 
@@ -25,21 +25,21 @@ def origin(connection: ClientInfo = PEER, /, **headers: str) -> ClientInfo:
         ("2a00::1", "2a00::1"),
         ("[2a00::1]:443", "2a00::1"),
         (f"::ffff:{CLIENT}", CLIENT),
-        (f"1.2.3.4, {CLIENT}", CLIENT),  # before it stands what the client itself says
+        (f"1.2.3.4, {CLIENT}", CLIENT),  # earlier entries come from the client and are untrusted
         (f"1.2.3.4, {CLIENT}, 10.0.0.2, 192.0.2.7", CLIENT),
         (f"<script>, {CLIENT}", CLIENT),
-        ("10.0.0.3, 10.0.0.2", "10.0.0.3"),  # a proxy asks for itself
+        ("10.0.0.3, 10.0.0.2", "10.0.0.3"),  # a proxy's own request
         ("1.2.3.4, unknown", UNKNOWN),
         ("1.2.3.4, ", UNKNOWN),
         ("fe80::1%eth0", UNKNOWN),
         ("1.2.3.4.5", UNKNOWN),
     ],
 )
-def test_the_client_is_who_came_to_the_first_trusted_proxy(chain: str, remote: str) -> None:
+def test_client_is_the_peer_of_the_first_trusted_proxy(chain: str, remote: str) -> None:
     assert origin(x_forwarded_for=chain).remote == remote
 
 
-def test_forwarded_says_the_same_in_its_own_way() -> None:
+def test_forwarded_header_is_equivalent_to_x_forwarded() -> None:
     chain = f'for=1.2.3.4;proto=http, For="{CLIENT}:80";proto=HTTPS;host="a.example", for=10.0.0.2;proto=http'
     assert origin(forwarded=chain) == ClientInfo(CLIENT, True, host="a.example")
     assert origin(forwarded='for="[2a00::1]"').remote == "2a00::1"
@@ -50,8 +50,8 @@ def test_forwarded_says_the_same_in_its_own_way() -> None:
             origin(forwarded=text)
 
 
-def test_two_headers_that_name_two_clients_are_refused() -> None:
-    """A proxy that writes one of them passes on the other as the client made it up."""
+def test_headers_naming_different_clients_are_rejected() -> None:
+    """A proxy that sets one header passes on the other, which the client may have forged."""
     assert origin(forwarded=f"for={CLIENT}", x_forwarded_for=CLIENT).remote == CLIENT
     with pytest.raises(InvalidHttpError):
         origin(forwarded="for=10.9.9.9", x_forwarded_for=CLIENT)
@@ -62,7 +62,7 @@ def test_two_headers_that_name_two_clients_are_refused() -> None:
 @pytest.mark.parametrize(
     ("told", "secure"), [("https", True), ("HTTPS", True), ("http", False), ("wss", False)]
 )
-def test_the_protocol_is_the_clients(told: str, secure: bool) -> None:
+def test_protocol_is_taken_from_the_client_hop(told: str, secure: bool) -> None:
     for connection in (PEER, ClientInfo("10.0.0.1", True, "1.3")):
         assert origin(connection, x_forwarded_for=CLIENT, x_forwarded_proto=told) == ClientInfo(
             CLIENT, secure
@@ -70,7 +70,7 @@ def test_the_protocol_is_the_clients(told: str, secure: bool) -> None:
     assert origin(ClientInfo("10.0.0.1", True, "1.3")) == ClientInfo("10.0.0.1", True, "1.3")
 
 
-def test_each_hop_may_tell_protocol_and_host() -> None:
+def test_protocol_and_host_may_be_listed_per_hop() -> None:
     chain = {"x_forwarded_for": f"{CLIENT}, 10.0.0.2"}
     assert origin(**chain, x_forwarded_proto="https,http").secure
     assert origin(**chain, x_forwarded_proto="https").secure
@@ -89,17 +89,17 @@ def test_each_hop_may_tell_protocol_and_host() -> None:
         ("[::1]:9000", "[2a00::1]", "[2a00::1]"),
     ],
 )
-def test_the_host_is_what_the_client_signed(received: str, told: str, host: str) -> None:
+def test_forwarded_host_replaces_the_received_host(received: str, told: str, host: str) -> None:
     headers = {"host": received, "x-forwarded-host": told, "x-forwarded-proto": "https"}
     assert PROXIES.origin(headers, PEER).host == host
 
 
-def test_a_host_that_is_none_is_refused() -> None:
+def test_invalid_forwarded_host_is_rejected() -> None:
     with pytest.raises(InvalidHttpError):
         origin(x_forwarded_host="a/b")
 
 
-def test_long_headers_take_no_long_time() -> None:
+def test_long_headers_are_parsed_quickly() -> None:
     begun = time.process_time()
     origin(x_forwarded_for="10.0.0.2," * 1500)
     for text in ('a="' + "\\" * 15_000, "a=" * 7000, "for=10.0.0.2," * 1000 + "for=1.1.1.1"):
@@ -110,7 +110,7 @@ def test_long_headers_take_no_long_time() -> None:
     assert time.process_time() - begun < 0.5
 
 
-def test_what_is_no_network_is_an_error() -> None:
+def test_invalid_network_is_an_error() -> None:
     for text in ("example.com", "10.0.0.0/33", ""):
         with pytest.raises(ValueError, match="does not appear"):
             TrustedProxies([text])

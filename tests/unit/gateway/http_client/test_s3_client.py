@@ -1,4 +1,4 @@
-"""The client for other stores, against scripted servers."""
+"""The S3 client for remote stores, tested against scripted servers."""
 
 import asyncio
 import contextlib
@@ -34,13 +34,13 @@ LOOPS: list[Callable[[], asyncio.AbstractEventLoop]] = [uvloop.new_event_loop]
 
 @pytest.fixture(autouse=True, params=[asyncio.new_event_loop, uvloop.new_event_loop])
 def loop_kind(request: pytest.FixtureRequest) -> None:
-    """Both event loops, since a process may run either."""
+    """Run each test on both event loops, because a process may use either."""
     LOOPS[0] = request.param
 
 
 @pytest.fixture
 def trusted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ssl.SSLContext:
-    """Of a server whose certificate the system trusts."""
+    """Return a server TLS context whose certificate the system trusts."""
     certificate, key = certificate_for_loopback(tmp_path)
     monkeypatch.setenv("SSL_CERT_FILE", str(certificate))
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
@@ -54,7 +54,7 @@ def running(scene: Coroutine[Any, Any, T]) -> T:
 
 
 class Store:
-    """Each connection follows the next script, the last one again and again."""
+    """A server that runs one script per connection and repeats the last script."""
 
     def __init__(self, *scripts: Script) -> None:
         self.scripts = list(scripts)
@@ -74,7 +74,7 @@ class Store:
             writer.transport.abort()
 
     async def end(self) -> None:
-        """Leave nothing open."""
+        """Close everything that the server left open."""
         for task in self.tasks:
             assert task is not None
             task.cancel()
@@ -92,7 +92,7 @@ async def body_of(reader: asyncio.StreamReader, head: bytes) -> bytes:
 
 
 def answering(*pieces: bytes) -> Script:
-    """Takes each request whole, and answers with these pieces."""
+    """Return a script that reads each request completely and sends these pieces."""
 
     async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while True:
@@ -134,7 +134,7 @@ async def pieces(*given: bytes) -> AsyncIterator[bytes]:
 
 
 async def reused(size_bytes: int) -> AsyncIterator[memoryview]:
-    """The same memory again and again, as the pool of buffers gives it."""
+    """Yield the same buffer repeatedly, as the buffer pool does."""
     memory = bytearray(1 << 20)
     for number in range(size_bytes >> 20):
         memory[:] = bytes([number]) * len(memory)
@@ -164,7 +164,7 @@ def got(*scripts: Script, stall_seconds: float = 5.0, body: bytes = b"") -> Remo
     ],
 )
 @pytest.mark.parametrize("is_whole", [True, False])
-def test_answers_are_read_however_they_end(answer: bytes, body: bytes, is_whole: bool) -> None:
+def test_responses_are_read_with_any_framing(answer: bytes, body: bytes, is_whole: bool) -> None:
     async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await head_of(reader)
         for piece in [answer] if is_whole else [answer[i : i + 1] for i in range(len(answer))]:
@@ -195,7 +195,7 @@ def test_headers_come_in_lower_case_and_repeated_ones_are_joined() -> None:
         (b"HTTP/1.1 200 OK\r\nContent-Length: 1048577\r\n\r\n" + b"a" * 1048577, "too large"),
     ],
 )
-def test_what_is_no_whole_answer_is_a_failure(answer: bytes, why: str) -> None:
+def test_incomplete_or_oversized_response_is_a_failure(answer: bytes, why: str) -> None:
     async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await head_of(reader)
         writer.write(answer)
@@ -207,7 +207,7 @@ def test_what_is_no_whole_answer_is_a_failure(answer: bytes, why: str) -> None:
     assert str(raised.value).isprintable()
 
 
-def test_a_refusal_counts_however_it_ends() -> None:
+def test_error_response_is_returned_even_if_truncated() -> None:
     async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await head_of(reader)
         writer.write(b"HTTP/1.1 503 Slow Down\r\nContent-Length: 9\r\n\r\nsl")
@@ -215,8 +215,8 @@ def test_a_refusal_counts_however_it_ends() -> None:
     assert got(script)[::2] == (503, b"sl")
 
 
-def test_a_question_that_outlasts_its_client_leaves_no_connection_open() -> None:
-    """As when one of several questions is refused, and nobody waits for the others any more."""
+def test_request_that_outlives_its_client_leaks_no_connection() -> None:
+    """This happens when one of several concurrent requests fails and the others are abandoned."""
 
     async def run() -> None:
         asked, closed, left = asyncio.Event(), asyncio.Event(), asyncio.Event()
@@ -241,12 +241,12 @@ def test_a_question_that_outlasts_its_client_leaves_no_connection_open() -> None
     running(run())
 
 
-def test_connections_are_kept_while_they_last() -> None:
+def test_connections_are_reused_until_closed() -> None:
     async def run() -> None:
         async def once(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             await body_of(reader, await head_of(reader))
             writer.write(OK)
-            await head_of(reader)  # and closes without an answer
+            await head_of(reader)  # then closes without a response
 
         store = Store(once, answering(OK))
         async with asking(store) as client:
@@ -254,7 +254,7 @@ def test_connections_are_kept_while_they_last() -> None:
                 assert (await client.request("PUT", "b", "k", body=b"12345")).status == 200
             assert store.connections == 2
             assert (await client.request("HEAD", "b", "k")).body == b""
-            # The body that a server should not have sent after HEAD is no answer to the next.
+            # A stray body after a HEAD response must not be parsed as the next response.
             assert (await client.request("GET", "b", "k")).body == b"ok"
             assert store.connections == 3
 
@@ -262,9 +262,7 @@ def test_connections_are_kept_while_they_last() -> None:
 
 
 @pytest.mark.parametrize("is_secure", [False, True])
-def test_a_body_is_streamed_from_memory_that_is_used_again(
-    is_secure: bool, trusted: ssl.SSLContext
-) -> None:
+def test_body_is_streamed_from_a_reused_buffer(is_secure: bool, trusted: ssl.SSLContext) -> None:
     size_bytes = 20 << 20
     bodies: list[bytes] = []
 
@@ -290,7 +288,7 @@ def test_a_body_is_streamed_from_memory_that_is_used_again(
     assert bodies == [b"".join(bytes([number]) * (1 << 20) for number in range(20))]
 
 
-def test_a_body_that_is_refused_at_once_is_not_asked_for() -> None:
+def test_body_is_not_read_if_the_request_is_rejected_first() -> None:
     async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await head_of(reader)
         writer.write(NO)
@@ -314,7 +312,7 @@ def test_a_body_that_is_refused_at_once_is_not_asked_for() -> None:
 
 
 def refuse_and_reset(listening: socket.socket) -> None:
-    """Reads a little of the body, answers, and closes with the rest of it unread."""
+    """Read part of the body, send an error response, and close with the rest unread."""
     connection, _ = listening.accept()
     with connection:
         while b"\r\n\r\n" not in connection.recv(1 << 16, socket.MSG_PEEK):
@@ -326,8 +324,8 @@ def refuse_and_reset(listening: socket.socket) -> None:
 
 
 @pytest.mark.parametrize("blocks", [True, False])
-def test_who_refuses_amid_the_body_and_closes_is_heard(blocks: bool) -> None:
-    """Also if the connection was reset before we looked: then it is our next write that fails."""
+def test_error_response_is_read_after_a_reset_during_the_body(blocks: bool) -> None:
+    """The response is also read if the reset arrives first and makes the next write fail."""
     closed = 0
 
     async def body() -> AsyncIterator[bytes]:
@@ -352,7 +350,7 @@ def test_who_refuses_amid_the_body_and_closes_is_heard(blocks: bool) -> None:
     assert closed == 1
 
 
-def test_a_store_that_never_asks_for_a_body_gets_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_body_is_sent_if_100_continue_never_arrives(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(s3_client, "_CONTINUE_SECONDS", 0.1)
 
     async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -372,7 +370,9 @@ def test_a_store_that_never_asks_for_a_body_gets_it(monkeypatch: pytest.MonkeyPa
     ("given", "size_bytes"),
     [((b"1234",), 5), ((b"12345", b"6"), 5), ((b"123456",), 5), ((), 5), ((b"1",), 0)],
 )
-def test_a_body_of_another_length_never_arrives(given: tuple[bytes, ...], size_bytes: int) -> None:
+def test_body_of_the_wrong_length_is_never_completed(
+    given: tuple[bytes, ...], size_bytes: int
+) -> None:
     whole: list[bytes] = []
 
     async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -398,7 +398,7 @@ def test_a_body_of_another_length_never_arrives(given: tuple[bytes, ...], size_b
     assert whole == [b"", b"1", b""]
 
 
-def test_what_a_body_raises_is_raised_and_the_store_never_has_all_of_it() -> None:
+def test_body_error_propagates_and_leaves_the_upload_incomplete() -> None:
     whole: list[bytes] = []
 
     async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -419,7 +419,7 @@ def test_what_a_body_raises_is_raised_and_the_store_never_has_all_of_it() -> Non
     assert whole == []
 
 
-def test_only_who_moves_nothing_is_given_up() -> None:
+def test_only_transfers_without_progress_time_out() -> None:
     async def hangs(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await head_of(reader)
         writer.write(CONTINUE)
@@ -445,7 +445,7 @@ def test_only_who_moves_nothing_is_given_up() -> None:
     running(run())
 
 
-def test_servers_that_are_not_there_or_not_who_they_say(
+def test_unreachable_or_untrusted_server_is_a_failure(
     trusted: ssl.SSLContext, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def run() -> None:
@@ -461,7 +461,7 @@ def test_servers_that_are_not_there_or_not_who_they_say(
     running(run())
 
 
-def test_headers_that_would_be_others_are_refused() -> None:
+def test_header_injection_is_rejected() -> None:
     async def run() -> None:
         async with asking(Store(answering(OK))) as client:
             for headers in ({"a": "b\r\nc: d"}, {"a b": "c"}, {"a": "€"}):

@@ -1,4 +1,4 @@
-"""Posting to webhooks: which answers count as success, and slow servers."""
+"""Posting to webhooks: which responses count as success, and slow servers."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
@@ -21,7 +21,7 @@ LOOPS: list[Callable[[], asyncio.AbstractEventLoop]] = [uvloop.new_event_loop]
 
 @pytest.fixture(autouse=True, params=[asyncio.new_event_loop, uvloop.new_event_loop])
 def loop_kind(request: pytest.FixtureRequest) -> None:
-    """Both event loops, since a process may run either."""
+    """Run each test on both event loops, because a process may use either."""
     LOOPS[0] = request.param
 
 
@@ -31,7 +31,7 @@ def running(scene: Coroutine[Any, Any, T]) -> T:
 
 
 class Server:
-    """Answers each request with the same pieces, one after the other; keeps what it was sent."""
+    """A server that records each request and responds with the same sequence of pieces."""
 
     def __init__(self, *pieces: bytes, closes: bool = False, pause_seconds: float = 0.0) -> None:
         self.pieces, self.closes, self.pause_seconds = pieces, closes, pause_seconds
@@ -39,7 +39,6 @@ class Server:
         self.requests: list[bytes] = []
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """One connection."""
         self.connections += 1
         try:
             while True:
@@ -71,7 +70,7 @@ async def posting(server: Server) -> AsyncIterator[Callable[[], Coroutine[Any, A
 
 
 def outcome(server: Server) -> str:
-    """Why a message was not taken; "" if it was."""
+    """Post a message and return the failure reason, or "" on success."""
 
     async def run() -> str:
         async with posting(server) as post:
@@ -94,7 +93,7 @@ def outcome(server: Server) -> str:
         (TAKEN + b"and more",),
     ],
 )
-def test_an_answer_of_success_says_that_it_was_taken(pieces: tuple[bytes, ...]) -> None:
+def test_success_response_means_delivered(pieces: tuple[bytes, ...]) -> None:
     assert outcome(Server(*pieces, closes=True)) == ""
 
 
@@ -108,13 +107,13 @@ def test_an_answer_of_success_says_that_it_was_taken(pieces: tuple[bytes, ...]) 
         ((), "without a complete response"),
     ],
 )
-def test_others_say_that_it_was_not(pieces: tuple[bytes, ...], why: str) -> None:
+def test_other_responses_mean_not_delivered(pieces: tuple[bytes, ...], why: str) -> None:
     told = outcome(Server(*pieces, closes=True))
     assert why in told
     assert told.isprintable()
 
 
-def test_connections_are_kept_while_they_last() -> None:
+def test_connections_are_reused_until_closed() -> None:
     async def run() -> None:
         server = Server(TAKEN)
         async with posting(server) as post:
@@ -132,7 +131,7 @@ def test_connections_are_kept_while_they_last() -> None:
     running(run())
 
 
-def test_webhooks_that_never_end_hold_up_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hanging_webhooks_do_not_block_others(monkeypatch: pytest.MonkeyPatch) -> None:
     async def run() -> None:
         drips = Server(*(b"%c" % byte for byte in TAKEN), pause_seconds=2)
         async with posting(drips) as post_slow, posting(Server(TAKEN)) as post:

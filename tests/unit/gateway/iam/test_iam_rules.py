@@ -77,14 +77,14 @@ def trust(effect: str, *principals: str) -> Policy:
         (f"arn:aws:iam::{AWAY}:root", trust("Allow", AWAY), (), True),
     ],
 )
-def test_a_role_is_assumed_when_both_sides_agree(
+def test_assuming_a_role_needs_trust_and_identity_policies_to_agree(
     arn: str, trusted: Policy, own: tuple[Policy, ...], expected: bool
 ) -> None:
     caller = PolicyCaller(arn.split(":")[4], arn)
     assert may_assume(question(caller), trusted, HOME, own) is expected
 
 
-def test_a_session_is_bounded_by_its_policy_whoever_grants() -> None:
+def test_session_policy_limits_every_grant() -> None:
     arn = iam.session_arn(HOME, "r", "s")
     caller = PolicyCaller(HOME, arn, role_arn=ROLE)
     asked = question(caller, "s3:GetObject", "arn:aws:s3:::b/k")
@@ -99,14 +99,14 @@ def test_a_session_is_bounded_by_its_policy_whoever_grants() -> None:
     assert is_allowed_by_identity(asked, all_of_it)
 
 
-def test_a_policy_means_a_role_or_one_session_of_it() -> None:
+def test_principal_matches_a_role_or_one_of_its_sessions() -> None:
     arn = iam.session_arn(HOME, "r", "s")
     caller = PolicyCaller(HOME, arn, role_arn=ROLE)
     for named, expected in ((ROLE, True), (arn, True), (iam.session_arn(HOME, "r", "t"), False)):
         assert may_assume(question(caller), trust("Allow", named), HOME, ()) is expected
 
 
-def test_an_identity_provider_is_let_in_by_its_arn_only_and_kept_out_with_everybody() -> None:
+def test_provider_is_allowed_only_by_arn_but_denied_by_wildcard() -> None:
     provider = f"arn:aws:iam::{HOME}:oidc-provider/idp"
     caller = PolicyCaller(HOME, provider, federated=provider)
     assert not trusts_directly(trust("Allow", "*"), question(caller))
@@ -129,7 +129,7 @@ def test_an_identity_provider_is_let_in_by_its_arn_only_and_kept_out_with_everyb
         {"Condition": {"StringEquals": {"nocolon": "x"}}},
     ],
 )
-def test_trust_policies_that_are_refused(change: dict[str, Any]) -> None:
+def test_invalid_trust_policies_are_rejected(change: dict[str, Any]) -> None:
     statement = {"Effect": "Allow", "Principal": {"AWS": "*"}, "Action": "sts:AssumeRole"} | change
     with pytest.raises(IamError) as refused:
         iam.read_trust_policy(json.dumps({"Version": "2012-10-17", "Statement": [statement]}))
@@ -146,11 +146,11 @@ def test_trust_policies_that_are_refused(change: dict[str, Any]) -> None:
         (f"arn:aws:iam::{HOME}:role/", None),
     ],
 )
-def test_arns_of_roles(arn: str, expected: tuple[str, str] | None) -> None:
+def test_role_arns_are_parsed(arn: str, expected: tuple[str, str] | None) -> None:
     assert iam.role_in_arn(arn) == expected
 
 
-def test_what_comes_with_the_store_is_found_by_its_arn() -> None:
+def test_built_in_policies_are_found_by_arn() -> None:
     for policy in ALL:
         assert managed_policy(policy.arn) is policy
     assert managed_policy("arn:aws:iam::aws:policy/Nothing") is None
@@ -171,19 +171,19 @@ def test_what_comes_with_the_store_is_found_by_its_arn() -> None:
         ({"Marker": "é"}, lambda form: form.marker()),
     ],
 )
-def test_parameters_that_are_refused(fields: dict[str, str], read: Any) -> None:
+def test_invalid_parameters_are_rejected(fields: dict[str, str], read: Any) -> None:
     with pytest.raises(IamError) as refused:
         read(IamForm(fields))
     assert refused.value.code is IamErrorCode.VALIDATION
 
 
 @given(st.text(min_size=1, max_size=64))
-def test_markers_come_back_as_they_were(name: str) -> None:
+def test_markers_round_trip(name: str) -> None:
     assert IamForm({"Marker": encode_marker(name)}).marker() == name
 
 
 @given(st.binary(max_size=200))
-def test_random_bodies_are_forms_or_refused(body: bytes) -> None:
+def test_random_bodies_are_parsed_or_rejected(body: bytes) -> None:
     with contextlib.suppress(IamError):
         assert parse_form(body).get("a") is None or b"a" in body or b"%61" in body
 
@@ -206,7 +206,7 @@ def test_lists_and_tags_are_read_in_order() -> None:
         form.members("L", count_max=1, length_max=9)
 
 
-def test_answers_are_what_the_sdks_read() -> None:
+def test_responses_have_the_xml_that_sdks_expect() -> None:
     told = success_response(
         "iam",
         "Do",
@@ -225,7 +225,7 @@ def test_answers_are_what_the_sdks_read() -> None:
     assert b"<Type>Sender</Type><Code>AccessDenied</Code>" in refused.body
 
 
-def test_each_action_is_known_by_its_name() -> None:
+def test_each_action_is_registered_under_its_name() -> None:
     assert all(name == action.name for name, action in ACTIONS.items())
     assert {action.service for action in ACTIONS.values()} == {"iam", "sts"}
     unsigned = [name for name, action in ACTIONS.items() if action.allows_unsigned]

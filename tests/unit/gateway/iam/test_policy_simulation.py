@@ -1,4 +1,4 @@
-"""What simulations know of who is tried."""
+"""The principal's context keys in IAM policy simulations."""
 
 import asyncio
 import json
@@ -39,7 +39,7 @@ def document(*statements: dict[str, Any]) -> str:
 
 
 @pytest.mark.parametrize("kind", ["User", "Role"])
-def test_who_is_tried_is_judged_by_its_own_tags_and_arn(kind: str) -> None:
+def test_simulated_principal_uses_its_own_tags_and_arn(kind: str) -> None:
     async def main() -> None:
         rig = Rig()
         await rig.ready()
@@ -66,7 +66,9 @@ def test_who_is_tried_is_judged_by_its_own_tags_and_arn(kind: str) -> None:
 
 
 @pytest.mark.parametrize(("kind", "is_let"), [("user", True), ("role", False)])
-def test_policies_that_nobody_has_yet_are_not_tried_as_who_asks(kind: str, is_let: bool) -> None:
+def test_custom_policy_simulation_uses_caller_arn_not_the_requester(
+    kind: str, is_let: bool
+) -> None:
     async def main() -> None:
         rig = Rig()
         await rig.ready()

@@ -24,7 +24,7 @@ URL = "https://idp.example.com"
 
 
 class Fetches:
-    """Stands for the network; counts."""
+    """A replacement for the network fetch that counts its calls."""
 
     def __init__(self) -> None:
         self.count = 0
@@ -44,7 +44,7 @@ def fetches(monkeypatch: pytest.MonkeyPatch) -> Fetches:
     return found
 
 
-def test_keys_are_kept_and_a_new_one_is_looked_for_now_and_then(fetches: Fetches) -> None:
+def test_keys_are_cached_and_refetches_are_rate_limited(fetches: Fetches) -> None:
     clock = TestClock()
     keys = ProviderKeys(clock)
 
@@ -64,7 +64,7 @@ def test_keys_are_kept_and_a_new_one_is_looked_for_now_and_then(fetches: Fetches
     asyncio.run(main())
 
 
-def test_a_provider_that_is_away_is_not_asked_by_each_request(fetches: Fetches) -> None:
+def test_offline_provider_is_not_contacted_for_every_request(fetches: Fetches) -> None:
     clock = TestClock()
     keys = ProviderKeys(clock)
     fetches.works = False
@@ -81,7 +81,7 @@ def test_a_provider_that_is_away_is_not_asked_by_each_request(fetches: Fetches) 
     asyncio.run(main())
 
 
-def test_those_who_come_at_once_ask_once_and_none_waits_for_long(
+def test_concurrent_requests_share_one_fetch_and_time_out(
     fetches: Fetches, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(provider_keys, "WAIT_SECONDS", 0.1)
@@ -117,7 +117,7 @@ def test_those_who_come_at_once_ask_once_and_none_waits_for_long(
         (b"nonsense", URL),
     ],
 )
-def test_discovery_that_leads_nowhere_is_refused(
+def test_invalid_discovery_document_is_rejected(
     discovery: bytes, url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def fetch(requested: str) -> bytes:

@@ -1,4 +1,4 @@
-"""When temporary credentials end."""
+"""Expiry and revocation of temporary credentials."""
 
 import asyncio
 import json
@@ -28,7 +28,7 @@ def document(**more: Any) -> str:
     [("GetSessionToken", {}), ("AssumeRole", {"RoleArn": ROLE, "RoleSessionName": "me"})],
 )
 @pytest.mark.parametrize("ends", [True, False])
-def test_they_end_with_the_access_key_that_asked_for_them(
+def test_session_ends_with_the_access_key_that_requested_it(
     action: str, parameters: dict[str, str], ends: bool
 ) -> None:
     async def main() -> None:
@@ -62,7 +62,7 @@ def test_they_end_with_the_access_key_that_asked_for_them(
     asyncio.run(main())
 
 
-def test_credentials_got_by_way_of_others_end_with_the_first_access_key() -> None:
+def test_chained_session_ends_with_the_original_access_key() -> None:
     async def main() -> None:
         rig = Rig()
         await rig.ready()

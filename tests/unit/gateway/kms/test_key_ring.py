@@ -20,7 +20,7 @@ from tests.support.doubles.metadata_doubles import FaultyMetastore
 
 
 class Rings:
-    """Several gateways' rings over one store."""
+    """The key rings of several gateways that share one metadata store."""
 
     def __init__(self) -> None:
         self.metastore = MemoryMetastore(SystemClock())
@@ -42,7 +42,7 @@ def run(scenario: Callable[[Rings], Awaitable[None]]) -> None:
     asyncio.run(main())
 
 
-def test_a_data_key_opens_with_its_key_and_context_alone() -> None:
+def test_data_key_unwraps_only_with_its_master_key_and_context() -> None:
     async def scenario(rings: Rings) -> None:
         ring, other = rings.ring(), rings.ring()
         await ring.create("a")
@@ -68,7 +68,7 @@ def test_a_data_key_opens_with_its_key_and_context_alone() -> None:
     run(scenario)
 
 
-def test_rotation_keeps_what_was_wrapped_before() -> None:
+def test_old_data_keys_unwrap_after_rotation() -> None:
     async def scenario(rings: Rings) -> None:
         ring, other = rings.ring(), rings.ring()
         await ring.create("a")
@@ -88,7 +88,7 @@ def test_rotation_keeps_what_was_wrapped_before() -> None:
     run(scenario)
 
 
-def test_a_key_is_made_once_and_named_properly() -> None:
+def test_key_names_must_be_unique_and_valid() -> None:
     async def scenario(rings: Rings) -> None:
         ring = rings.ring()
         await ring.create("a")
@@ -101,7 +101,7 @@ def test_a_key_is_made_once_and_named_properly() -> None:
     run(scenario)
 
 
-def test_the_stores_own_key_is_made_once_by_many_gateways() -> None:
+def test_concurrent_gateways_create_the_default_key_once() -> None:
     async def scenario(rings: Rings) -> None:
         several = [rings.ring() for _ in range(8)]
         made = await asyncio.gather(*(ring.new_data_key(STORE_KEY, b"") for ring in several))
@@ -113,7 +113,7 @@ def test_the_stores_own_key_is_made_once_by_many_gateways() -> None:
     run(scenario)
 
 
-def test_lost_answers_make_no_second_version() -> None:
+def test_lost_responses_do_not_create_a_second_version() -> None:
     async def scenario(rings: Rings) -> None:
         ring = rings.ring(lost_responses=0.3)
         await ring.create("a")
@@ -155,7 +155,7 @@ def test_a_change_reaches_the_rings_that_watch() -> None:
 
 
 class LateAnswers(FaultyMetastore):
-    """An answer comes once `told` is set."""
+    """A metadata store that holds back read results until `told` is set."""
 
     told: asyncio.Event
 
@@ -182,7 +182,7 @@ def test_a_key_that_is_rotated_while_it_is_read_is_read_again() -> None:
         wrapping = asyncio.create_task(ring.new_data_key("a", b""))
         await asyncio.sleep(0.01)
         await other.rotate("a")
-        await asyncio.sleep(0.01)  # the watch has told
+        await asyncio.sleep(0.01)  # the watch has delivered the change
         store.told.set()
         await wrapping
         assert (await ring.new_data_key("a", b"")).wrapped[:4] == b"\0\0\0\x02"
@@ -191,7 +191,7 @@ def test_a_key_that_is_rotated_while_it_is_read_is_read_again() -> None:
     run(scenario)
 
 
-def test_a_customers_key_wraps_and_only_it_opens() -> None:
+def test_data_key_unwraps_only_with_the_same_customer_key() -> None:
     made = new_customer_data_key(b"k" * 32, SystemRandomness())
     assert unwrap_customer_data_key(b"k" * 32, made.wrapped) == made.key
     for key, wrapped in (
@@ -229,7 +229,7 @@ CUSTOMER = CustomerKey(b"k" * 32, "md5")
         (EncryptionKind.SSE_C, None, False),
     ],
 )
-def test_which_copies_share_their_sources_bytes(
+def test_copy_shares_source_bytes_only_with_compatible_encryption(
     source: EncryptionKind | None, wanted: EncryptionSpec | None, shares: bool
 ) -> None:
     envelope = None

@@ -1,4 +1,4 @@
-"""The Vault key service against a double with recorded answers."""
+"""The Vault key service, tested against a fake server with recorded responses."""
 
 import asyncio
 import base64
@@ -26,20 +26,20 @@ from tests.support.doubles.vault_double import TOKEN, FakeVault
 
 
 class Elsewhere:
-    """Opens what is not Vault's."""
+    """A fallback key service that unwraps the keys that Vault did not wrap."""
 
     async def new_data_key(self, key_id: str, context: bytes) -> DataKey:
-        raise AssertionError("new keys are Vault's")
+        raise AssertionError("new keys must come from Vault")
 
     async def wrap_data_key(self, key_id: str, key: bytes, context: bytes) -> bytes:
-        raise AssertionError("new keys are Vault's")
+        raise AssertionError("new keys must come from Vault")
 
     async def unwrap_data_key(self, key_id: str, wrapped: bytes, context: bytes) -> bytes:
         return b"elsewhere"
 
 
 class HandClock:
-    """Monotonic time that is set by hand."""
+    """A monotonic clock that the test sets manually."""
 
     def __init__(self) -> None:
         self.seconds = 0.0
@@ -75,7 +75,7 @@ def serving() -> Iterator[FakeVault]:
 
 
 class Bench:
-    """A client of the double."""
+    """A Vault client that is connected to the fake server."""
 
     def __init__(self, double: FakeVault, folder: Path) -> None:
         self.token = folder / "token"
@@ -120,7 +120,7 @@ def test_a_token_cannot_inject_headers_and_is_not_logged(double, tmp_path, caplo
     assert "hidden" not in caplog.text
 
 
-def test_a_data_key_is_wrapped_and_opened_by_vault(double: FakeVault, tmp_path: Path) -> None:
+def test_vault_wraps_and_unwraps_a_data_key(double: FakeVault, tmp_path: Path) -> None:
     async def scenario(bench: Bench) -> None:
         made = await bench.vault.new_data_key("team-a", b'{"a":"b"}')
         assert made.wrapped.startswith(b"vault:v1:")
@@ -138,10 +138,8 @@ def test_a_data_key_is_wrapped_and_opened_by_vault(double: FakeVault, tmp_path: 
     run(double, tmp_path, scenario)
 
 
-def test_requests_without_a_key_use_one_that_vault_can_have(
-    double: FakeVault, tmp_path: Path
-) -> None:
-    """Vault's names have no slash, and AWS calls that key aws/s3."""
+def test_default_key_gets_a_valid_vault_name(double: FakeVault, tmp_path: Path) -> None:
+    """AWS calls the default key aws/s3, but Vault key names cannot contain a slash."""
 
     async def scenario(bench: Bench) -> None:
         made = await bench.vault.new_data_key("aws/s3", b"")
@@ -152,7 +150,7 @@ def test_requests_without_a_key_use_one_that_vault_can_have(
     run(double, tmp_path, scenario)
 
 
-def test_a_standby_sends_us_to_the_active_server(double, tmp_path, monkeypatch):
+def test_standby_redirect_to_the_active_server_is_followed(double, tmp_path, monkeypatch):
     with serving() as standby:
         standby.active = double.url
         connect = client.connect
@@ -168,7 +166,7 @@ def test_a_standby_sends_us_to_the_active_server(double, tmp_path, monkeypatch):
             bench.clock.seconds += 61
             assert await bench.vault.unwrap_data_key("team-a", made.wrapped, b"") == made.key
             assert len(double.requests) == len(standby.requests) == 2
-            # Neither in circles, nor in the clear to another host.
+            # Redirect loops and plaintext redirects to another host are not followed.
             for elsewhere in (standby.url, "http://vault.example.com", "https://127.0.0.1:9", ""):
                 standby.active = elsewhere or "/v1"
                 with pytest.raises(KeyServiceUnavailable):
@@ -177,7 +175,7 @@ def test_a_standby_sends_us_to_the_active_server(double, tmp_path, monkeypatch):
         run(standby, tmp_path, scenario)
 
 
-def test_an_opened_key_serves_again_for_a_minute(double: FakeVault, tmp_path: Path) -> None:
+def test_unwrapped_key_is_cached_for_a_minute(double: FakeVault, tmp_path: Path) -> None:
     async def scenario(bench: Bench) -> None:
         made = await bench.vault.new_data_key("team-a", b"")
         for _ in range(3):
@@ -190,7 +188,7 @@ def test_an_opened_key_serves_again_for_a_minute(double: FakeVault, tmp_path: Pa
     run(double, tmp_path, scenario)
 
 
-def test_a_closed_connection_is_made_anew(double: FakeVault, tmp_path: Path) -> None:
+def test_closed_connection_is_reopened(double: FakeVault, tmp_path: Path) -> None:
     async def scenario(bench: Bench) -> None:
         double.drop = True
         for _ in range(12):
@@ -199,7 +197,9 @@ def test_a_closed_connection_is_made_anew(double: FakeVault, tmp_path: Path) -> 
     run(double, tmp_path, scenario)
 
 
-def test_what_the_ring_wrapped_is_opened_by_the_ring(double: FakeVault, tmp_path: Path) -> None:
+def test_keys_wrapped_by_the_ring_are_unwrapped_by_the_ring(
+    double: FakeVault, tmp_path: Path
+) -> None:
     async def scenario(bench: Bench) -> None:
         assert await bench.vault.unwrap_data_key("a", b"\0\0\0\x01rest", b"") == b"elsewhere"
         assert double.requests == []
@@ -221,7 +221,7 @@ def test_a_renewed_token_is_used_at_once(double: FakeVault, tmp_path: Path) -> N
     run(double, tmp_path, scenario)
 
 
-def test_a_key_that_may_not_be_created_is_unknown(double: FakeVault, tmp_path: Path) -> None:
+def test_key_that_cannot_be_created_is_unknown(double: FakeVault, tmp_path: Path) -> None:
     async def scenario(bench: Bench) -> None:
         double.denied = {("encrypt", "invented"), ("encrypt", "team-a")}
         with pytest.raises(KeyNotFound):
@@ -248,7 +248,7 @@ def test_a_key_that_may_not_be_created_is_unknown(double: FakeVault, tmp_path: P
         (200, b'{"data":{}}', KeyServiceUnavailable),
     ],
 )
-def test_what_vault_refuses(
+def test_vault_errors_are_translated(
     double: FakeVault, tmp_path: Path, status: int, content: bytes, error: type[Exception]
 ) -> None:
     async def scenario(bench: Bench) -> None:
@@ -259,7 +259,7 @@ def test_what_vault_refuses(
     run(double, tmp_path, scenario)
 
 
-def test_nobody_queues_for_long_while_vault_hangs(
+def test_queued_requests_time_out_while_vault_hangs(
     double: FakeVault, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(vault, "WAIT_SECONDS", 0.1)
@@ -275,7 +275,7 @@ def test_nobody_queues_for_long_while_vault_hangs(
     run(double, tmp_path, scenario)
 
 
-def test_a_vault_that_is_away_is_unavailable(tmp_path: Path) -> None:
+def test_offline_vault_is_unavailable(tmp_path: Path) -> None:
     async def main() -> None:
         token = tmp_path / "token"
         token.write_text(TOKEN)

@@ -13,7 +13,7 @@ s3_keys = st.text(max_size=8).map(str.encode)
 
 
 @given(s3_keys)
-def test_a_record_key_gives_its_s3_key_back(key: bytes) -> None:
+def test_s3_key_round_trips_through_the_record_key(key: bytes) -> None:
     assert keys.key_of_object(keys.object_(BUCKET, key)) == key
 
 
@@ -23,7 +23,7 @@ def test_record_keys_are_ordered_as_s3_keys(one: bytes, other: bytes) -> None:
 
 
 @given(s3_keys, s3_keys)
-def test_no_record_key_begins_another(one: bytes, other: bytes) -> None:
+def test_no_record_key_is_a_prefix_of_another(one: bytes, other: bytes) -> None:
     if one != other:
         assert not keys.object_(BUCKET, one).startswith(keys.object_(BUCKET, other))
 
@@ -36,7 +36,7 @@ def test_a_prefix_covers_exactly_the_keys_that_begin_with_it(prefix: bytes, key:
 
 
 @given(s3_keys)
-def test_an_upload_names_the_object_it_completes_to(key: bytes) -> None:
+def test_upload_key_identifies_its_object_key(key: bytes) -> None:
     upload = keys.upload(BUCKET, key, UPLOAD)
     assert keys.object_of_upload(upload) == keys.object_(BUCKET, key)
     assert keys.finished_upload(upload) == b"f/" + upload[2:]

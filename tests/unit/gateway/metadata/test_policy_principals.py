@@ -1,4 +1,4 @@
-"""Users and roles in policies: who is made again is another one, who is renamed stays the same."""
+"""Policy principals: a recreated user or role is a new identity, and a renamed one is not."""
 
 import asyncio
 import json
@@ -45,7 +45,7 @@ class World(Rig):
         return self
 
     async def user(self, name: str, *, is_old: bool = False) -> IamEntity:
-        """A new user; `is_old`: made before policies kept ids."""
+        """Create a user. With `is_old`, the user predates policies that store principal IDs."""
         made = await self.identities.create(self.account, USER, name, BLANK)
         if is_old:
             record = msgspec.structs.replace(made.record, written_arn=None)
@@ -57,7 +57,7 @@ class World(Rig):
         return await bind_principals(self.identities, self.metadata.accounts, policy)
 
     async def match(self, policy: Policy, user: str) -> PrincipalMatch:
-        """How the policy means whoever signs with a new key of that user."""
+        """Return how the policy matches a caller that signs with a new key of the user."""
         key = await grants.create_access_key(self.identities, self.account, user, None)
         identity = await self.metadata.identity(key.record.access_key)
         assert identity is not None
@@ -74,7 +74,7 @@ def run(test: Callable[[World], Awaitable[None]]) -> None:
     asyncio.run(main())
 
 
-def test_a_policy_means_the_user_that_there_was() -> None:
+def test_policy_does_not_match_a_recreated_user() -> None:
     async def scenario(world: World) -> None:
         bob = await world.user("bob")
         text = document(bob.arn)
@@ -93,13 +93,13 @@ def test_a_policy_means_the_user_that_there_was() -> None:
         await world.identities.delete(world.account, USER, "rob")
         shown = await policy_with_current_arns(world.identities, text, bound)
         assert json.loads(shown) == json.loads(document(bob.record.unique_id))
-        with pytest.raises(MalformedPolicy):  # as AWS has it of what nobody has any more
+        with pytest.raises(MalformedPolicy):  # AWS also shows the unique ID of a deleted principal
             await world.bind(shown)
 
     run(scenario)
 
 
-def test_a_policy_may_name_an_id_and_is_told_the_name() -> None:
+def test_principal_given_by_unique_id_is_returned_as_an_arn() -> None:
     async def scenario(world: World) -> None:
         bob = await world.user("bob")
         text = document(bob.record.unique_id)
@@ -113,7 +113,7 @@ def test_a_policy_may_name_an_id_and_is_told_the_name() -> None:
     run(scenario)
 
 
-def test_who_is_not_there_cannot_be_named() -> None:
+def test_nonexistent_principal_is_rejected() -> None:
     async def scenario(world: World) -> None:
         await world.user("bob")
         home, other = world.account, "123456789012"
@@ -133,8 +133,8 @@ def test_who_is_not_there_cannot_be_named() -> None:
     run(scenario)
 
 
-def test_policies_of_older_versions_mean_older_users_only() -> None:
-    """They say names alone. Nobody who is made now, or takes such a name now, is meant."""
+def test_legacy_policy_matches_only_legacy_users() -> None:
+    """Legacy policies store only names. Users created or renamed later must not match them."""
 
     async def scenario(world: World) -> None:
         for name in ("ann", "bob", "eve"):
@@ -156,7 +156,7 @@ def test_policies_of_older_versions_mean_older_users_only() -> None:
     run(scenario)
 
 
-def test_trust_policies_name_sessions_and_show_who_is_there() -> None:
+def test_trust_policy_binds_sessions_and_shows_current_arns() -> None:
     async def scenario(world: World) -> None:
         bob = await world.user("bob")
         player = await world.identities.create(world.account, ROLE, "player", BLANK)

@@ -288,7 +288,7 @@ def test_a_plain_object_is_small() -> None:
     assert len(encode(OBJECT)) < 250
 
 
-def test_a_newer_or_foreign_record_is_refused() -> None:
+def test_newer_or_foreign_record_is_rejected() -> None:
     data = encode(OBJECT)
     for foreign in (b"", bytes([records.VERSION + 1]) + data[1:], data[:-1], b"\x01\xc1"):
         with pytest.raises(RecordError):
@@ -297,20 +297,20 @@ def test_a_newer_or_foreign_record_is_refused() -> None:
         decode(ObjectRecord, data + b"\x00")
 
 
-def test_fields_of_a_later_minor_release_are_passed_over() -> None:
+def test_fields_from_a_later_minor_release_are_ignored() -> None:
     items = msgspec.msgpack.decode(encode(OBJECT)[1:])
     extended = bytes([records.VERSION]) + msgspec.msgpack.encode([*items, "new"])
     assert decode(ObjectRecord, extended) == OBJECT
 
 
 @given(st.binary(max_size=60))
-def test_random_bytes_never_do_worse_than_a_record_error(data: bytes) -> None:
+def test_random_bytes_raise_only_record_errors(data: bytes) -> None:
     with contextlib.suppress(RecordError):
         decode(ObjectRecord, data)
 
 
 @pytest.mark.parametrize("name", ["object", "multipart object"])
-def test_the_listing_reads_the_same_values(name: str) -> None:
+def test_listing_decoder_reads_the_same_values(name: str) -> None:
     whole = EXAMPLES[name]
     assert isinstance(whole, ObjectRecord)
     listed = decode(ListedObject, encode(whole))
@@ -326,6 +326,6 @@ def test_the_listing_reads_the_same_values(name: str) -> None:
     )
 
 
-def test_the_listing_names_the_head_of_the_object_record() -> None:
+def test_listed_object_fields_are_a_prefix_of_the_object_record() -> None:
     head = ObjectRecord.__struct_fields__[: len(ListedObject.__struct_fields__)]
     assert ListedObject.__struct_fields__ == head

@@ -1,4 +1,4 @@
-"""The in-memory copy of a key family follows the metadata, also back to an older one."""
+"""The in-memory copy of a key family follows the metadata, even after a restore."""
 
 import asyncio
 
@@ -8,8 +8,8 @@ from placement.metastore.memory import MemoryMetastore
 from tests.support.doubles.metadata_doubles import SeededRandomness, TestClock
 
 
-def test_an_older_store_that_takes_the_place_of_this_one_is_believed() -> None:
-    """Its revisions are smaller."""
+def test_cache_follows_a_store_restored_to_an_older_state() -> None:
+    """The restored store has lower revisions than the cache has seen."""
 
     async def scene() -> None:
         clock, told = TestClock(), dict[bytes, bytes | None]()

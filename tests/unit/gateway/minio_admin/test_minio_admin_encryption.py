@@ -1,4 +1,4 @@
-"""Bodies of MinIO's admin API: what a client of MinIO encrypted is opened, and our own comes back."""
+"""Encryption of request and response bodies in MinIO's admin API."""
 
 import pytest
 
@@ -9,10 +9,10 @@ BY_MINIO_PY = bytes.fromhex(
     "65d9e2fed79c19cd450b579f2f98c114d34d351cabadb9d7c7269dae980f8e27d61f94039668837fc7db2391"
     "5f48522547d33f4b239bc55f2f945f"
 )
-"""What `minio.crypto.encrypt` of minio-py 7.2.20 made."""
+"""This ciphertext was produced by `minio.crypto.encrypt` of minio-py 7.2.20."""
 
 
-def test_what_a_client_of_minio_encrypted_is_opened() -> None:
+def test_body_encrypted_by_a_minio_client_is_decrypted() -> None:
     plain = decrypt_message("secretsecret", BY_MINIO_PY)
     assert plain == b'{"secretKey":"alicesecret","status":"enabled"}'
     for secret, message in (
@@ -26,7 +26,7 @@ def test_what_a_client_of_minio_encrypted_is_opened() -> None:
 
 
 @pytest.mark.parametrize("size", [0, 1, 16 << 10, (16 << 10) + 1])
-def test_what_is_sealed_is_opened_again(size: int) -> None:
+def test_encrypted_body_round_trips(size: int) -> None:
     plain = b"x" * size
     sealed = encrypt_message("secret", plain, salt=bytes(32), nonce=bytes(8))
     assert decrypt_message("secret", sealed) == plain

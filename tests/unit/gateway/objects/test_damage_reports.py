@@ -1,4 +1,4 @@
-"""Readers report what is damaged."""
+"""Readers report damaged shards."""
 
 import asyncio
 

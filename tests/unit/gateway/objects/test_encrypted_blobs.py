@@ -38,7 +38,7 @@ def plain(size: int) -> bytes:
 
 
 class Plain:
-    """A body in memory."""
+    """An in-memory plaintext body."""
 
     def __init__(self, data: bytes) -> None:
         self.size_bytes = len(data)
@@ -56,7 +56,7 @@ class Plain:
 
 
 async def sealed(data: bytes, cipher: BlobCipher, step: int) -> tuple[bytes, Digests]:
-    """The ciphertext, read `step` bytes at a time."""
+    """Encrypt the data, reading `step` bytes at a time. Return the ciphertext and digests."""
     digests = Digests()
     body = EncryptingBody(Plain(data), cipher, digests)
     whole, buffer = b"", memoryview(bytearray(step))
@@ -70,7 +70,7 @@ async def sealed(data: bytes, cipher: BlobCipher, step: int) -> tuple[bytes, Dig
 
 
 class Blobs:
-    """Reads of one stored blob, in groups of buffers of `step` bytes."""
+    """A reader of one stored blob that yields groups of buffers of `step` bytes."""
 
     def __init__(self, stored: bytes, step: int) -> None:
         self._stored, self._step = stored, step
@@ -100,7 +100,7 @@ async def opened(stored: bytes, cipher: BlobCipher, offset: int, length: int, st
 
 
 @given(st.one_of(st.integers(0, 1 << 40), st.sampled_from(EDGES)))
-def test_sizes_are_each_others_inverse(size: int) -> None:
+def test_plaintext_and_ciphertext_size_functions_are_inverses(size: int) -> None:
     assert plain_size(stored_size(size)) == size
 
 
@@ -120,7 +120,7 @@ def test_the_blocks_of_a_range_cover_it_and_nothing_else(data: st.DataObject) ->
 
 @pytest.mark.parametrize("step", [1 << 20, 1000, S, S + 1, 17 * S])
 @pytest.mark.parametrize("size", EDGES)
-def test_a_body_is_the_same_however_it_is_read(size: int, step: int) -> None:
+def test_ciphertext_is_independent_of_the_read_size(size: int, step: int) -> None:
     data = plain(size)
     whole, digests = asyncio.run(sealed(data, BlobCipher(KEY, b"s"), step))
     assert whole == BlobCipher(KEY, b"s").seal_all(data)
@@ -131,7 +131,7 @@ def test_a_body_is_the_same_however_it_is_read(size: int, step: int) -> None:
 
 
 @pytest.mark.parametrize("step", [1 << 20, 1000, S, 87_382])
-def test_ranges_are_opened_wherever_the_store_cuts(step: int) -> None:
+def test_ranges_are_decrypted_for_any_buffer_size(step: int) -> None:
     async def scenario() -> None:
         data, cipher = plain(5 * P + 77), BlobCipher(KEY, b"")
         stored = cipher.seal_all(data)
@@ -144,7 +144,7 @@ def test_ranges_are_opened_wherever_the_store_cuts(step: int) -> None:
     asyncio.run(scenario())
 
 
-def test_parts_follow_each_other() -> None:
+def test_parts_are_decrypted_in_sequence() -> None:
     async def scenario() -> None:
         first, second = BlobCipher(KEY, b"1"), BlobCipher(KEY, b"2")
         data = plain(P + 9)
@@ -175,7 +175,7 @@ def test_parts_follow_each_other() -> None:
     asyncio.run(scenario())
 
 
-def test_no_block_stands_in_anothers_place() -> None:
+def test_misplaced_block_fails_to_decrypt() -> None:
     cipher, data = BlobCipher(KEY, b"a"), plain(3 * P)
     stored = cipher.seal_all(data)
     swapped = stored[S : 2 * S] + stored[:S] + stored[2 * S :]
@@ -189,7 +189,7 @@ def test_no_block_stands_in_anothers_place() -> None:
 
 
 @pytest.mark.parametrize("missing", [1, S, S + 1])
-def test_a_stream_that_ends_early_is_damage(missing: int) -> None:
+def test_truncated_stream_is_reported_as_damage(missing: int) -> None:
     cipher = BlobCipher(KEY, b"")
     stored = cipher.seal_all(plain(3 * P))
 

@@ -60,7 +60,7 @@ class Body:
 
 
 def staged_in(folder: Path, size_bytes: int, scheme: Scheme = SCHEME) -> StagedFiles:
-    """Files for every shard, made as the node makes them."""
+    """Create a staged file for every shard, as a storage node does."""
     ref = BlobRef(
         blob=BLOB,
         k=scheme.k,
@@ -116,7 +116,7 @@ def write(
         try:
             await writer.receive(body or Body(data), never)
         finally:
-            await asyncio.sleep(0.05)  # threads of a write that ended badly end soon after it
+            await asyncio.sleep(0.05)  # the threads of a failed write exit shortly after it
 
     with threads() as pools:
         writer = LargeWriter(staged, digests, memory, pools, may_end_early=early)
@@ -129,7 +129,7 @@ def contents(folder: Path, width: int) -> list[bytes]:
 
 
 def free_memory(memory: WriteBuffers) -> tuple[int, int]:
-    """Buffers and regions that are to be had."""
+    """Return the numbers of free buffers and free regions."""
     found = []
     for pool in (memory.buffers, memory.regions):
         taken = []
@@ -155,7 +155,7 @@ def test_the_files_hold_checksums_and_fragments_of_every_stripe(
     assert contents(tmp_path, scheme.width) == expected_shards(data, scheme)
 
 
-def test_a_body_that_ends_early_leaves_files_of_the_size_it_had(tmp_path: Path) -> None:
+def test_short_body_leaves_files_of_its_actual_size(tmp_path: Path) -> None:
     data = random.Random(1).randbytes(7 * STRIPE + 99)
     staged = staged_in(tmp_path, 20 * STRIPE)
     write(staged, data, early=True)
@@ -163,7 +163,7 @@ def test_a_body_that_ends_early_leaves_files_of_the_size_it_had(tmp_path: Path) 
     assert contents(tmp_path, 6) == expected_shards(data, SCHEME)
 
 
-def test_filesystems_without_direct_writes_are_written_as_usual(
+def test_filesystem_without_direct_io_falls_back_to_buffered_writes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     real_open = os.open
@@ -181,7 +181,7 @@ def test_filesystems_without_direct_writes_are_written_as_usual(
     assert contents(tmp_path, 6) == expected_shards(data, SCHEME)
 
 
-def test_devices_with_larger_blocks_are_written_as_usual(
+def test_device_with_larger_blocks_falls_back_to_buffered_writes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     real_write = os.pwrite
@@ -191,7 +191,7 @@ def test_devices_with_larger_blocks_are_written_as_usual(
         if not refused:
             refused.append(offset)
             raise OSError(errno.EINVAL, "not aligned")
-        return real_write(descriptor, part[:5000], offset)  # and short writes on top
+        return real_write(descriptor, part[:5000], offset)  # also simulate short writes
 
     monkeypatch.setattr(os, "pwrite", refuse)
     data = random.Random(3).randbytes(6 * STRIPE)
@@ -201,8 +201,8 @@ def test_devices_with_larger_blocks_are_written_as_usual(
     assert contents(tmp_path, 6) == expected_shards(data, SCHEME)
 
 
-def test_a_long_file_passes_the_page_cache_by(tmp_path: Path) -> None:
-    """The descriptor's flags tell."""
+def test_large_file_bypasses_the_page_cache(tmp_path: Path) -> None:
+    """The test checks the flags of the file descriptor."""
     path = tmp_path / "0"
     path.touch()
     file = ShardFile(str(path), direct=True)
@@ -217,7 +217,7 @@ def test_a_long_file_passes_the_page_cache_by(tmp_path: Path) -> None:
     assert int(flags[0], 8) & os.O_DIRECT
 
 
-def test_a_full_drive_is_told_from_one_that_erred(
+def test_full_drive_is_distinguished_from_an_io_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     real_write = ShardFile.write
@@ -225,7 +225,7 @@ def test_a_full_drive_is_told_from_one_that_erred(
     def fail(self: ShardFile, part: memoryview, offset: int) -> None:
         name = os.readlink(f"/proc/self/fd/{self._descriptor}")[-1]
         if offset and name in "05":
-            raise OSError(errno.ENOSPC if name == "0" else errno.EIO, "as told")
+            raise OSError(errno.ENOSPC if name == "0" else errno.EIO, "injected failure")
         real_write(self, part, offset)
 
     monkeypatch.setattr(ShardFile, "write", fail)
@@ -242,7 +242,7 @@ def test_too_many_failures_end_the_write_and_free_its_memory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(self: ShardFile, part: memoryview, offset: int) -> None:
-        raise OSError(errno.EIO, "as told")
+        raise OSError(errno.EIO, "injected failure")
 
     monkeypatch.setattr(ShardFile, "write", fail)
     memory = WriteBuffers(SCHEME, 4)
@@ -262,7 +262,7 @@ def test_a_client_that_leaves_frees_memory_and_files(tmp_path: Path) -> None:
     assert open_files(tmp_path) == []
 
 
-def test_buffers_that_nobody_needs_go(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_idle_buffers_are_freed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(buffers, "UNUSED_SECONDS", 0.02)
 
     async def scenario() -> None:
@@ -286,7 +286,7 @@ def test_buffers_that_nobody_needs_go(monkeypatch: pytest.MonkeyPatch) -> None:
     asyncio.run(scenario())
 
 
-def test_nobody_waits_behind_one_that_has_left() -> None:
+def test_cancelled_waiter_does_not_block_the_queue() -> None:
     async def scene() -> None:
         pool = BufferPool(4096, 1, late_max=1)
         held = await pool.acquire()
@@ -329,7 +329,7 @@ def test_many_bodies_share_few_buffers(tmp_path: Path) -> None:
     assert free_memory(memory) == (3, 2)
 
 
-def test_a_stuck_disk_is_given_up_and_its_descriptor_kept_until_it_answers(
+def test_stuck_disk_is_abandoned_but_its_file_stays_open_until_it_returns(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(large_blobs, "LATE_SECONDS", 0.2)
@@ -340,7 +340,7 @@ def test_a_stuck_disk_is_given_up_and_its_descriptor_kept_until_it_answers(
 
     def init(self: ShardFile, path: str, *, direct: bool) -> None:
         real_init(self, path, direct=direct)
-        self.device = int(Path(path).name)  # each file on a disk of its own
+        self.device = int(Path(path).name)  # put each file on its own disk
 
     def stick(self: ShardFile, part: memoryview, offset: int) -> None:
         if self.device == 3:
@@ -376,10 +376,10 @@ def test_a_stuck_disk_is_given_up_and_its_descriptor_kept_until_it_answers(
     assert free_memory(memory) == (4, 3)
 
 
-def test_disks_that_do_not_open_files_are_given_up_and_hold_up_no_coding(
+def test_disks_stuck_in_open_are_abandoned_without_blocking_encoding(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As a network's without its server: more writers wait for them than there are threads that code."""
+    """As with a hung network mount, more writers are blocked than there are encoding threads."""
     monkeypatch.setattr(large_blobs, "LATE_SECONDS", 0.2)
     answers = threading.Event()
     real_init = ShardFile.__init__
@@ -421,7 +421,7 @@ def test_disks_that_do_not_open_files_are_given_up_and_hold_up_no_coding(
 def test_a_client_that_leaves_while_a_disk_is_stuck_frees_memory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Else a few such clients would hold all of it, and every later large write wait for ever."""
+    """Otherwise a few such clients would hold all buffers and block every later large write."""
     monkeypatch.setattr(large_blobs, "LATE_SECONDS", 0.2)
     monkeypatch.setattr(large_blobs, "STALLED_SECONDS", 5.0)
     answers = threading.Event()
@@ -429,7 +429,7 @@ def test_a_client_that_leaves_while_a_disk_is_stuck_frees_memory(
 
     def init(self: ShardFile, path: str, *, direct: bool) -> None:
         real_init(self, path, direct=direct)
-        self.device = int(Path(path).name)  # each file on a disk of its own
+        self.device = int(Path(path).name)  # put each file on its own disk
 
     def stick(self: ShardFile, part: memoryview, offset: int) -> None:
         if self.device == 3:
@@ -457,7 +457,7 @@ def test_a_client_that_leaves_while_a_disk_is_stuck_frees_memory(
 
 
 class StallingBody(Body):
-    """Its client sends so much, and no more until it is let go on."""
+    """A body that stalls after `sends` bytes until `goes_on` is set."""
 
     def __init__(self, data: bytes, sends: int, goes_on: asyncio.Event) -> None:
         super().__init__(data)
@@ -474,8 +474,10 @@ class StallingBody(Body):
 def slow_among_others(
     folder: Path, memory: WriteBuffers, slow: int
 ) -> tuple[list[BaseException | None], list[StagedFiles]]:
-    """So many bodies stall in their second batch; another comes, and is to be received whole while
-    they stall. How they end once they go on, and what was staged for them all."""
+    """Stall `slow` bodies in their second batch, and receive one more body while they stall.
+
+    Return the outcomes of the stalled bodies after they resume, and the staged files of all bodies.
+    """
     folders = [folder / f"f{i}" for i in range(slow + 1)]
     for one in folders:
         one.mkdir()
@@ -506,8 +508,10 @@ def slow_among_others(
     return ends, staged
 
 
-def test_clients_that_stall_hold_up_nobody(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """As many as there are buffers, and twice that: more are made in place of theirs."""
+def test_stalled_clients_do_not_block_others(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The pool allocates replacements for the buffers that stalled clients hold."""
     monkeypatch.setattr(large_blobs, "SLOW_SECONDS", 0.05)
     memory = WriteBuffers(SCHEME, 2)
     ends, _ = slow_among_others(tmp_path, memory, 4)
@@ -515,7 +519,7 @@ def test_clients_that_stall_hold_up_nobody(tmp_path: Path, monkeypatch: pytest.M
     assert free_memory(memory) == (2, 1)
 
 
-def test_a_client_that_stalls_too_long_is_turned_away_for_those_that_wait(
+def test_client_stalled_too_long_is_rejected_when_others_wait(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(large_blobs, "SLOW_SECONDS", 0.05)
@@ -549,7 +553,9 @@ def test_parts_for_other_nodes_are_sent_whole_while_the_client_stalls(tmp_path: 
         async with asyncio.timeout(20), asyncio.TaskGroup() as group:
             group.create_task(writer.receive(body, append))
             await asyncio.sleep(4 * large_blobs.IDLE_SECONDS)
-            assert [len(parts) for parts in sent] == [1] * 6, "they went out while it stalled"
+            assert [len(parts) for parts in sent] == [1] * 6, (
+                "the parts were sent while the client stalled"
+            )
             assert free_memory(memory) == (1, 1)
             goes_on.set()
 

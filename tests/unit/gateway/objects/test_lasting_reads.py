@@ -1,4 +1,4 @@
-"""Reads that last long, or do not get what they ask for."""
+"""Reads that run for a long time or whose node calls time out."""
 
 import asyncio
 import random
@@ -13,7 +13,7 @@ from placement.rpc.frames import ResponseTimeout
 from tests.support.doubles.object_store import Fixture, run, three_nodes
 
 
-def test_a_long_read_outlives_the_restart_of_every_node() -> None:
+def test_long_read_survives_a_restart_of_every_node() -> None:
     data = random.Random(8).randbytes(5 * STEP_SIZE_BYTES)
 
     async def scenario(f: Fixture) -> None:
@@ -32,11 +32,11 @@ def test_a_long_read_outlives_the_restart_of_every_node() -> None:
     run(three_nodes(), scenario)
 
 
-def test_calls_that_are_late_keep_no_drive_from_writes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """They have as much time as the read itself: now and then they were the first to give up."""
+def test_read_timeouts_do_not_make_drives_unwritable(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Node calls have the same timeout as the whole read, so either may expire first."""
 
     async def late(_: object) -> Any:
-        raise ResponseTimeout("no answer in time")
+        raise ResponseTimeout("no response in time")
 
     async def scenario(f: Fixture) -> None:
         stored = await f.write(bytes(50_000))
@@ -49,7 +49,7 @@ def test_calls_that_are_late_keep_no_drive_from_writes(monkeypatch: pytest.Monke
     run(three_nodes(), scenario)
 
 
-def test_a_read_ends_though_calls_that_it_gave_up_do_not(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_read_ends_even_if_its_abandoned_calls_hang(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reader, "DEADLINE_SECONDS", 0.2)
 
     async def scenario(f: Fixture) -> None:

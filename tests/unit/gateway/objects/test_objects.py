@@ -41,7 +41,7 @@ SIZES = [0, 1, 1000, 16 << 10, (16 << 10) + 1, STRIPE - 1, STRIPE, STRIPE + 1, 3
 
 @pytest.mark.parametrize("size", [*SIZES, LARGE])
 @pytest.mark.parametrize("shape", ["one", "three"])
-def test_what_is_written_is_read_back(size: int, shape: str, tmp_path: Path) -> None:
+def test_blob_round_trips(size: int, shape: str, tmp_path: Path) -> None:
     fixture = one_node(tmp_path) if shape == "one" else three_nodes()
     data = random.Random(size).randbytes(size)
 
@@ -60,7 +60,7 @@ def test_what_is_written_is_read_back(size: int, shape: str, tmp_path: Path) -> 
 @pytest.mark.parametrize(
     "scheme", [Scheme(1, 0, STRIPE), Scheme(1, 1, STRIPE), Scheme(3, 2, STRIPE)]
 )
-def test_other_schemes_keep_large_blobs_too(scheme: Scheme, tmp_path: Path) -> None:
+def test_large_blobs_round_trip_with_other_schemes(scheme: Scheme, tmp_path: Path) -> None:
     data = random.Random(2).randbytes(LARGE)
 
     async def scenario(f: Fixture) -> None:
@@ -71,7 +71,7 @@ def test_other_schemes_keep_large_blobs_too(scheme: Scheme, tmp_path: Path) -> N
     run(one_node(tmp_path, scheme=scheme, drives=scheme.width), scenario)
 
 
-def test_envelopes_tell_group_owner_and_record(tmp_path: Path) -> None:
+def test_envelopes_contain_group_owner_and_record(tmp_path: Path) -> None:
     async def scenario(f: Fixture) -> None:
         stored = await f.write(b"x" * 20_000)
         blob = stored.ref.blob
@@ -119,7 +119,7 @@ def test_any_two_drives_may_vanish_and_reads_still_succeed(
 
 @pytest.mark.parametrize("size", [1000, 50_000, LARGE])
 @pytest.mark.parametrize("shape", ["one", "three"])
-def test_more_lost_drives_than_tolerated_put_a_blob_out_of_reach(
+def test_blob_is_unavailable_when_too_many_drives_are_lost(
     size: int, shape: str, tmp_path: Path
 ) -> None:
     async def scenario(f: Fixture) -> None:
@@ -131,7 +131,7 @@ def test_more_lost_drives_than_tolerated_put_a_blob_out_of_reach(
             if any(shard.blob == stored.ref.blob for shard in d.shards)
         ]
         f.fail(*holders[:3])
-        for _ in range(2):  # before and after the drives' reports say so
+        for _ in range(2):  # both before and after the drives report the failure
             with pytest.raises(BlobUnavailable):
                 await f.read(stored)
             await f.topology.poll()
@@ -139,7 +139,7 @@ def test_more_lost_drives_than_tolerated_put_a_blob_out_of_reach(
     run(one_node(tmp_path) if shape == "one" else three_nodes(), scenario)
 
 
-def test_nodes_that_cannot_be_reached_put_a_blob_out_of_reach() -> None:
+def test_blob_is_unavailable_when_nodes_are_unreachable() -> None:
     async def scenario(f: Fixture) -> None:
         stored = await f.write(bytes(50_000))
         for name in ("n0", "n1"):
@@ -154,7 +154,7 @@ def test_nodes_that_cannot_be_reached_put_a_blob_out_of_reach() -> None:
     ("flipped", "away", "expected"),
     [(3, 0, BlobDamaged), (2, 1, BlobUnavailable), (1, 2, BlobUnavailable), (3, 1, BlobDamaged)],
 )
-def test_a_blob_counts_as_damaged_only_when_absent_drives_could_not_save_it(
+def test_blob_is_damaged_only_if_offline_drives_could_not_restore_it(
     flipped: int, away: int, expected: type[BlobDamaged], tmp_path: Path
 ) -> None:
     async def scenario(f: Fixture) -> None:
@@ -172,7 +172,7 @@ def test_a_blob_counts_as_damaged_only_when_absent_drives_could_not_save_it(
 
 
 @pytest.mark.parametrize("size", [1000, 50_000, LARGE])
-def test_flipped_bytes_are_passed_over_and_reported(size: int, tmp_path: Path) -> None:
+def test_corrupt_shards_are_skipped_and_reported(size: int, tmp_path: Path) -> None:
     data = random.Random(5).randbytes(size)
 
     async def scenario(f: Fixture) -> None:
@@ -193,10 +193,10 @@ def test_flipped_bytes_are_passed_over_and_reported(size: int, tmp_path: Path) -
     ("flipped", "size"),
     [((3, 4), LARGE), *((pair, 50_000) for pair in itertools.combinations(range(6), 2))],
 )
-def test_any_two_damaged_shards_are_read_around(
+def test_read_survives_any_two_damaged_shards(
     flipped: tuple[int, int], size: int, tmp_path: Path
 ) -> None:
-    """Each spare is asked in turn, even where all answers come at once."""
+    """Each spare is tried in turn, even if all responses arrive immediately."""
     data = random.Random(7).randbytes(size)
 
     async def scenario(f: Fixture) -> None:
@@ -247,14 +247,14 @@ def test_a_slow_drive_does_not_hold_up_a_read() -> None:
 
 
 @pytest.mark.parametrize("size", [1000, 50_000])
-def test_a_loaded_drive_is_read_last_until_it_is_calm_again(size: int) -> None:
+def test_loaded_drive_is_read_last_until_its_load_drops(size: int) -> None:
     data = random.Random(9).randbytes(size)
 
     async def scenario(f: Fixture) -> None:
-        blobs = [await f.write(data) for _ in range(72)]  # so that some are read there first
+        blobs = [await f.write(data) for _ in range(72)]  # so that some reads start on this drive
         node = f.nodes["n0"]
         (slow, *_) = node.drives.values()
-        slow.slow_seconds = 0.03  # not late enough for a spare to be asked beside it
+        slow.slow_seconds = 0.03  # not slow enough to trigger a hedged read
         loads = f.topology.loads
         for _ in range(10):
             for stored in blobs:
@@ -264,7 +264,7 @@ def test_a_loaded_drive_is_read_last_until_it_is_calm_again(size: int) -> None:
             assert await f.read(stored) == data
         assert slow.gets == before
         slow.slow_seconds = 0.0
-        for _ in range(60):  # a minute without a word of it
+        for _ in range(60):  # a minute without a load sample from the drive
             loads.decay(f.all_drives())
         assert not loads.loaded
         for stored in blobs:
@@ -275,7 +275,7 @@ def test_a_loaded_drive_is_read_last_until_it_is_calm_again(size: int) -> None:
 
 
 @pytest.mark.parametrize("size", [1000, 50_000, LARGE])
-def test_a_drive_that_fails_during_the_write_is_marked_first_and_compared(
+def test_drive_failing_during_a_write_is_marked_and_the_mark_is_a_precondition(
     size: int, tmp_path: Path
 ) -> None:
     data = random.Random(8).randbytes(size)
@@ -284,7 +284,7 @@ def test_a_drive_that_fails_during_the_write_is_marked_first_and_compared(
         for drive in f.nodes["n0"].drives.values():
             drive.fails_after = 0 if drive.drive_id == f.all_drives()[2] else None
         found_marked = False
-        for _ in range(64):  # copies use three drives of six: half of the writes pass it by
+        for _ in range(64):  # copies use three of six drives, so half of the writes avoid this one
             stored = await f.write(data)
             marks = [c.key for c in stored.compares if c.key.startswith(keys.DAMAGE)]
             assert all(mark in f.metastore.kvs for mark in marks)
@@ -297,11 +297,11 @@ def test_a_drive_that_fails_during_the_write_is_marked_first_and_compared(
     run(one_node(tmp_path), scenario)
 
 
-def test_a_drive_whose_shard_another_took_is_marked(tmp_path: Path) -> None:
+def test_drive_replaced_by_a_spare_is_marked(tmp_path: Path) -> None:
     async def scenario(f: Fixture) -> None:
         blob, plan, _ = f.store._plan(1000)
         assert plan.targets == f.topology.write_order(blob)[:3]
-        f.store._ids = blob + f.store._ids  # it is to be the next one
+        f.store._ids = blob + f.store._ids  # the next write gets this blob ID
         f.fail(plan.targets[0].drive_id)
         stored = await f.write(b"x" * 1000)
         assert stored.ref.blob == blob
@@ -313,7 +313,7 @@ def test_a_drive_whose_shard_another_took_is_marked(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("size", [50_000, LARGE])
-def test_two_drives_failing_at_the_commit_make_a_narrower_blob(size: int, tmp_path: Path) -> None:
+def test_two_drives_failing_at_commit_reduce_the_blobs_width(size: int, tmp_path: Path) -> None:
     data = random.Random(9).randbytes(size)
 
     async def scenario(f: Fixture) -> None:
@@ -331,7 +331,7 @@ def test_two_drives_failing_at_the_commit_make_a_narrower_blob(size: int, tmp_pa
     run(one_node(tmp_path), scenario)
 
 
-def test_writes_go_on_with_m_plus_one_drives_and_stop_below(tmp_path: Path) -> None:
+def test_writes_need_at_least_m_plus_one_drives(tmp_path: Path) -> None:
     async def scenario(f: Fixture) -> None:
         everyone = f.all_drives()
         f.fail(*everyone[:3])
@@ -348,7 +348,7 @@ def test_writes_go_on_with_m_plus_one_drives_and_stop_below(tmp_path: Path) -> N
     run(one_node(tmp_path), scenario)
 
 
-def test_who_writes_to_a_full_store_is_told_so(tmp_path: Path) -> None:
+def test_write_to_a_full_store_reports_that_it_is_full(tmp_path: Path) -> None:
     async def scenario(f: Fixture) -> None:
         for drive in f.all_drives():
             f.topology.record_outcome(drive, Outcome.DRIVE_FULL)
@@ -403,7 +403,7 @@ def test_a_discarded_blob_leaves_nothing(size: int, tmp_path: Path) -> None:
 
 
 class CutBody(BytesBody):
-    """A client that leaves in the middle."""
+    """A body whose client disconnects partway."""
 
     async def read_into(self, buffer: memoryview) -> int:
         if len(self._data) < self.size_bytes // 2:
@@ -411,11 +411,11 @@ class CutBody(BytesBody):
         return await super().read_into(buffer)
 
 
-def test_a_client_that_leaves_mid_body_leaves_no_files_and_gives_its_buffers_back(
+def test_disconnect_during_the_body_frees_files_and_buffers(
     tmp_path: Path,
 ) -> None:
     async def scenario(f: Fixture) -> None:
-        for _ in range(4):  # more often than there are buffers
+        for _ in range(4):  # more writes than there are buffers
             with pytest.raises(ConnectionResetError):
                 await f.store.stage(CutBody(bytes(LARGE)), LARGE, Digests())
         assert not f.nodes["n0"].staged
@@ -425,7 +425,7 @@ def test_a_client_that_leaves_mid_body_leaves_no_files_and_gives_its_buffers_bac
     run(one_node(tmp_path), scenario)
 
 
-def test_cancelled_writes_give_their_buffers_back(tmp_path: Path) -> None:
+def test_cancelled_writes_release_their_buffers(tmp_path: Path) -> None:
     async def scenario(f: Fixture) -> None:
         for turn in range(12):
             task = asyncio.ensure_future(f.write(bytes(LARGE)))
@@ -467,9 +467,7 @@ def test_pieces_of_several_blobs_stream_in_turn(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "size", [0, 1, 50_000, 512 << 10, (512 << 10) + 1, LARGE, (LARGE // STRIPE) * STRIPE]
 )
-def test_a_body_whose_size_shows_at_its_end_is_stored_like_any_other(
-    size: int, room: int, tmp_path: Path
-) -> None:
+def test_body_of_unknown_size_is_stored_normally(size: int, room: int, tmp_path: Path) -> None:
     data = random.Random(size).randbytes(size)
 
     async def scenario(f: Fixture) -> None:
@@ -508,7 +506,7 @@ def test_a_large_body_that_ends_early_can_be_restaged(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("size", [1000, LARGE])
-def test_a_commit_compares_the_map_that_its_shards_were_placed_by(size: int) -> None:
+def test_commit_requires_the_map_that_placed_its_shards(size: int) -> None:
     async def main() -> None:
         nodes = [MemoryNode(ids(1, n)) for n in range(6)]
         fixture = Fixture(Scheme(2, 1, STRIPE), nodes)
@@ -523,7 +521,7 @@ def test_a_commit_compares_the_map_that_its_shards_were_placed_by(size: int) -> 
         stored = await fixture.store.commit(staged, b"o/owner", b"record")
         assert planned_by in stored.compares
         assert fixture.topology.map_compare not in stored.compares
-        renewed = await fixture.store.renew(staged)  # the same places by the newer map
+        renewed = await fixture.store.renew(staged)  # the newer map selects the same drives
         assert fixture.topology.map_compare in renewed.compares
         await fixture.topology.close()
         await fixture.store.close()

@@ -9,10 +9,10 @@ from storage_node.io.shard_file import ShardFile
 from tests.support.doubles.object_store import LARGE, Fixture, one_node, run
 
 
-def test_a_write_that_left_a_drive_out_leaves_nothing_staged_there(
+def test_write_leaves_nothing_staged_on_a_dropped_drive(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """On a full drive that is space which nobody else would ever give back."""
+    """Nothing else would reclaim that space on a full drive."""
     real_write = ShardFile.write
     filled: list[ShardFile] = []
 
@@ -20,7 +20,7 @@ def test_a_write_that_left_a_drive_out_leaves_nothing_staged_there(
         if not filled:
             filled.append(self)
         if self is filled[0]:
-            raise OSError(errno.ENOSPC, "as told")
+            raise OSError(errno.ENOSPC, "injected failure")
         real_write(self, part, offset)
 
     monkeypatch.setattr(ShardFile, "write", fill_one)

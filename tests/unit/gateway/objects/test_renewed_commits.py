@@ -15,8 +15,8 @@ from tests.support.doubles.memory_node import MemoryNode
 from tests.support.doubles.object_store import STRIPE, Fixture, ids
 
 
-def test_a_shard_on_a_spare_that_is_draining_now_is_not_acknowledged() -> None:
-    """Its homes are as they were, but it lies elsewhere: moves may have looked there already."""
+def test_shard_on_a_newly_draining_spare_is_not_acknowledged() -> None:
+    """The preferred drives are unchanged, but the drain may already have scanned the spare."""
 
     async def main() -> None:
         fixture = Fixture(Scheme(2, 1, STRIPE), [MemoryNode(ids(1, n)) for n in range(6)])

@@ -32,7 +32,7 @@ from tests.support.waiting import eventually_async
 
 
 class CountedWatches(MemoryMetastore):
-    """Tells how many were begun."""
+    """A metadata store that counts the watches started on it."""
 
     watches = 0
 
@@ -49,14 +49,14 @@ class CountedWatches(MemoryMetastore):
 
 
 def map_of(epoch: int) -> Txn:
-    """What makes a map the newest one."""
+    """Return the transaction that publishes a map with this epoch."""
     drive = MapDrive(Slot(0), DriveId(b"d" * 16), "n", "h", "z")
     cluster = ClusterMap(Epoch(epoch), (drive,), Scheme(1, 0, 1 << 16))
     current = Put(keys.MAP_CURRENT, encode(MapCurrent(epoch=epoch)))
     return Txn((), (Put(keys.map_epoch(Epoch(epoch)), cluster.encode()), current))
 
 
-def test_a_map_that_is_older_than_the_kept_history_is_followed_by_one_watch() -> None:
+def test_map_older_than_the_compacted_history_needs_only_one_watch() -> None:
     async def scene() -> None:
         metastore = CountedWatches(SystemClock())
         await metastore.txn(map_of(1))
@@ -73,7 +73,7 @@ def test_a_map_that_is_older_than_the_kept_history_is_followed_by_one_watch() ->
     asyncio.run(scene())
 
 
-def test_a_map_of_a_newer_version_makes_requests_wait_for_an_update_and_is_told() -> None:
+def test_map_of_a_newer_format_blocks_requests_and_is_reported() -> None:
     async def scene() -> None:
         metastore = MemoryMetastore(SystemClock())
         await metastore.txn(map_of(1))
@@ -94,7 +94,7 @@ def test_a_map_of_a_newer_version_makes_requests_wait_for_an_update_and_is_told(
 
 
 class SlowReads(MemoryMetastore):
-    """Answers of `get_many` wait for a word, if `held`."""
+    """A metadata store whose `get_many` waits for the `held` event, if there is one."""
 
     held: asyncio.Event | None = None
 
@@ -129,7 +129,7 @@ def test_a_map_that_was_read_slowly_does_not_replace_a_newer_one() -> None:
 
 
 class Babbling:
-    """A connection to a node of another version: nobody here knows what it answers."""
+    """A connection to a node of another version, whose responses cannot be decoded."""
 
     def call(self, verb: int, *_: object, **options: object) -> "asyncio.Future[Reply]":
         answer: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
@@ -137,7 +137,7 @@ class Babbling:
         return answer
 
 
-def test_a_node_that_nobody_understands_is_done_without() -> None:
+def test_node_with_an_unknown_protocol_is_skipped() -> None:
     async def scenario(f: Fixture) -> None:
         stored = await f.write(bytes(50_000))
         nodes = cast("dict[str, NodeInterface]", f.nodes)
@@ -151,7 +151,7 @@ def test_a_node_that_nobody_understands_is_done_without() -> None:
 
 
 class RecoveringNode(MemoryNode):
-    """Makes the indexes of its drives anew."""
+    """A node that is rebuilding the indexes of its drives."""
 
     async def reports(self) -> tuple[DriveReport, ...]:
         return tuple(
@@ -160,7 +160,7 @@ class RecoveringNode(MemoryNode):
         )
 
 
-def test_a_drive_takes_writes_while_its_index_is_made_anew_and_nothing_is_rebuilt_for_it() -> None:
+def test_drive_rebuilding_its_index_takes_writes_and_is_not_repaired() -> None:
     async def scene() -> None:
         metastore, drive = MemoryMetastore(SystemClock()), DriveId(b"d" * 16)
         await metastore.txn(map_of(1))
@@ -176,8 +176,8 @@ def test_a_drive_takes_writes_while_its_index_is_made_anew_and_nothing_is_rebuil
     asyncio.run(scene())
 
 
-def test_who_goes_while_its_index_is_made_anew_is_away_like_any_other() -> None:
-    """Else it would be waited for when it was put out long ago, and no move would ever end."""
+def test_drive_that_leaves_during_an_index_rebuild_is_offline() -> None:
+    """Otherwise the keeper would wait for the drive even after it is marked out, blocking moves."""
 
     async def scene() -> None:
         metastore, drive = MemoryMetastore(SystemClock()), DriveId(b"d" * 16)
@@ -193,8 +193,8 @@ def test_who_goes_while_its_index_is_made_anew_is_away_like_any_other() -> None:
         await topology.start()
         node.down = True
         await topology.poll()
-        assert topology.recovering == {drive}  # it is only late
-        await view.load()  # nobody is registered
+        assert topology.recovering == {drive}  # the node may only be slow
+        await view.load()  # the node is not registered
         assert topology.recovering == frozenset()
         await topology.close()
 

@@ -43,13 +43,13 @@ def test_path_style(path: bytes, bucket: str | None, key: str | None) -> None:
 
 
 @pytest.mark.parametrize("path", [b"b/k", b"", b"/b/%", b"/b/%4", b"/b/%zz", b"/b/%ff", b"//k"])
-def test_what_is_no_address(path: bytes) -> None:
+def test_invalid_path_is_rejected(path: bytes) -> None:
     with pytest.raises(S3Error) as caught:
         parse_address(path, HOST)
     assert caught.value.code is ErrorCode.INVALID_URI
 
 
-def test_keys_end_at_1024_bytes() -> None:
+def test_keys_are_limited_to_1024_bytes() -> None:
     assert parse_address(b"/b/" + b"k" * 1024, HOST).key == "k" * 1024
     assert parse_address(b"/b/" + b"%C3%A9" * 512, HOST).key == "é" * 512
     for path in (b"k" * 1025, b"%C3%A9" * 513):
@@ -62,7 +62,7 @@ DOMAINS = ("s3.example.com", "example.org")
 
 
 @pytest.mark.parametrize("order", [1, -1])
-def test_of_domains_one_below_the_other_the_longer_one_counts(order: int) -> None:
+def test_longest_matching_domain_wins(order: int) -> None:
     domains = ("example.com", "eu.example.com", "s3.eu.example.com")[::order]
     for domain in domains:
         assert bucket_of_host(domain, domains) is None
@@ -95,7 +95,7 @@ def test_virtual_hosts(host: str, bucket: str | None) -> None:
 
 
 @given(st.text(min_size=1, max_size=300))
-def test_any_encoded_key_comes_back(key: str) -> None:
+def test_any_encoded_key_round_trips(key: str) -> None:
     key = key.encode("utf-8", "replace").decode()
     assert parse_address(b"/b/" + quote(key, safe="").encode(), HOST).key == key
 
@@ -133,7 +133,7 @@ def test_query_arguments() -> None:
 
 
 @given(st.dictionaries(st.text(max_size=5), st.text(max_size=10), max_size=10))
-def test_any_encoded_query_comes_back(arguments: dict[str, str]) -> None:
+def test_any_encoded_query_round_trips(arguments: dict[str, str]) -> None:
     def clean(text: str) -> str:
         return text.encode("utf-8", "replace").decode()
 
@@ -142,7 +142,7 @@ def test_any_encoded_query_comes_back(arguments: dict[str, str]) -> None:
 
 
 @pytest.mark.parametrize("name", ["abc", "a-b.c", "0" * 63, "1.2.3", "a.b-c"])
-def test_bucket_names(name: str) -> None:
+def test_valid_bucket_names_are_accepted(name: str) -> None:
     assert is_bucket_name(name)
 
 
@@ -154,5 +154,5 @@ def test_bucket_names(name: str) -> None:
         *("a--x-s3", "a--table-s3", "abc\n", "é" * 5, "٣٣٣"),
     ],
 )
-def test_bucket_names_that_are_refused(name: str) -> None:
+def test_invalid_bucket_names_are_rejected(name: str) -> None:
     assert not is_bucket_name(name)

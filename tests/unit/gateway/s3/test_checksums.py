@@ -40,7 +40,7 @@ CRCS = [algorithm for algorithm in ChecksumAlgorithm if algorithm.is_crc]
 
 
 @pytest.mark.parametrize("algorithm", list(ChecksumAlgorithm))
-def test_check_values(algorithm: ChecksumAlgorithm) -> None:
+def test_checksums_match_known_values(algorithm: ChecksumAlgorithm) -> None:
     value = compute_checksum(algorithm, CHECK)
     assert value.hex() == KNOWN[algorithm]
     assert algorithm.decode(format_checksum(value)) == value
@@ -50,7 +50,9 @@ def test_check_values(algorithm: ChecksumAlgorithm) -> None:
 
 
 @given(st.lists(st.binary(max_size=100), max_size=6), st.sampled_from(list(ChecksumAlgorithm)))
-def test_both_halves_see_everything(pieces: list[bytes], algorithm: ChecksumAlgorithm) -> None:
+def test_incremental_digests_match_one_shot_digests(
+    pieces: list[bytes], algorithm: ChecksumAlgorithm
+) -> None:
     digests = Digests(algorithm, payload_sha256=True)
     for piece in pieces:
         digests.update_md5(memoryview(piece))
@@ -62,7 +64,9 @@ def test_both_halves_see_everything(pieces: list[bytes], algorithm: ChecksumAlgo
 
 
 @given(st.lists(st.binary(max_size=100), max_size=6), st.sampled_from(CRCS))
-def test_full_object_checksums_add_up(parts: list[bytes], algorithm: ChecksumAlgorithm) -> None:
+def test_part_checksums_combine_into_the_full_object_checksum(
+    parts: list[bytes], algorithm: ChecksumAlgorithm
+) -> None:
     sums = [(compute_checksum(algorithm, part), len(part)) for part in parts]
     assert full_object_checksum(algorithm, sums) == compute_checksum(algorithm, b"".join(parts))
 
@@ -123,7 +127,7 @@ def read(headers: dict[str, str], form: str = "UNSIGNED-PAYLOAD") -> bytes:
         {"x-amz-checksum-crc32": CRC, "x-amz-sdk-checksum-algorithm": "CRC32"},
     ],
 )
-def test_right_announcements_pass(headers: dict[str, str]) -> None:
+def test_correct_digest_headers_are_accepted(headers: dict[str, str]) -> None:
     assert read(headers) == BODY
     assert read(headers, SHA) == BODY
     assert read(headers, SHA.upper()) == BODY
@@ -175,7 +179,7 @@ def test_right_announcements_pass(headers: dict[str, str]) -> None:
             STREAMING_SIGNED,
             ErrorCode.MISSING_CONTENT_LENGTH,
         ),
-        # Where no signature frames the body, it is compared with whatever the header says.
+        # Without chunk signatures, the body's hash is compared with the header, whatever its value.
         ({"x-amz-decoded-content-length": "4"}, STREAMING_SIGNED, ErrorCode.INCOMPLETE_BODY),
         (
             {"x-amz-decoded-content-length": str(len(BODY))},
@@ -185,13 +189,15 @@ def test_right_announcements_pass(headers: dict[str, str]) -> None:
         ({}, "invalid", ErrorCode.X_AMZ_CONTENT_SHA256_MISMATCH),
     ],
 )
-def test_wrong_announcements(headers: dict[str, str], form: str, code: ErrorCode) -> None:
+def test_incorrect_digest_headers_are_rejected(
+    headers: dict[str, str], form: str, code: ErrorCode
+) -> None:
     with pytest.raises(S3Error) as caught:
         read(headers, form or "UNSIGNED-PAYLOAD")
     assert caught.value.code is code
 
 
-def test_checksums_of_something_else_than_the_body() -> None:
+def test_checksum_header_is_not_verified_if_it_does_not_describe_the_body() -> None:
     payload = make_payload(
         {"x-amz-checksum-crc32": "AAAAAA=="},
         BytesBody(BODY),
@@ -213,7 +219,7 @@ def test_limits_and_lengths() -> None:
     assert caught.value.code is ErrorCode.MISSING_CONTENT_LENGTH
 
 
-def test_a_body_of_unknown_length_is_gathered_up_to_a_bound() -> None:
+def test_body_of_unknown_length_is_buffered_up_to_a_limit() -> None:
     raw = BytesBody(BODY)
     raw.size_bytes = None
     assert asyncio.run(buffer_unsized_body(raw)).size_bytes == 5

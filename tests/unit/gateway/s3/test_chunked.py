@@ -34,7 +34,10 @@ EMPTY = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
 def encode(
     data: bytes, form: str, chunk: int = 8192, *, odd: bool = False, checksum: str | None = None
 ) -> bytes:
-    """`odd`: the line ends of minio-go, which adds "\\n" to a trailer and a final line break."""
+    """Encode an aws-chunked body.
+
+    With `odd`, imitate minio-go, which adds a newline to the trailer and a final line break.
+    """
     signed = form != STREAMING_UNSIGNED_TRAILER
     previous = SEED
     out = b""
@@ -78,7 +81,7 @@ def decoder_for(size: int, form: str) -> AwsChunkedDecoder:
 
 
 def decode(raw: bytes, size: int, form: str, step: int | None = None) -> bytes:
-    """`step` None: the whole body at once, as small ones come."""
+    """Decode `step` bytes at a time, or the whole body at once if `step` is None."""
     decoder = decoder_for(size, form)
     if step is None:
         data = decoder.decode_whole(raw)
@@ -102,7 +105,7 @@ DATA = random.Random(1).randbytes(20_000)
 @pytest.mark.parametrize("form", FORMS)
 @pytest.mark.parametrize("size", [0, 1, 8191, 8192, 8193, 20_000])
 @pytest.mark.parametrize("odd", [False, True])
-def test_whole_and_byte_by_byte(form: str, size: int, odd: bool) -> None:
+def test_body_is_decoded_whole_and_byte_by_byte(form: str, size: int, odd: bool) -> None:
     data = DATA[:size]
     raw = encode(data, form, odd=odd)
     assert decode(raw, size, form) == data
@@ -116,7 +119,7 @@ def test_whole_and_byte_by_byte(form: str, size: int, odd: bool) -> None:
     chunk=st.integers(8192, 12_000),
     step=st.integers(1, 5000),
 )
-def test_any_split(form: str, size: int, chunk: int, step: int) -> None:
+def test_body_is_decoded_for_any_split(form: str, size: int, chunk: int, step: int) -> None:
     assert decode(encode(DATA[:size], form, chunk), size, form, step) == DATA[:size]
 
 
@@ -126,7 +129,7 @@ def test_any_split(form: str, size: int, chunk: int, step: int) -> None:
     flip=st.integers(1, 255),
     step=st.sampled_from([None, 1, 1000]),
 )
-def test_any_flipped_byte_of_a_signed_body_is_noticed(
+def test_any_flipped_byte_of_a_signed_body_is_detected(
     form: str, at: int, flip: int, step: int | None
 ) -> None:
     data = DATA[:300]
@@ -138,15 +141,15 @@ def test_any_flipped_byte_of_a_signed_body_is_noticed(
     except S3Error:
         return
     if form == STREAMING_UNSIGNED_TRAILER:
-        # Without signatures the checksum is compared by the payload.
+        # Without signatures, the payload layer verifies the checksum.
         return
-    # Framing may change where it says the same; never data, checksums or signatures.
+    # Equivalent framing is accepted. Changes to data, checksums or signatures never are.
     assert result == data
 
 
 @pytest.mark.parametrize("form", FORMS)
 @pytest.mark.parametrize("step", [None, 1])
-def test_a_body_cut_anywhere_is_incomplete(form: str, step: int | None) -> None:
+def test_body_truncated_anywhere_is_incomplete(form: str, step: int | None) -> None:
     raw = encode(DATA[:100], form)
     assert decode(raw[:-2], 100, form, step) == DATA[:100], "the last line break may be missing"
     for end in (*range(len(raw) - 2), len(raw) - 1):
@@ -160,7 +163,7 @@ def test_a_body_cut_anywhere_is_incomplete(form: str, step: int | None) -> None:
 
 @pytest.mark.parametrize("form", FORMS)
 @pytest.mark.parametrize("step", [None, 1])
-def test_bytes_after_the_end_are_passed_over(form: str, step: int | None) -> None:
+def test_bytes_after_the_end_are_ignored(form: str, step: int | None) -> None:
     for after in (b"\r\n", b"GET /", b"\r\nbonus: trailer\r\n", b"\0" * 3000):
         assert decode(encode(DATA[:100], form) + after, 100, form, step) == DATA[:100]
 
@@ -204,7 +207,7 @@ def test_sizes_are_checked() -> None:
         (b"c8\r\n" + b"x" * 200 + b"\r\n0\r\n\r\n", 200),
     ],
 )
-def test_another_size_than_announced_is_told(raw: bytes, provided: int) -> None:
+def test_size_mismatch_reports_the_provided_size(raw: bytes, provided: int) -> None:
     error = error_of(raw, 100, STREAMING_UNSIGNED_TRAILER)
     assert error.code is ErrorCode.INCOMPLETE_BODY
     assert error.details == {
@@ -213,7 +216,7 @@ def test_another_size_than_announced_is_told(raw: bytes, provided: int) -> None:
     }
 
 
-def test_what_a_signed_chunk_may_say_beside_its_size() -> None:
+def test_signed_chunk_extensions_are_validated() -> None:
     form = STREAMING_SIGNED
     raw = encode(b"abc", form)
     for old, new in (
@@ -253,7 +256,7 @@ def test_trailers_are_checked() -> None:
     assert code_of(many, 3, form) is ErrorCode.MALFORMED_TRAILER
     decoder = decoder_for(3, form)
     decoder.decode_whole(b"3\r\nabc\r\n0\r\n" + f"{TRAILER}:a\r\n{TRAILER}:b\r\n\r\n".encode())
-    assert decoder.trailers == {TRAILER: "b"}, "the last one counts"
+    assert decoder.trailers == {TRAILER: "b"}, "the last trailer wins"
     signed = encode(b"abc", STREAMING_SIGNED_TRAILER, checksum="AAAAAA==")
     tampered = signed.replace(b"AAAAAA==", b"BAAAAA==")
     assert code_of(tampered, 3, STREAMING_SIGNED_TRAILER) is ErrorCode.SIGNATURE_DOES_NOT_MATCH
@@ -266,7 +269,7 @@ def test_random_bytes_end_in_an_s3_error(raw: bytes, form: str, size: int) -> No
 
 
 class Trickle:
-    """A raw body that is not here yet."""
+    """A raw body that has not arrived yet."""
 
     def __init__(self, data: bytes) -> None:
         self.size_bytes: int | None = len(data)
@@ -315,7 +318,7 @@ def test_payload_reads_in_place(form: str, size: int, chunk: int, room: int, odd
 
 @pytest.mark.parametrize("form", FORMS)
 @pytest.mark.parametrize("here", [True, False])
-def test_payload_at_once(form: str, here: bool) -> None:
+def test_payload_is_read_in_one_call(form: str, here: bool) -> None:
     for size in (0, 5, 9000):
         payload = payload_of(encode(DATA[:size], form), size, form, here=here)
         assert asyncio.run(payload.read_document(10_000)) == DATA[:size]
@@ -323,7 +326,7 @@ def test_payload_at_once(form: str, here: bool) -> None:
 
 @pytest.mark.parametrize("form", FORMS)
 @pytest.mark.parametrize("size", [0, 5, 256 * 1024 - 20])
-def test_what_follows_the_last_chunk_is_not_read_to_its_end(form: str, size: int) -> None:
+def test_data_after_the_last_chunk_is_not_read_to_the_end(form: str, size: int) -> None:
     data = bytes(size)
     raw = Trickle(encode(data, form, chunk=size or 1) + bytes(2 * 1024 * 1024))
     payload = make_payload(headers_for(size, form), raw, verified(form))
@@ -334,7 +337,7 @@ def test_what_follows_the_last_chunk_is_not_read_to_its_end(form: str, size: int
 
 @pytest.mark.parametrize("form", FORMS)
 @pytest.mark.parametrize("here", [True, False])
-def test_a_size_that_is_only_announced_takes_no_memory(form: str, here: bool) -> None:
+def test_declared_size_alone_allocates_no_memory(form: str, here: bool) -> None:
     size = 4 * 1024 * 1024
     tracemalloc.start()
     try:
@@ -361,7 +364,7 @@ def test_a_wrong_trailing_checksum_is_a_bad_digest() -> None:
         assert caught.value.code is code
 
 
-def test_a_cut_payload_is_incomplete() -> None:
+def test_truncated_payload_is_incomplete() -> None:
     form = STREAMING_SIGNED
     raw = encode(DATA[:9000], form)
     for here in (True, False):
@@ -372,7 +375,7 @@ def test_a_cut_payload_is_incomplete() -> None:
             600,
             8500,
             len(raw) - 1,
-        ):  # not - 2: the last line break may be missing
+        ):  # stop before the last 2 bytes, because the final line break is optional
             payload = payload_of(raw[:end], 9000, form, here=here)
             with pytest.raises(S3Error) as caught:
                 asyncio.run(payload.read_document(10_000))

@@ -1,4 +1,4 @@
-"""What errors say, word for word where S3 is known to say it: people search for it, programs match it."""
+"""Error messages match S3's exactly, because users search for them and programs match them."""
 
 from base64 import b64encode
 from collections.abc import Callable
@@ -117,13 +117,13 @@ PREFIX = "<KeyPrefixEquals>k</KeyPrefixEquals>"
         ),
     ],
 )
-def test_refusals_speak_as_s3_does(refused: Callable[[], object], message: str) -> None:
+def test_error_messages_match_s3(refused: Callable[[], object], message: str) -> None:
     with pytest.raises(S3Error) as caught:
         refused()
     assert caught.value.message == message
 
 
-def test_who_deletes_a_bucket_with_versions_is_told_of_them() -> None:
+def test_bucket_not_empty_message_mentions_versions() -> None:
     plain, versioned = (
         to_s3_error(BucketNotEmpty("b", versioned=versioned)) for versioned in (False, True)
     )

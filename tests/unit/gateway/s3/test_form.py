@@ -65,7 +65,7 @@ nasty = st.one_of(
     after=st.sampled_from([(), (("submit", "Upload"),)]),
     end=st.sampled_from([b"--\r\n", b"--", b"--\r\nepilogue"]),
 )
-def test_fields_and_file_come_back_whatever_is_in_them(
+def test_fields_and_file_round_trip_with_any_content(
     fields: list[tuple[str, bytes]],
     data: bytes,
     piece_bytes: int,
@@ -78,7 +78,7 @@ def test_fields_and_file_come_back_whatever_is_in_them(
 
 
 @given(data=nasty, size=st.integers(1, 9))
-def test_the_parser_does_not_mind_how_its_bytes_come(data: bytes, size: int) -> None:
+def test_parser_gives_the_same_result_for_any_split(data: bytes, size: int) -> None:
     whole = form([("key", "a"), ("Acl", b"private")], data)
     parser = FormParser(BOUNDARY.encode())
     fed = 0
@@ -89,19 +89,19 @@ def test_the_parser_does_not_mind_how_its_bytes_come(data: bytes, size: int) -> 
     assert parser.unparsed + whole[fed:] == data + DELIMITER + b"--\r\n"
 
 
-def test_a_large_file_passes_in_large_and_in_odd_pieces() -> None:
+def test_large_file_is_read_in_large_and_odd_sized_pieces() -> None:
     data = bytes(range(256)) * 5000
     for piece_bytes in (len(data) + 1, len(data), 4096, 77_777):
         assert read(form([("key", "k")], data), piece_bytes)[2] == data
 
 
-def test_a_form_cut_anywhere_is_refused() -> None:
+def test_form_truncated_anywhere_is_rejected() -> None:
     whole = form([("key", "k"), ("b", "")], b"content", end=b"--")
     for length in range(len(whole)):
         assert refused(whole[:length]) is ErrorCode.MALFORMED_POST_REQUEST, length
 
 
-def test_all_but_the_file_is_bounded() -> None:
+def test_everything_but_the_file_has_a_size_limit() -> None:
     big = "v" * FORM_LIMIT_BYTES
     assert refused(form([("a", big)], b"x")) is ErrorCode.MAX_POST_PRE_DATA_LENGTH_EXCEEDED
     many = [(f"f{i}", "") for i in range(400)]
@@ -132,7 +132,7 @@ def test_a_form_has_exactly_one_file() -> None:
         b"",
     ],
 )
-def test_what_is_no_form_is_refused(broken: bytes) -> None:
+def test_malformed_form_is_rejected(broken: bytes) -> None:
     assert refused(broken + form([], b"x")[:0] + DELIMITER) is ErrorCode.MALFORMED_POST_REQUEST
 
 
@@ -151,7 +151,7 @@ def test_what_is_no_form_is_refused(broken: bytes) -> None:
         ("a=b", None),
     ],
 )
-def test_file_names_of_many_clients(parameters: str, name: str | None) -> None:
+def test_file_names_from_various_clients_are_parsed(parameters: str, name: str | None) -> None:
     whole = form([], b"x").replace(b'filename="photo.jpg"', parameters.encode())
     assert read(whole)[1] == name
 
@@ -176,7 +176,7 @@ def test_the_boundary_is_taken_from_the_content_type() -> None:
     most=st.integers(0, 40),
     piece_bytes=st.integers(1, 50),
 )
-def test_bounds_of_the_size_hold(size: int, least: int, most: int, piece_bytes: int) -> None:
+def test_file_size_limits_are_enforced(size: int, least: int, most: int, piece_bytes: int) -> None:
     async def main() -> ErrorCode | None:
         _, file = await read_form(PlainBody(form([], b"x" * size)), BOUNDARY.encode())
         file.bounds = (least, most)

@@ -29,13 +29,13 @@ LAST = 253402300799
 
 
 @given(st.integers(0, LAST))
-def test_http_dates_both_ways(seconds: int) -> None:
+def test_http_dates_round_trip(seconds: int) -> None:
     text = format_http_date(seconds)
     assert text == formatdate(seconds, usegmt=True)
     assert parse_http_date(text) == seconds
 
 
-def test_older_date_forms() -> None:
+def test_obsolete_date_formats_are_parsed() -> None:
     for text in (
         "Sun, 06 Nov 1994 08:49:37 GMT",
         "Sunday, 06-Nov-94 08:49:37 GMT",
@@ -60,7 +60,7 @@ def test_random_values_never_crash(text: str) -> None:
 
 
 @given(st.integers(0, LAST * 1000))
-def test_iso_dates_both_ways(milliseconds: int) -> None:
+def test_iso_dates_round_trip(milliseconds: int) -> None:
     text = format_iso8601(milliseconds)
     assert len(text) == 24
     assert parse_iso8601(text) == milliseconds
@@ -116,12 +116,12 @@ def test_ranges(text: str, expected: tuple[int, int]) -> None:
         "bytes= -1",
     ],
 )
-def test_other_ranges_mean_the_whole_object(text: str) -> None:
+def test_unsupported_ranges_select_the_whole_object(text: str) -> None:
     assert parse_range(text) is None
 
 
 @pytest.mark.parametrize(("text", "size"), [("bytes=10-", 10), ("bytes=-0", 10), ("bytes=0-", 0)])
-def test_ranges_that_hold_nothing(text: str, size: int) -> None:
+def test_unsatisfiable_ranges_are_rejected(text: str, size: int) -> None:
     found = parse_range(text)
     assert found is not None
     with pytest.raises(S3Error) as caught:
@@ -131,7 +131,7 @@ def test_ranges_that_hold_nothing(text: str, size: int) -> None:
 
 
 @given(st.integers(0, 30), st.integers(0, 30), st.integers(1, 20))
-def test_a_range_is_python_slicing(first: int, last: int, size: int) -> None:
+def test_range_matches_python_slicing(first: int, last: int, size: int) -> None:
     data = bytes(range(size))
     found = parse_range(f"bytes={first}-{last}")
     if first > last:
@@ -154,7 +154,7 @@ def test_copy_ranges_are_strict() -> None:
         assert caught.value.code is ErrorCode.INVALID_ARGUMENT
 
 
-def test_user_metadata_has_two_kibibytes() -> None:
+def test_user_metadata_is_limited_to_two_kibibytes() -> None:
     headers = {"x-amz-meta-a": "b", "host": "h", "x-amz-meta-b": "é"}
     assert user_metadata(headers) == (("a", "b"), ("b", "é"))
     user_metadata({"x-amz-meta-a": "b" * 2047})
@@ -198,7 +198,7 @@ def test_response_overrides() -> None:
         ("x-amz-bucket-object-lock-enabled", "true", None),
     ],
 )
-def test_headers_that_ask_for_what_is_not_offered(
+def test_headers_for_unsupported_features_are_rejected(
     name: str, value: str, code: ErrorCode | None
 ) -> None:
     if code is None:
@@ -209,7 +209,7 @@ def test_headers_that_ask_for_what_is_not_offered(
     assert caught.value.code is code
 
 
-def test_what_an_operation_takes_as_a_header_it_does_not_take_from_the_query() -> None:
+def test_supported_header_is_rejected_in_the_query_or_another_operation() -> None:
     asked = {"x-amz-storage-class": "COLD"}
     reject_unsupported_headers("PutObject", asked, {})
     for operation, headers, query in (("PutObject", {}, asked), ("GetObject", asked, {})):
@@ -227,13 +227,13 @@ def test_what_an_operation_takes_as_a_header_it_does_not_take_from_the_query() -
         ("bytes=" + "0" * 5000 + "7-0000000009", (7, 3)),
     ],
 )
-def test_a_range_may_end_beyond_any_number(text: str, window: tuple[int, int]) -> None:
+def test_range_end_may_be_arbitrarily_large(text: str, window: tuple[int, int]) -> None:
     found = parse_range(text)
     assert found is not None
     assert found.resolve(100) == window
 
 
-def test_a_range_that_begins_beyond_any_number_holds_nothing() -> None:
+def test_arbitrarily_large_range_start_is_unsatisfiable() -> None:
     found = parse_range("bytes=" + "9" * 5000 + "-")
     assert found is not None
     with pytest.raises(S3Error) as refused:

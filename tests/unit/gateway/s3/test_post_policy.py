@@ -38,13 +38,13 @@ def refusal(conditions: Sequence[object], fields: dict[str, str]) -> str:
     return raised.value.message.partition(": ")[2]
 
 
-def test_a_form_that_keeps_to_its_policy_passes() -> None:
+def test_form_that_satisfies_its_policy_is_accepted() -> None:
     demand(NAMED, FIELDS)
     demand([{"bUcKeT": "b"}, ["StArTs-WiTh", "$KeY", ""]], FIELDS)
     demand([*NAMED, ["eq", "$acl", "private"]], {**FIELDS, "acl": "private"})
 
 
-def test_a_condition_that_does_not_hold_is_named() -> None:
+def test_failed_condition_is_named_in_the_error() -> None:
     assert refusal([{"bucket": "c"}, *NAMED], FIELDS) == (
         'Policy Condition failed: ["eq", "$bucket", "c"]'
     )
@@ -53,7 +53,7 @@ def test_a_condition_that_does_not_hold_is_named() -> None:
     assert "failed" in refusal([{"bucket": "b"}, ["starts-with", "$key", "User/"]], FIELDS)
 
 
-def test_every_field_needs_a_condition_but_few() -> None:
+def test_every_non_exempt_field_needs_a_condition() -> None:
     extra = {**FIELDS, "x-amz-meta-a": "1", "other": "2"}
     assert refusal(NAMED, extra) == "Extra input fields: x-amz-meta-a, other"
     assert refusal([{"key": FIELDS["key"]}], FIELDS) == "Extra input fields: bucket"
@@ -69,27 +69,27 @@ def test_every_field_needs_a_condition_but_few() -> None:
     assert "x-amz-date" in refusal(NAMED, {**FIELDS, "x-amz-date": "d"})
 
 
-def test_a_list_of_content_types_must_all_begin_so() -> None:
+def test_starts_with_applies_to_every_listed_content_type() -> None:
     conditions = [*NAMED, ["starts-with", "$Content-Type", "image/"]]
     demand(conditions, {**FIELDS, "content-type": "image/jpg,image/png, image/gif"})
     assert refusal(conditions, {**FIELDS, "content-type": "image/jpg,text/html"})
 
 
-def test_a_policy_ends_when_it_says() -> None:
+def test_policy_expires_at_its_expiration_time() -> None:
     parsed = parse_policy(encoded({"expiration": "1970-01-01T00:00:10Z", "conditions": NAMED}))
     parsed.check(FIELDS, 9_999)
     with pytest.raises(S3Error, match="Policy expired"):
         parsed.check(FIELDS, 10_000)
 
 
-def test_size_ranges_are_read_as_numbers_and_as_text_and_all_hold() -> None:
+def test_size_ranges_may_be_numbers_or_strings_and_all_apply() -> None:
     conditions = [["content-length-range", 1, 100], ["Content-Length-Range", "5", "200"]]
     parsed = parse_policy(encoded({"expiration": LATER, "conditions": conditions}))
     assert parsed.size_range == (5, 100)
     assert parse_policy(encoded({"expiration": LATER, "conditions": []})).size_range is None
 
 
-def test_the_dollar_may_be_escaped_though_json_knows_no_such_escape() -> None:
+def test_nonstandard_dollar_escape_is_accepted() -> None:
     text = r'{"expiration": "2999-01-01T00:00:00Z", "conditions": [["eq", "$key", "%s"]]}'
     assert parse_policy(encoded(text % r"\$a\v")).conditions[0].value == "$a\v"
     assert parse_policy(encoded(text % r"\\$a")).conditions[0].value == r"\$a"
@@ -139,7 +139,7 @@ def test_the_dollar_may_be_escaped_though_json_knows_no_such_escape() -> None:
     ],
     ids=lambda document: str(document)[:60],
 )
-def test_a_document_that_is_no_policy_is_refused(document: object) -> None:
+def test_invalid_policy_document_is_rejected(document: object) -> None:
     with pytest.raises(S3Error) as raised:
         parse_policy(encoded(document))
     assert raised.value.code is ErrorCode.INVALID_POLICY_DOCUMENT
@@ -158,7 +158,7 @@ def test_a_condition_that_names_no_field_or_no_size_is_never_satisfied(
 
 
 @given(st.text(max_size=60))
-def test_any_text_is_a_policy_or_refused(text: str) -> None:
+def test_random_text_is_parsed_or_rejected(text: str) -> None:
     for value in (text, encoded(text.encode("utf-8", "replace").decode())):
         with pytest.raises(S3Error) as raised:
             parse_policy(value)
@@ -202,7 +202,7 @@ def test_a_signature_of_version_4_is_valid_for_seven_days() -> None:
 
 
 @pytest.mark.parametrize("sign", [signed_v2, signed_v4])
-def test_each_field_of_a_signature_is_demanded(sign: Any) -> None:
+def test_every_signature_field_is_required(sign: Any) -> None:
     fields = {name.lower(): value for name, value in sign("AK", "secret", [])}
     for name in fields:
         left = {other: value for other, value in fields.items() if other != name}
@@ -212,7 +212,7 @@ def test_each_field_of_a_signature_is_demanded(sign: Any) -> None:
         assert name in raised.value.message.lower()
 
 
-def test_a_form_without_any_is_anonymous_and_odd_claims_are_refused() -> None:
+def test_unsigned_form_is_anonymous_and_malformed_credentials_are_rejected() -> None:
     assert parse_post_claim({"key": "k"}, "us-east-1") is None
     with pytest.raises(S3Error) as raised:
         parse_post_claim({"key": "k", "policy": policy([])}, "us-east-1")
@@ -234,7 +234,7 @@ def test_a_form_without_any_is_anonymous_and_odd_claims_are_refused() -> None:
     assert raised.value.code is ErrorCode.INVALID_TOKEN
 
 
-def test_the_file_name_is_put_in_without_its_folder_and_not_into_the_policy() -> None:
+def test_filename_variable_expands_to_the_base_name_outside_the_policy() -> None:
     fields = [
         ("key", b"u/${filename}"),
         ("policy", b"${filename}"),
@@ -250,18 +250,18 @@ def test_the_file_name_is_put_in_without_its_folder_and_not_into_the_policy() ->
     assert form_fields(fields, None)["key"] == "u/${filename}"
 
 
-def test_fields_that_come_several_times_are_one_with_commas() -> None:
+def test_repeated_fields_are_joined_with_commas() -> None:
     fields = [("x-amz-meta-tag", b"Ninja"), ("key", b"k"), ("x-amz-meta-tag", b"${filename}")]
     assert form_fields(fields, "a.txt") == {"x-amz-meta-tag": "Ninja,a.txt", "key": "k"}
 
 
-def test_fields_that_are_no_text_are_refused() -> None:
+def test_non_text_fields_are_rejected() -> None:
     with pytest.raises(S3Error) as raised:
         form_fields([("a", b"\xff")], "")
     assert raised.value.code is ErrorCode.INVALID_ARGUMENT
 
 
-def test_fields_become_headers_only_if_they_can_be() -> None:
+def test_fields_become_headers_only_if_valid() -> None:
     assert header_fields(
         {"acl": "private", "key": "k", "x-amz-meta-a": " é ", "policy": "p", "x-amz-date": "d"}
     ) == {"x-amz-acl": "private", "x-amz-meta-a": "Ã©"}
@@ -276,7 +276,7 @@ def test_fields_become_headers_only_if_they_can_be() -> None:
         assert raised.value.code is ErrorCode.INVALID_ARGUMENT
 
 
-def test_the_redirect_tells_what_was_stored() -> None:
+def test_redirect_includes_bucket_key_and_etag() -> None:
     told = "bucket=b&key=a%2F%20%26&etag=%22e%22"
     assert redirect_url("http://h/p", "b", "a/ &", '"e"') == f"http://h/p?{told}"
     assert redirect_url("https://h/p?x=1#f", "b", "a/ &", '"e"') == f"https://h/p?x=1&{told}#f"

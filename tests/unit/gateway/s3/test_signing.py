@@ -14,7 +14,7 @@ HEADERS = {
 }
 
 
-def test_the_documented_examples_are_signed_alike() -> None:
+def test_signatures_match_the_documented_examples() -> None:
     for target, more, signature in (
         (
             "/test.txt",

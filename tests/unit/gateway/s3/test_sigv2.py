@@ -71,7 +71,7 @@ URLS = [
 
 @pytest.mark.parametrize("url", URLS)
 @pytest.mark.parametrize("method", ["GET", "PUT"])
-def test_what_botocore_signs_verifies(method: str, url: str) -> None:
+def test_request_signed_by_botocore_verifies(method: str, url: str) -> None:
     headers = {"Content-Type": "text/plain", "Content-MD5": "abc", "x-amz-meta-b": " x  y "}
     headers["x-amz-meta-a"] = "1"
     request = signed(method, url, headers)
@@ -81,7 +81,7 @@ def test_what_botocore_signs_verifies(method: str, url: str) -> None:
 
 
 @pytest.mark.parametrize("url", URLS)
-def test_what_botocore_presigns_verifies(url: str) -> None:
+def test_url_presigned_by_botocore_verifies(url: str) -> None:
     verify(presigned("GET", url))
     assert code_of(presigned("GET", url), now=time.time() + 700) is ErrorCode.REQUEST_EXPIRED
     request = presigned("GET", url)
@@ -116,13 +116,13 @@ def test_any_key_that_botocore_presigns_verifies(key: str) -> None:
         ("Tue, 07 Jul 9999 21:53:04 GMT", ErrorCode.REQUEST_TIME_TOO_SKEWED),
     ],
 )
-def test_dates(date: str, code: ErrorCode) -> None:
+def test_invalid_or_skewed_dates_are_rejected(date: str, code: ErrorCode) -> None:
     request = signed("PUT", "http://h/b/k")
     request.headers["x-amz-date"] = date
     assert code_of(request) is code
 
 
-def test_malformed_claims() -> None:
+def test_malformed_credentials_are_rejected() -> None:
     for text in ("AWS HAHAHA", "AWS :x", "AWS x:", "AWS "):
         request = signed("GET", "http://h/b")
         request.headers["authorization"] = text
@@ -138,7 +138,9 @@ def test_malformed_claims() -> None:
 
 
 def test_a_buckets_path_may_be_signed_with_a_slash_that_is_not_sent() -> None:
-    """As boto3 does; a key's path may not, and a slash that is sent is always signed."""
+    """boto3 does this. It is not allowed for object paths, and a slash that is sent must be
+    signed.
+    """
 
     def signed_as(path: str, sent: str) -> S3Request:
         request = AWSRequest(method="PUT", url=f"http://localhost:9000{sent}", data=b"")
@@ -155,14 +157,14 @@ def test_a_buckets_path_may_be_signed_with_a_slash_that_is_not_sent() -> None:
 
 
 def signed_text(text: bytes, method: str, url: str, headers: dict[str, str]) -> S3Request:
-    """A request whose client signed `text` for it."""
+    """Return a request whose signature was computed over `text`."""
     signature = b64encode(hmac.digest(SECRET.encode(), text, "sha1")).decode()
     headers = {**headers, "Authorization": f"AWS {ACCESS_KEY}:{signature}"}
     return request_of(method, url, headers)
 
 
 def test_an_argument_sent_with_an_empty_value_may_be_signed_without_it() -> None:
-    """As minio-go does: it sends `policy=` and signs `policy`."""
+    """minio-go sends `policy=` but signs `policy`."""
     date = formatdate(usegmt=True)
     for signed_as, path, arguments in (
         ("/b/?policy", "/b/", "policy="),
@@ -181,8 +183,8 @@ def test_an_argument_sent_with_an_empty_value_may_be_signed_without_it() -> None
         )
 
 
-def test_bytes_of_utf8_are_not_blanks() -> None:
-    """Header values are bytes read as latin-1, where 85 and A0 would be white space."""
+def test_utf8_bytes_are_not_treated_as_whitespace() -> None:
+    """Header values are decoded as Latin-1, in which 0x85 and 0xA0 are whitespace."""
     date = formatdate(usegmt=True)
     for value in ("à", "\u0645a\u0645", "a à", "x\u00a0 y"):
         raw = value.encode().decode("latin-1")
@@ -190,8 +192,8 @@ def test_bytes_of_utf8_are_not_blanks() -> None:
         verify(signed_text(text, "PUT", "http://h/b/k", {"Date": date, "x-amz-meta-a": raw}))
 
 
-def test_headers_that_a_presigned_url_carries_in_its_query_are_signed_and_count() -> None:
-    """botocore and the JavaScript SDK put them there."""
+def test_headers_in_a_presigned_query_are_signed_and_applied() -> None:
+    """botocore and the JavaScript SDK move headers into the query."""
     headers = {
         "x-amz-acl": "public-read",
         "x-amz-meta-a": "é".encode().decode("latin-1"),
@@ -208,17 +210,17 @@ def test_headers_that_a_presigned_url_carries_in_its_query_are_signed_and_count(
     assert code_of(request) is ErrorCode.SIGNATURE_DOES_NOT_MATCH
 
 
-def test_nothing_may_be_added_to_the_query_that_stands_for_a_header() -> None:
+def test_header_arguments_cannot_be_added_to_a_signed_query() -> None:
     request = presigned("PUT", "http://h/b/k")
     request.query["x-amz-acl"] = "public-read"
     assert code_of(request) is ErrorCode.SIGNATURE_DOES_NOT_MATCH
     request = signed("PUT", "http://h/b/k?x-amz-acl=public-read")
     verify(request)
-    assert "x-amz-acl" not in request.headers  # only presigned URLs carry headers there
+    assert "x-amz-acl" not in request.headers  # only presigned URLs carry headers in the query
 
 
 @pytest.mark.parametrize("query", ["x-amz-meta-a=a%0d%0aX-B:c", "x-amz-meta-%0d%0a=a"])
-def test_what_could_be_no_header_is_refused(query: str) -> None:
+def test_invalid_header_in_the_query_is_rejected(query: str) -> None:
     text = {"x-amz-meta-a=a%0d%0aX-B:c": "x-amz-meta-a:a\r\nX-B:c"}.get(query, "x-amz-meta-\r\n:a")
     string_to_sign = f"GET\n\n\n9999999999\n{text}\n/b/k".encode()
     signature = b64encode(hmac.digest(SECRET.encode(), string_to_sign, "sha1")).decode()

@@ -69,14 +69,14 @@ URLS = [
 
 @pytest.mark.parametrize("url", URLS)
 @pytest.mark.parametrize("method", ["GET", "PUT", "DELETE"])
-def test_what_botocore_signs_in_the_header_verifies(method: str, url: str) -> None:
+def test_request_signed_by_botocore_verifies(method: str, url: str) -> None:
     result = verify(signed(method, url, {"x-amz-meta-a": "  two   words ", "Content-MD5": "x"}))
     assert len(result.seed_signature) == 64
     assert "secret" not in repr(result)
 
 
 @pytest.mark.parametrize("url", URLS)
-def test_what_botocore_presigns_verifies(url: str) -> None:
+def test_url_presigned_by_botocore_verifies(url: str) -> None:
     assert verify(presigned("GET", url)).content_sha256 == "UNSIGNED-PAYLOAD"
 
 
@@ -96,10 +96,8 @@ def test_any_key_and_query_that_botocore_signs_verifies(key: str, prefix: str) -
     key=st.text(st.sampled_from("/~-_.%+ !'()*:=&;,@$?#[]\"<>\\^`{|}\x7f\n0aZé€𝄞"), min_size=1),
     data=st.data(),
 )
-def test_however_a_path_is_escaped_what_botocore_signs_of_the_key_verifies(
-    key: str, data: st.DataObject
-) -> None:
-    """The SDKs for Java send `//` as `/%2F`; others escape what needs none, or in small letters."""
+def test_signature_verifies_however_the_path_is_escaped(key: str, data: st.DataObject) -> None:
+    """The Java SDKs send `//` as `/%2F`. Other clients over-escape or use lowercase hex digits."""
     from botocore.utils import percent_encode
 
     request = signed("GET", f"http://h/b/{percent_encode(key, safe='/~')}")
@@ -116,7 +114,7 @@ def test_however_a_path_is_escaped_what_botocore_signs_of_the_key_verifies(
 
 
 @pytest.mark.parametrize("wire", ["prefix=til%7Ede%2Df", "prefix=til~de-f", "prefix=til%7ede%2df"])
-def test_arguments_are_signed_decoded_and_escaped_anew(wire: str) -> None:
+def test_query_arguments_are_decoded_and_reencoded_for_signing(wire: str) -> None:
     request = signed("GET", "http://h/b?prefix=til~de-f")
     request.raw_query = wire.encode()
     verify(request)
@@ -124,18 +122,18 @@ def test_arguments_are_signed_decoded_and_escaped_anew(wire: str) -> None:
 
 @pytest.mark.parametrize("target", ["b/a%2Fb", "b/til%7Ede", "b?prefix=til%7Ede&delimiter=%2F"])
 def test_escapes_may_be_signed_as_they_are_sent(target: str) -> None:
-    """S3 refuses it, but what signs URLs that it made itself may do so, such as curl."""
+    """S3 rejects this, but clients that sign a URL as given, such as curl, depend on it."""
     verify(signed("GET", f"http://h/{target}"))
 
 
 @pytest.mark.parametrize("target", ["b/a+b", "b?prefix=a+b", "b/a%2Fb+c"])
-def test_a_plus_that_was_signed_as_it_was_sent_is_refused(target: str) -> None:
-    """Who signs it so means a plus, but it is a space here: the object would get another name."""
+def test_plus_signed_unescaped_is_rejected(target: str) -> None:
+    """The client means a literal plus, but it decodes to a space, so the key would be wrong."""
     with pytest.raises(S3Error):
         verify(signed("GET", f"http://h/{target}"))
 
 
-def test_escapes_are_signed_as_they_are_sent_beside_what_must_be_escaped() -> None:
+def test_escapes_signed_as_sent_may_mix_with_unescaped_characters() -> None:
     request = signed("GET", "http://h/b/a%2Fb?prefix=x%2Fy")
     request.raw_query = b"prefix=x/y"
     verify(request)
@@ -147,7 +145,7 @@ def test_characters_that_need_no_escape_in_a_path_are_signed_escaped() -> None:
     verify(request)
 
 
-def test_a_plus_in_a_path_is_signed_as_the_space_that_it_stands_for() -> None:
+def test_plus_in_a_path_is_signed_as_a_space() -> None:
     request = signed("GET", "http://h/b/a%20b%2B")
     request.raw_path = b"/b/a+b%2B"
     verify(request)
@@ -163,7 +161,7 @@ def test_utf8_header_values_verify() -> None:
 
 
 def test_latin1_header_values_that_were_signed_as_utf8_verify() -> None:
-    # What botocore signs is UTF-8; http.client then sends the text as latin-1.
+    # botocore signs the UTF-8 bytes, but http.client sends the value as Latin-1.
     request = signed("PUT", "http://h/b/k", {"x-amz-meta-a": "Hello World\xe9"})
     request.headers["x-amz-meta-a"] = "Hello World\xe9"
     verify(request)
@@ -172,7 +170,7 @@ def test_latin1_header_values_that_were_signed_as_utf8_verify() -> None:
 
 
 def test_values_of_a_repeated_argument_may_be_signed_as_they_are_sent() -> None:
-    """MinIO's clients sort by names only."""
+    """MinIO's clients sort query arguments by name only."""
 
     def signed_as_sent(url: str) -> dict[str, str]:
         request = AWSRequest(method="GET", url=url)
@@ -188,7 +186,7 @@ def test_values_of_a_repeated_argument_may_be_signed_as_they_are_sent() -> None:
         assert code_of(request_of("GET", other, headers)) is ErrorCode.SIGNATURE_DOES_NOT_MATCH
 
 
-def test_everything_that_was_signed_matters() -> None:
+def test_changing_any_signed_part_fails_verification() -> None:
     def fresh() -> S3Request:
         return signed("PUT", "http://h/b/k?partNumber=1&uploadId=2", {"x-amz-meta-a": "1"})
 
@@ -217,7 +215,7 @@ def test_everything_that_was_signed_matters() -> None:
     assert code_of(changed) is ErrorCode.SIGNATURE_DOES_NOT_MATCH
 
 
-def test_an_unsigned_amz_header_is_refused() -> None:
+def test_unsigned_amz_header_is_rejected() -> None:
     request = signed("PUT", "http://h/b/k")
     request.headers["x-amz-acl"] = "public-read"
     assert code_of(request) is ErrorCode.HEADERS_NOT_SIGNED
@@ -226,7 +224,7 @@ def test_an_unsigned_amz_header_is_refused() -> None:
     assert code_of(request) is ErrorCode.HEADERS_NOT_SIGNED
 
 
-def test_headers_in_a_presigned_query_count_once_it_is_verified() -> None:
+def test_headers_in_a_presigned_query_apply_after_verification() -> None:
     request = presigned(
         "PUT",
         "http://h/b/k?x-amz-meta-a=%C3%A9&x-amz-acl=public-read&prefix=p&x-amz-checksum-crc32=AAAAAA%3D%3D"
@@ -245,7 +243,7 @@ def test_headers_in_a_presigned_query_count_once_it_is_verified() -> None:
     }
 
 
-def test_conditions_in_a_presigned_query_count() -> None:
+def test_conditions_in_a_presigned_query_apply() -> None:
     request = presigned("PUT", "http://h/b/k?If-None-Match=%2A&If-Match=%22aa%22")
     verify(request)
     assert (request.headers["if-none-match"], request.headers["if-match"]) == ("*", '"aa"')
@@ -269,7 +267,7 @@ def signed_at(request: S3Request) -> int:
     return seconds
 
 
-def test_time_windows() -> None:
+def test_clock_skew_and_expiry_are_enforced() -> None:
     request = signed("GET", "http://h/b/k")
     at = signed_at(request)
     verify(request, now=at + 899)
@@ -282,7 +280,7 @@ def test_time_windows() -> None:
     assert code_of(request, now=at - 901) is ErrorCode.REQUEST_NOT_YET_VALID
 
 
-def test_another_region_is_named_with_ours() -> None:
+def test_wrong_region_error_names_the_expected_region() -> None:
     with pytest.raises(S3Error) as caught:
         verify(signed("GET", "http://h/b/k"), region="eu-west-1")
     assert caught.value.code is ErrorCode.AUTHORIZATION_HEADER_MALFORMED
@@ -335,7 +333,7 @@ def test_random_authorization_never_crashes(text: str, date: str) -> None:
         parse_claim(request, region="us-east-1")
 
 
-def test_no_signature_is_anonymous_and_two_are_refused() -> None:
+def test_no_signature_is_anonymous_and_two_are_rejected() -> None:
     request = signed("GET", "http://h/b/k")
     request.query["X-Amz-Algorithm"] = "AWS4-HMAC-SHA256"
     assert code_of(request) is ErrorCode.INVALID_ARGUMENT
@@ -344,7 +342,7 @@ def test_no_signature_is_anonymous_and_two_are_refused() -> None:
     assert parse_claim(anonymous, region="us-east-1") is None
 
 
-def test_missing_pieces() -> None:
+def test_missing_signature_parts_are_rejected() -> None:
     request = signed("GET", "http://h/b/k")
     del request.headers["x-amz-date"]
     assert code_of(request) is ErrorCode.DATE_MISSING
@@ -370,15 +368,15 @@ def test_missing_pieces() -> None:
         assert code_of(request) is ErrorCode.AUTHORIZATION_QUERY_PARAMETERS_ERROR
 
 
-def test_the_documented_signing_key() -> None:
-    """The example of "Authenticating Requests: Using the Authorization Header"."""
+def test_signing_key_matches_the_documented_example() -> None:
+    """The values are from AWS's "Authenticating Requests: Using the Authorization Header"."""
     key = sigv4.signing_key("wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY", "20130524", "us-east-1")
     assert key.hex() == "dbb893acc010964918f1fd433add87c70e8b0db6be30c1fbeafefa5ec6ba8378"
 
 
 @pytest.mark.parametrize("value", ["à", "\u0645a\u0645", "a  à", "x\u00a0 y", "\u00a0x"])
-def test_bytes_of_utf8_are_not_blanks(value: str) -> None:
-    """Clients that send UTF-8 sign those bytes; read as latin-1, 85 and A0 would be white space."""
+def test_utf8_bytes_are_not_treated_as_whitespace(value: str) -> None:
+    """Clients sign the UTF-8 bytes. Decoded as Latin-1, 0x85 and 0xA0 would be whitespace."""
     day = time.strftime("%Y%m%d", time.gmtime())
     moment = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
     scope = f"{day}/us-east-1/s3/aws4_request"
@@ -403,8 +401,10 @@ def test_bytes_of_utf8_are_not_blanks(value: str) -> None:
 
 
 def presigned_as(canonical: str, url: str, names: str) -> S3Request:
-    """A URL (with the arguments of authentication still to come) whose client signed `canonical`
-    after the lines of method, path and query, with the header `names` as signed ones."""
+    """Presign `url` with `names` as the signed headers.
+
+    `canonical` is the part of the canonical request after the method, path and query lines.
+    """
     request = AWSRequest(method="PUT", url=url)
     signer = S3SigV4QueryAuth(Credentials(ACCESS_KEY, SECRET), "s3", "us-east-1", expires=600)
     signer.headers_to_sign = lambda _: dict.fromkeys(names.split(";"), "")
@@ -414,8 +414,8 @@ def presigned_as(canonical: str, url: str, names: str) -> S3Request:
     return request_of("PUT", str(request.url), {})
 
 
-def test_a_signed_header_that_only_the_query_carries_counts() -> None:
-    """As version 2 of the JavaScript SDK presigns."""
+def test_signed_header_present_only_in_the_query_applies() -> None:
+    """Version 2 of the JavaScript SDK presigns this way."""
     names = "content-type;host;x-amz-acl;x-amz-checksum-crc32"
     lines = "content-type:text/plain\nhost:h\nx-amz-acl:public-read\nx-amz-checksum-crc32:AAAAAA=="
     query = "Content-Type=text%2Fplain&x-amz-acl=public-read&x-amz-checksum-crc32=AAAAAA%3D%3D"
@@ -425,11 +425,12 @@ def test_a_signed_header_that_only_the_query_carries_counts() -> None:
     assert request.headers["content-type"] == "text/plain"
     assert request.headers["x-amz-checksum-crc32"] == "AAAAAA=="
     request = presigned_as(lines, f"http://h/b/k?{query}", names)
-    request.headers["x-amz-acl"] = "private"  # what is sent as a header wins, and was not signed
+    # a real header takes precedence, and its value was not signed
+    request.headers["x-amz-acl"] = "private"
     assert code_of(request) is ErrorCode.SIGNATURE_DOES_NOT_MATCH
 
 
 @pytest.mark.parametrize("argument", ["x-amz-meta-a=a%0D%0AX-B%3Ac", "x-amz-meta-%0D%0A=a"])
-def test_an_argument_that_could_be_no_header_is_refused(argument: str) -> None:
+def test_invalid_header_in_the_query_is_rejected(argument: str) -> None:
     request = presigned("PUT", f"http://h/b/k?{argument}")
     assert code_of(request) is ErrorCode.INVALID_ARGUMENT

@@ -24,7 +24,7 @@ def delete_of(*keys: str, ns: str = NS, tail: str = "") -> bytes:
     return f"<Delete {ns}>{objects}{tail}</Delete>".encode()
 
 
-def test_delete() -> None:
+def test_delete_document_is_parsed() -> None:
     for ns in (NS, "", 'xmlns="http://other/"'):
         found = parse_delete(delete_of("a<&b", " x ", ns=ns, tail="<Quiet>true</Quiet>"))
         assert [entry.key for entry in found.objects] == ["a<&b", " x "]
@@ -38,7 +38,7 @@ def test_delete() -> None:
 
 
 @pytest.mark.parametrize("key", ["a\x01\ufffe<&b", "\uffff", "\x00\r\n\U0010ffff"])
-def test_keys_that_xml_cannot_hold_are_read_from_a_delete(key: str) -> None:
+def test_delete_document_accepts_keys_that_are_invalid_in_xml(key: str) -> None:
     written = key.replace("&", "&amp;").replace("<", "&lt;").replace("\r", "&#13;")
     as_they_are = f"<Delete><Object><Key>{written}</Key></Object></Delete>".encode()
     for body in (as_they_are, delete_of(key, "other")):
@@ -80,7 +80,7 @@ BAD_DELETES = [
 
 
 @pytest.mark.parametrize("body", BAD_DELETES)
-def test_documents_that_are_refused(body: bytes) -> None:
+def test_invalid_documents_are_rejected(body: bytes) -> None:
     with pytest.raises(S3Error) as caught:
         parse_delete(body)
     assert caught.value.code is ErrorCode.MALFORMED_XML
@@ -94,14 +94,14 @@ def test_random_documents_are_malformed(body: bytes) -> None:
         assert caught.value.code is ErrorCode.MALFORMED_XML
 
 
-def test_a_document_cut_anywhere_is_malformed() -> None:
+def test_document_truncated_anywhere_is_malformed() -> None:
     body = delete_of("a", "b")
     for end in range(len(body)):
         with pytest.raises(S3Error):
             parse_delete(body[:end])
 
 
-def test_complete() -> None:
+def test_complete_multipart_upload_document_is_parsed() -> None:
     body = (
         f"<CompleteMultipartUpload {NS}><Part><ETag>&quot;e&quot;</ETag><PartNumber>1</PartNumber>"
         "<ChecksumCRC32>AAAAAA==</ChecksumCRC32></Part><Part><PartNumber> 3 </PartNumber>"
@@ -126,7 +126,7 @@ def test_complete() -> None:
             parse_complete(f"<CompleteMultipartUpload>{part}</CompleteMultipartUpload>".encode())
 
 
-def test_create_bucket() -> None:
+def test_create_bucket_document_is_parsed() -> None:
     assert parse_create_bucket(b"") == BucketConfiguration()
     root = "CreateBucketConfiguration"
     body = f"<{root} {NS}><LocationConstraint>eu</LocationConstraint></{root}>".encode()
@@ -147,7 +147,7 @@ def test_create_bucket() -> None:
         alphabet=st.characters(exclude_categories=["Cs", "Cc"], exclude_characters="\ufffe\uffff")
     )
 )
-def test_escaped_text_comes_back(text: str) -> None:
+def test_escaped_text_round_trips(text: str) -> None:
     tree = etree.fromstring(document("Root", [element("Key", text)]))
     assert (tree[0].text or "") == text
     assert tree.tag == f"{{{NAMESPACE}}}Root"

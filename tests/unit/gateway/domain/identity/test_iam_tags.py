@@ -1,4 +1,4 @@
-"""Tags of users, roles, policies and providers: which are taken, and how sets change."""
+"""Validation and updates of tags on IAM users, roles, policies and providers."""
 
 import pytest
 
@@ -24,19 +24,19 @@ PRESENT = (("Team", "a"), ("env", "x"))
 
 
 @pytest.mark.parametrize("kind", [USER, ROLE])
-def test_keys_of_users_and_roles_are_the_same_in_any_case(kind: EntityKind) -> None:
+def test_user_and_role_tag_keys_are_case_insensitive(kind: EntityKind) -> None:
     assert merge_tags(kind, PRESENT, (("team", "b"),)) == (("env", "x"), ("team", "b"))
     assert remove_tags(kind, PRESENT, ["TEAM", "absent"]) == (("env", "x"),)
 
 
 @pytest.mark.parametrize("kind", [POLICY, PROVIDER])
-def test_keys_of_others_are_not(kind: EntityKind) -> None:
+def test_other_entities_tag_keys_are_case_sensitive(kind: EntityKind) -> None:
     assert merge_tags(kind, PRESENT, (("team", "b"),)) == (*PRESENT, ("team", "b"))
     assert merge_tags(kind, PRESENT, (("Team", "b"),)) == (("Team", "b"), ("env", "x"))
     assert remove_tags(kind, PRESENT, ["TEAM"]) == PRESENT
 
 
-def test_fifty_tags_and_no_more() -> None:
+def test_at_most_fifty_tags_are_allowed() -> None:
     full = tuple((f"k{number:02}", "") for number in range(TAGS_MAX))
     assert len(merge_tags(USER, full, (("k07", "new"),))) == TAGS_MAX
     with pytest.raises(IamError) as refused:
@@ -45,7 +45,7 @@ def test_fifty_tags_and_no_more() -> None:
 
 
 @pytest.mark.parametrize("tags", [[("a", "1"), ("A", "2")], [("aws:x", "")], [("AWS:x", "")]])
-def test_tags_that_are_refused(tags: list[tuple[str, str]]) -> None:
+def test_invalid_tags_are_rejected(tags: list[tuple[str, str]]) -> None:
     with pytest.raises(IamError) as refused:
         validate_tags(USER, tags)
     assert refused.value.code is IamErrorCode.INVALID_INPUT
@@ -66,7 +66,7 @@ def test_tags_that_are_refused(tags: list[tuple[str, str]]) -> None:
         ("a", "x" * 257, False),
     ],
 )
-def test_characters_and_lengths(key: str, value: str, taken: bool) -> None:
+def test_tag_characters_and_lengths_are_validated(key: str, value: str, taken: bool) -> None:
     form = IamForm({"Tags.member.1.Key": key, "Tags.member.1.Value": value})
     if taken:
         assert form.tags(USER) == ((key, value),)
@@ -77,20 +77,20 @@ def test_characters_and_lengths(key: str, value: str, taken: bool) -> None:
 
 
 @pytest.mark.parametrize(("name", "value"), [("Flag", "yes"), ("Choice", "c"), ("Choice", "")])
-def test_words_that_are_not_among_those_known(name: str, value: str) -> None:
+def test_unknown_flag_or_choice_is_a_validation_error(name: str, value: str) -> None:
     form = IamForm({name: value})
     with pytest.raises(IamError) as refused:
         form.flag(name) if name == "Flag" else form.choice(name, ("a", "b"))
     assert refused.value.code is IamErrorCode.VALIDATION
 
 
-def test_conditions_find_tags_whatever_their_keys_case() -> None:
+def test_conditions_match_tag_keys_case_insensitively() -> None:
     assert tag_values(PRESENT, "team") == ("a",)
     assert tag_values((*PRESENT, ("team", "b")), "TEAM") == ("a", "b")
     assert tag_values(PRESENT, "absent") is None
 
 
-def test_tags_are_told_as_they_were_sent() -> None:
+def test_tags_are_returned_as_sent() -> None:
     form = IamForm(
         {
             "Tags.member.1.Key": "aws:x",

@@ -29,7 +29,7 @@ CLAIMS: dict[str, Any] = {"iss": "https://idp", "sub": "me", "aud": ["app", "x"]
 
 
 @pytest.mark.parametrize(("algorithm", "kid"), [("RS256", "r"), ("ES256", "e"), ("RS256", "")])
-def test_a_token_of_the_provider_is_believed(algorithm: str, kid: str) -> None:
+def test_token_signed_by_the_provider_is_accepted(algorithm: str, kid: str) -> None:
     token = read_token(MAKER.token(CLAIMS, algorithm=algorithm, kid=kid))
     assert has_key(token, KEYS)
     verify(token, KEYS)
@@ -41,7 +41,7 @@ def test_a_token_of_the_provider_is_believed(algorithm: str, kid: str) -> None:
     ("algorithm", "kid"),
     [("none", "r"), ("none", ""), ("HS256", "r"), ("RS256", "e"), ("ES256", "r"), ("RS256", "z")],
 )
-def test_a_token_with_another_algorithm_or_key_is_not(algorithm: str, kid: str) -> None:
+def test_token_with_wrong_algorithm_or_key_is_rejected(algorithm: str, kid: str) -> None:
     with pytest.raises(TokenInvalid):
         verify(read_token(MAKER.token(CLAIMS, algorithm=algorithm, kid=kid)), KEYS)
 
@@ -52,7 +52,7 @@ def test_an_unsupported_algorithm_is_named_with_the_supported_ones(algorithm):
         verify(read_token(MAKER.token(CLAIMS, algorithm=algorithm)), KEYS)
 
 
-def test_a_changed_token_is_not_believed() -> None:
+def test_tampered_token_is_rejected() -> None:
     header, _, signature = MAKER.token(CLAIMS).split(".")
     forged = f"{header}.{encoded(b'{}')}.{signature}"
     with pytest.raises(TokenInvalid):
@@ -73,14 +73,16 @@ def test_a_changed_token_is_not_believed() -> None:
         ({"exp": True}, 0, TokenInvalid),
     ],
 )
-def test_claims_must_hold(change: dict[str, Any], now: float, error: type[Exception]) -> None:
+def test_invalid_claims_are_rejected(
+    change: dict[str, Any], now: float, error: type[Exception]
+) -> None:
     token = read_token(MAKER.token({**CLAIMS, **change}))
     with pytest.raises(error):
         check_claims(token, ("app",), now)
 
 
-def test_policies_may_name_a_token_of_google_by_azp_and_by_its_audience() -> None:
-    """Those of service accounts have an id in azp, and in aud what they were asked for."""
+def test_google_token_matches_by_azp_or_audience() -> None:
+    """Service account tokens have an ID in `azp` and the requested audience in `aud`."""
     claims = {**CLAIMS, "iss": "https://accounts.google.com", "azp": "app", "aud": "backend"}
     token = read_token(MAKER.token(claims))
     assert check_claims(token, ("app",), 1) == "app"
@@ -93,8 +95,8 @@ def test_policies_may_name_a_token_of_google_by_azp_and_by_its_audience() -> Non
 
 
 @pytest.mark.parametrize("client", ["7-a.apps.googleusercontent.com", "108"])
-def test_a_service_account_of_google_does_not_pass_for_another_client(client: str) -> None:
-    """Google gives it tokens for any audience."""
+def test_google_service_account_cannot_impersonate_another_client(client: str) -> None:
+    """Google issues tokens with any audience to a service account."""
     claims = {**CLAIMS, "iss": "https://accounts.google.com", "azp": "109", "aud": client}
     token = read_token(MAKER.token(claims))
     with pytest.raises(TokenInvalid):
@@ -103,10 +105,10 @@ def test_a_service_account_of_google_does_not_pass_for_another_client(client: st
     token = read_token(MAKER.token({**claims, "aud": "backend"}))
     assert check_claims(token, ("backend",), 1) == "backend"
     token = read_token(MAKER.token({**claims, "azp": "7-b.apps.googleusercontent.com"}))
-    assert check_claims(token, (client,), 1) == client  # two programs of one project
+    assert check_claims(token, (client,), 1) == client  # two clients in one project
 
 
-def test_the_client_that_a_token_was_given_to_counts_with_every_provider() -> None:
+def test_azp_claim_is_accepted_for_every_provider() -> None:
     token = read_token(MAKER.token({**CLAIMS, "azp": "app", "aud": "account"}))
     assert token.audiences == ("account",)
     assert check_claims(token, ("app",), 1) == "app"
@@ -119,7 +121,7 @@ def test_the_client_that_a_token_was_given_to_counts_with_every_provider() -> No
     assert same["aud"] == ("app",)
 
 
-def test_a_token_may_name_the_roles_that_it_is_for() -> None:
+def test_token_can_restrict_its_roles() -> None:
     def authorizes(roles: Any) -> bool | None:
         claims = {**CLAIMS, "https://aws.amazon.com/roles": roles}
         return read_token(MAKER.token(claims)).authorizes("arn:role/a")
@@ -131,19 +133,19 @@ def test_a_token_may_name_the_roles_that_it_is_for() -> None:
         assert authorizes(roles) is False
 
 
-def test_conditions_see_texts_only() -> None:
+def test_only_string_claims_become_condition_values() -> None:
     token = read_token(MAKER.token({"Sub": "me", "aud": ["a", "b"], "n": 1, "mixed": ["a", 1]}))
     assert claim_values(token) == {"Sub": ("me",), "aud": ("a", "b"), "oaud": ("a", "b")}
 
 
 @given(st.text(max_size=60) | st.binary(max_size=40).map(lambda data: f"{encoded(data)}.e30.AA"))
-def test_random_text_is_no_token_and_no_crash(text: str) -> None:
+def test_random_text_is_rejected_as_a_token(text: str) -> None:
     with contextlib.suppress(TokenInvalid):
         verify(read_token(text), KEYS)
 
 
 @given(st.binary(max_size=60))
-def test_random_keys_are_none(data: bytes) -> None:
+def test_random_bytes_yield_no_keys(data: bytes) -> None:
     with contextlib.suppress(TokenInvalid):
         assert read_keys(data) == ()
     assert read_keys(b'{"keys": [{"kty": "RSA", "n": 1, "e": []}, {"kty": "EC"}, 3]}') == ()

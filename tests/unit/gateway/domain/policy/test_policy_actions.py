@@ -26,7 +26,7 @@ def policy_of(*actions: str, element: str = "Action") -> Policy:
     ["*", "s3:*", "S3:getobject", "s3:GetObject", "s3:Get*", "s3:?etObject", "s3:*Tagging"],
 )
 @pytest.mark.parametrize("element", ["Action", "NotAction"])
-def test_actions_and_patterns_of_actions_pass(action: str, element: str) -> None:
+def test_known_actions_and_wildcards_are_accepted(action: str, element: str) -> None:
     reject_unknown_actions(policy_of("s3:PutObject", action, element=element))
 
 
@@ -34,12 +34,12 @@ def test_actions_and_patterns_of_actions_pass(action: str, element: str) -> None
     "action", ["s3:GetObjct", "s3:DeleteObjects", "ec2:RunInstances", "s3:Fetch*", "iam:*"]
 )
 @pytest.mark.parametrize("element", ["Action", "NotAction"])
-def test_an_action_that_is_none_of_s3_is_refused(action: str, element: str) -> None:
+def test_unknown_s3_action_is_rejected(action: str, element: str) -> None:
     with pytest.raises(MalformedPolicy, match="Policy has invalid action"):
         reject_unknown_actions(policy_of("s3:PutObject", action, element=element))
 
 
-def test_every_permission_that_an_operation_asks_for_can_be_named() -> None:
+def test_every_operations_permission_is_a_known_action() -> None:
     asked = {
         operation.permission
         for operation in OPERATIONS

@@ -45,7 +45,7 @@ FITTING = [
 
 
 @pytest.mark.parametrize(("action", "resource"), FITTING)
-def test_actions_that_fit_a_resource_pass(action: Any, resource: Any) -> None:
+def test_actions_matching_a_resource_are_accepted(action: Any, resource: Any) -> None:
     reject_inapplicable_statements(policy_of(Action=action, Resource=resource))
 
 
@@ -63,13 +63,13 @@ def test_actions_that_fit_a_resource_pass(action: Any, resource: Any) -> None:
         ("s3:GetAccessPoint*", [BUCKET, OBJECTS]),
     ],
 )
-def test_an_action_without_a_resource_is_refused(action: Any, resource: Any) -> None:
+def test_action_without_a_matching_resource_is_rejected(action: Any, resource: Any) -> None:
     with pytest.raises(MalformedPolicy) as caught:
         reject_inapplicable_statements(policy_of(Action=action, Resource=resource))
     assert str(caught.value) == ACTION_WITHOUT_RESOURCE
 
 
-def test_what_names_all_but_some_is_not_judged() -> None:
+def test_not_action_and_not_resource_skip_the_check() -> None:
     reject_inapplicable_statements(policy_of(NotAction="s3:GetObject", Resource=BUCKET))
     reject_inapplicable_statements(policy_of(Action="s3:GetObject", NotResource=BUCKET))
 
@@ -95,7 +95,7 @@ CONDITIONS = [
 
 
 @pytest.mark.parametrize(("action", "key", "fits"), CONDITIONS)
-def test_conditions_fit_every_action(action: Any, key: str, fits: bool) -> None:
+def test_condition_keys_must_apply_to_every_action(action: Any, key: str, fits: bool) -> None:
     policy = policy_of(
         Action=action,
         Resource=[BUCKET, OBJECTS],
@@ -122,7 +122,7 @@ def test_conditions_fit_every_action(action: Any, key: str, fits: bool) -> None:
         ({"Federated": "arn:aws:iam::1:oidc-provider/x"}, False),
     ],
 )
-def test_services_and_providers_have_names_that_can_be(principal: Any, known: bool) -> None:
+def test_service_and_federated_principal_names_are_validated(principal: Any, known: bool) -> None:
     policy = policy_of(Action="s3:GetObject", Resource=OBJECTS, Principal=principal)
     if known:
         reject_inapplicable_statements(policy)
@@ -140,7 +140,7 @@ def test_services_and_providers_have_names_that_can_be(principal: Any, known: bo
         ("arn:aws:s3::111122223333:pots/*", False),
     ],
 )
-def test_buckets_have_no_region_in_their_arn(resource: str, valid: bool) -> None:
+def test_bucket_arn_must_not_have_a_region(resource: str, valid: bool) -> None:
     policy = policy_of(Action="s3:GetObject", Resource=resource)
     if valid:
         reject_inapplicable_statements(policy)
@@ -190,7 +190,7 @@ OF_IDENTITIES = [
 
 
 @pytest.mark.parametrize(("document", "message"), OF_IDENTITIES)
-def test_policies_of_identities_are_refused_in_iam_words(document: str, message: str) -> None:
+def test_invalid_identity_policy_is_rejected_with_iam_message(document: str, message: str) -> None:
     with pytest.raises(IamError) as caught:
         read_identity_policy(document)
     assert caught.value.message == message
@@ -209,7 +209,7 @@ def test_policies_of_identities_are_refused_in_iam_words(document: str, message:
         ({"Principal": None}, "Missing required field Principal"),
     ],
 )
-def test_trust_policies_name_principals_and_actions_of_sts(
+def test_trust_policy_requires_principals_and_sts_actions(
     changes: dict[str, Any], message: str | None
 ) -> None:
     trust = {"Action": "sts:AssumeRole", "Principal": {"AWS": "111122223333"}, "Resource": None}

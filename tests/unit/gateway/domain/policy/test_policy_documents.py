@@ -87,20 +87,20 @@ REFUSED = [
 
 
 @pytest.mark.parametrize(("text", "message"), REFUSED)
-def test_what_breaks_a_rule_is_refused_in_aws_words(text: bytes, message: str) -> None:
+def test_invalid_policy_is_rejected_with_aws_message(text: bytes, message: str) -> None:
     with pytest.raises(MalformedPolicy) as caught:
         read_bucket_policy(text, "b")
     assert message in str(caught.value)
 
 
-def test_identities_policies_name_no_principal() -> None:
+def test_identity_policy_must_not_have_a_principal() -> None:
     with pytest.raises(MalformedPolicy):
         read_policy(document(), with_principals=False)
     assert read_policy(document(Principal=None), with_principals=False).statements
 
 
 OPERATORS = [
-    # operator, policy's values, request's values (None: no such key), holds
+    # operator, policy values, request values (None if the key is absent), expected result
     ("StringEquals", "a", ("a",), True),
     ("StringEquals", "a", ("A",), False),
     ("StringEquals", ["b", "a"], ("a",), True),
@@ -184,13 +184,13 @@ PATTERNS = [
     ("${*}", "x", False),
     ("${?}${$}", "?$", True),
     ("x/${aws:username}/*", "x/j*e/k", True),
-    ("x/${aws:username}/*", "x/joe/k", False),  # a value is no pattern
+    ("x/${aws:username}/*", "x/joe/k", False),  # wildcards in a variable's value are literal
     ("${aws:nothing, 'all'}", "all", True),
     ("${aws:nothing}", "", False),
     ("${AWS:UserName}", "j*e", True),
     ("${s3:ExistingObjectTag/Team}", "red", True),
     ("${S3:ExistingObjectTag/Team, 'none'}", "red", True),
-    ("${s3:ExistingObjectTag/team}", "red", False),  # the keys of tags keep their case
+    ("${s3:ExistingObjectTag/team}", "red", False),  # tag keys are case-sensitive
 ]
 
 
@@ -211,7 +211,7 @@ def test_a_variable_can_be_any_part_of_an_arn(account: str, matches: bool) -> No
         assert bool(evaluate((policy,), question).allowed) is allowed
 
 
-def test_a_pattern_of_many_stars_takes_no_time() -> None:
+def test_pattern_with_many_wildcards_matches_quickly() -> None:
     pattern = Pattern("*a" * 500 + "b", variables=False)
     begun = time.monotonic()
     assert not pattern.matches("a" * 2000, lambda _: None)
@@ -234,23 +234,23 @@ PUBLICITY = [
 
 
 @pytest.mark.parametrize(("changes", "public"), PUBLICITY)
-def test_what_makes_a_policy_public(changes: dict[str, Any], public: bool) -> None:
+def test_public_policy_detection(changes: dict[str, Any], public: bool) -> None:
     assert is_public(read_bucket_policy(document(**changes), "b")) is public
 
 
-def test_a_stored_policy_comes_back_as_it_was_sent() -> None:
+def test_stored_policy_round_trips() -> None:
     text = document() + b" \n"
     assert unpack_policy(pack_policy(text)) == text
     assert len(pack_policy(document(Resource=["arn:aws:s3:::b/*"] * 400))) < 1000
 
 
 @pytest.mark.parametrize("stored", [b"junk", pack_policy(b"{}"), pack_policy(document())[:-6]])
-def test_a_policy_that_cannot_be_read_lets_nobody_in(stored: bytes) -> None:
+def test_unreadable_policy_denies_everyone(stored: bytes) -> None:
     assert load_bucket_policy(stored, "b") is DENY_ALL
 
 
 @given(st.binary(max_size=200))
-def test_random_bytes_are_refused_in_order(data: bytes) -> None:
+def test_random_bytes_raise_only_policy_errors(data: bytes) -> None:
     with contextlib.suppress(MalformedPolicy):
         read_bucket_policy(data, "b")
 
@@ -270,7 +270,7 @@ VALUES = st.recursive(
 
 
 @given(VALUES, st.sampled_from([*STATEMENT, "Condition", "NotPrincipal", "NotResource"]))
-def test_random_statements_are_refused_in_order(value: Any, field: str) -> None:
+def test_random_statements_raise_only_policy_errors(value: Any, field: str) -> None:
     text = json.dumps({"Statement": [STATEMENT | {field: value}]}).encode()
     with contextlib.suppress(MalformedPolicy):
         read_bucket_policy(text, "b")

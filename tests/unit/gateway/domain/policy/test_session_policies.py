@@ -18,7 +18,7 @@ SESSION = f"arn:aws:sts::{OWNER}:assumed-role/potter/today"
 
 class NoFacts:
     def values(self, key: str) -> None:
-        """No request has any."""
+        """Return None: the request has no condition keys."""
 
 
 def identity(effect: str, action: str) -> Policy:
@@ -28,7 +28,7 @@ def identity(effect: str, action: str) -> Policy:
 
 
 def bucket(owner: str, *principals: str, effect: str = "Allow") -> BucketRules:
-    """A bucket whose policy speaks of each of the principals in a statement of its own."""
+    """Return a bucket whose policy has one statement for each principal."""
     statements = [
         {
             "Effect": effect,
@@ -63,25 +63,25 @@ PUT_ONLY = identity("Allow", "s3:PutObject")
         ((SESSION.replace("today", "tomorrow"),), False),
     ],
 )
-def test_a_grant_to_the_session_itself_is_not_narrowed(
+def test_session_policy_does_not_limit_a_grant_to_the_session(
     principals: tuple[str, ...], permitted: bool
 ) -> None:
     assert may_get(bucket(OWNER, *principals), PUT_ONLY, identity("Allow", "s3:*")) is permitted
 
 
-def test_a_grant_to_the_session_needs_no_policy_of_the_role() -> None:
+def test_grant_to_the_session_needs_no_role_policy() -> None:
     assert may_get(bucket(OWNER, SESSION), PUT_ONLY)
     assert may_get(bucket(OWNER, SESSION), None)
     assert may_get(bucket(OWNER, ROLE), None)
 
 
-def test_a_deny_holds_wherever_it_stands() -> None:
+def test_deny_in_any_policy_wins() -> None:
     allowing = identity("Allow", "s3:*")
     assert not may_get(bucket(OWNER, SESSION), identity("Deny", "s3:GetObject"), allowing)
     assert not may_get(bucket(OWNER, SESSION), PUT_ONLY, identity("Deny", "s3:GetObject"))
     assert not may_get(bucket(OWNER, SESSION, effect="Deny"), allowing, allowing)
 
 
-def test_another_accounts_bucket_cannot_widen_a_session() -> None:
+def test_another_accounts_bucket_policy_cannot_bypass_session_policy() -> None:
     assert not may_get(bucket(OTHER, SESSION), PUT_ONLY, identity("Allow", "s3:*"))
     assert may_get(bucket(OTHER, SESSION), identity("Allow", "s3:*"), identity("Allow", "s3:*"))

@@ -26,14 +26,14 @@ def busy_minute(loads: DriveLoads, seconds: float) -> None:
             read(loads, drive, seconds)
 
 
-def test_a_drive_that_stands_out_is_loaded_and_calm_again_only_well_below_that() -> None:
+def test_slow_drive_is_marked_loaded_with_hysteresis() -> None:
     loads = DriveLoads()
     busy_minute(loads, 0.002)
     assert not loads.loaded
     for _ in range(40):
         read(loads, DRIVES[2], 0.1)
     assert loads.loaded == {DRIVES[2]}
-    for _ in range(100):  # below the line that it crossed, and not calm
+    for _ in range(100):  # below the upper threshold, but still above the lower one
         read(loads, DRIVES[2], 0.008)
     assert loads.loaded == {DRIVES[2]}
     for _ in range(100):
@@ -41,7 +41,7 @@ def test_a_drive_that_stands_out_is_loaded_and_calm_again_only_well_below_that()
     assert not loads.loaded
 
 
-def test_when_all_drives_are_slow_none_stands_out() -> None:
+def test_no_drive_is_loaded_when_all_are_equally_slow() -> None:
     loads = DriveLoads()
     busy_minute(loads, 0.004)
     for seconds in range(5, 100):
@@ -51,7 +51,7 @@ def test_when_all_drives_are_slow_none_stands_out() -> None:
     assert not loads.loaded
 
 
-def test_a_drive_that_nobody_asks_is_tried_again_after_a_while() -> None:
+def test_avoided_drive_is_retried_after_a_while() -> None:
     loads = DriveLoads()
     busy_minute(loads, 0.002)
     for _ in range(40):
@@ -63,7 +63,7 @@ def test_a_drive_that_nobody_asks_is_tried_again_after_a_while() -> None:
     assert 5 <= seconds <= 30
 
 
-def test_what_a_node_reports_counts_as_what_this_process_has_under_way() -> None:
+def test_load_reported_by_a_node_counts_like_local_load() -> None:
     loads = DriveLoads()
     busy_minute(loads, 0.005)
     loads.record_busy(DRIVES[1], 40.0)
@@ -74,7 +74,7 @@ def test_what_a_node_reports_counts_as_what_this_process_has_under_way() -> None
     assert not loads.loaded
 
 
-def test_a_read_that_is_given_up_tells_only_that_it_took_so_long() -> None:
+def test_abandoned_read_only_raises_the_latency_estimate() -> None:
     loads = DriveLoads()
     busy_minute(loads, 0.01)
     before = loads.wait_seconds(DRIVES[0])
@@ -93,7 +93,7 @@ def test_a_drive_that_left_the_map_is_forgotten() -> None:
     assert loads.wait_seconds(DRIVES[0]) == 0.0
 
 
-def test_the_first_copy_is_read_while_it_is_not_worse() -> None:
+def test_first_copy_is_preferred_unless_it_is_slower() -> None:
     loads = DriveLoads()
     busy_minute(loads, 0.004)
     assert {choose_copy(ORDER[:3], (), loads) for _ in range(10)} == {0}
@@ -108,7 +108,7 @@ def test_copies_are_spread_when_the_first_is_busy() -> None:
     assert counts == {1: 5, 2: 5}
 
 
-def test_no_copy_is_asked_at_once_when_all_are_unwell_or_loaded() -> None:
+def test_choose_copy_skips_unhealthy_and_loaded_drives() -> None:
     loads = DriveLoads()
     busy_minute(loads, 0.002)
     for _ in range(40):
@@ -118,7 +118,7 @@ def test_no_copy_is_asked_at_once_when_all_are_unwell_or_loaded() -> None:
 
 
 @given(st.lists(st.tuples(st.sampled_from(DRIVES), st.floats(0, 5)), max_size=200))
-def test_what_was_begun_and_ended_leaves_nothing_under_way(
+def test_finished_reads_leave_nothing_in_flight(
     reads: list[tuple[DriveId, float]],
 ) -> None:
     loads = DriveLoads()

@@ -35,7 +35,7 @@ def test_a_key_is_presumed_new_after_enough_new_ones_in_a_row() -> None:
 
 
 class Rigged(Service):
-    """A service that has seen enough new keys, and counts reads; another gateway beside it."""
+    """A service that already predicts new keys and counts its reads, plus a second gateway."""
 
     reads = 0
     other: Metadata
@@ -76,23 +76,23 @@ def test_a_new_key_costs_no_read(tmp_path: Path) -> None:
     with_service(tmp_path, test)
 
 
-def test_an_overwrite_is_begun_anew_and_leaves_one_blob(tmp_path: Path) -> None:
+def test_mispredicted_overwrite_restarts_and_leaves_one_blob(tmp_path: Path) -> None:
     async def test(service: Rigged) -> None:
         await service.put("key", BODY)
         shards = service.shards()
         answer = await service.put("key", BODY[::-1])
         assert await bytes_of(await service.get("key")) == BODY[::-1]
         assert headers_of(answer)["etag"] == headers_of(await service.head("key"))["etag"]
-        # The blob of the first try is gone; that of the object before waits as garbage.
+        # The first attempt's blob is deleted. The replaced object's blob is queued as garbage.
         assert service.shards() == shards + 3
         reads = service.reads
         await service.put("another", BODY)
-        assert service.reads > reads, "after an overwrite a write looks again"
+        assert service.reads > reads, "a write after an overwrite reads the key first"
 
     with_service(tmp_path, test)
 
 
-def test_a_deleted_bucket_is_none(tmp_path: Path) -> None:
+def test_write_to_deleted_bucket_fails(tmp_path: Path) -> None:
     async def test(service: Rigged) -> None:
         for number in range(NEW_KEY_THRESHOLD):
             await service.call("DeleteObject", "DELETE", f"before-{number}")
@@ -107,7 +107,7 @@ def test_a_deleted_bucket_is_none(tmp_path: Path) -> None:
     with_service(tmp_path, test)
 
 
-def test_settings_that_came_meanwhile_are_heeded(tmp_path: Path) -> None:
+def test_concurrently_changed_bucket_settings_apply(tmp_path: Path) -> None:
     async def test(service: Rigged) -> None:
         await service.put("key", BODY)
         stale = service.rig.metadata.buckets.cached["bucket"]
@@ -121,7 +121,7 @@ def test_settings_that_came_meanwhile_are_heeded(tmp_path: Path) -> None:
     with_service(tmp_path, test)
 
 
-def test_a_body_that_is_not_what_it_was_said_to_be_is_refused_once_looked(tmp_path: Path) -> None:
+def test_body_with_wrong_md5_is_rejected(tmp_path: Path) -> None:
     async def test(service: Rigged) -> None:
         with pytest.raises(S3Error) as refusal:
             await service.put("key", BODY, content_md5="AAAAAAAAAAAAAAAAAAAAAA==")
@@ -130,9 +130,9 @@ def test_a_body_that_is_not_what_it_was_said_to_be_is_refused_once_looked(tmp_pa
     with_service(tmp_path, test)
 
 
-def test_a_lost_answer_is_settled(tmp_path: Path) -> None:
+def test_write_survives_lost_responses(tmp_path: Path) -> None:
     async def test(service: Rigged) -> None:
-        service.rig.faulty.lost_responses = 0.2  # none is lost five times
+        service.rig.faulty.lost_responses = 0.2  # no response is lost five times in a row
         for number in range(20):
             await service.put(f"key-{number}", BODY)
         service.rig.faulty.lost_responses = 0.0

@@ -16,20 +16,20 @@ def drives(count: int) -> tuple[MapDrive, ...]:
     )
 
 
-def test_data_shards_are_asked_first() -> None:
+def test_data_shards_are_read_first() -> None:
     plan = ReadPlan(4, 2, [drives(6)])
     plan.begin(range(4))
     assert [ask.index for ask in plan.next_reads()] == [0, 1, 2, 3]
     assert plan.next_reads() == ()
 
 
-def test_an_unwell_drive_is_replaced_by_a_spare_from_the_start() -> None:
+def test_unhealthy_drive_is_replaced_by_a_spare_from_the_start() -> None:
     plan = ReadPlan(4, 2, [drives(6)], avoid={Slot(1)})
     plan.begin(range(4))
     assert [ask.index for ask in plan.next_reads()] == [0, 2, 3, 4]
 
 
-def test_loaded_drives_are_asked_before_unwell_ones_and_after_all_others() -> None:
+def test_read_order_is_healthy_then_loaded_then_unhealthy() -> None:
     loaded = [DriveId(bytes([i]) * 16) for i in (1, 2)]
     plan = ReadPlan(4, 2, [drives(6)], avoid={Slot(0)}, loaded=loaded)
     plan.begin(range(4))
@@ -40,7 +40,7 @@ def test_loaded_drives_are_asked_before_unwell_ones_and_after_all_others() -> No
     assert {ask.index for ask in plan.next_reads()} == {0, 2}
 
 
-def test_of_copies_the_one_to_begin_with_is_asked_first_and_the_others_after_it() -> None:
+def test_chosen_copy_is_read_before_the_others() -> None:
     plan = ReadPlan(1, 2, [drives(3)], first=1)
     plan.begin([0])
     (ask,) = plan.next_reads()
@@ -50,7 +50,7 @@ def test_of_copies_the_one_to_begin_with_is_asked_first_and_the_others_after_it(
     assert ask.index == 0
 
 
-def test_a_range_inside_one_fragment_asks_one_shard_and_all_it_takes_when_that_fails() -> None:
+def test_range_in_one_fragment_reads_one_shard_then_k_on_failure() -> None:
     plan = ReadPlan(4, 2, [drives(6)])
     plan.begin([2])
     (ask,) = plan.next_reads()
@@ -59,7 +59,7 @@ def test_a_range_inside_one_fragment_asks_one_shard_and_all_it_takes_when_that_f
     assert [ask.index for ask in plan.next_reads()] == [0, 1, 3, 4]
 
 
-def test_late_shards_bring_in_spares_and_the_first_k_win() -> None:
+def test_slow_shards_trigger_hedged_reads_and_first_k_win() -> None:
     plan = ReadPlan(4, 2, [drives(6)])
     plan.begin(range(4))
     asks = plan.next_reads()
@@ -79,7 +79,7 @@ def test_late_shards_bring_in_spares_and_the_first_k_win() -> None:
     st.sampled_from([(4, 2), (1, 2), (2, 1), (8, 3), (1, 0)]),
     st.data(),
 )
-def test_whatever_fails_the_plan_ends_with_k_good_shards_or_after_a_search(
+def test_any_failures_end_with_k_good_shards_or_a_search(
     shape: tuple[int, int], data: st.DataObject
 ) -> None:
     k, m = shape
@@ -119,7 +119,7 @@ def test_whatever_fails_the_plan_ends_with_k_good_shards_or_after_a_search(
     st.integers(1, 5000),
     st.data(),
 )
-def test_steps_cover_a_range_exactly_and_name_the_fragments_that_hold_it(
+def test_steps_cover_a_range_exactly_with_the_right_fragments(
     shape: tuple[int, int], size: int, data: st.DataObject
 ) -> None:
     k, stripe = shape

@@ -32,13 +32,13 @@ def drives(count: int) -> tuple[MapDrive, ...]:
 def plan_of(
     wanted: Scheme, size_bytes: int, order: tuple[MapDrive, ...], live: Collection[Slot]
 ) -> WritePlan | None:
-    """As a topology plans it, whose order is the same for every width."""
+    """Plan a write as a topology would, with the same drive order for every width."""
     target = scheme_for(wanted, size_bytes)
     fitting = widest_that_fits(target, len(live))
     return None if fitting is None else plan_write(target, fitting, order, live)
 
 
-def test_with_all_drives_index_i_sits_on_rank_i() -> None:
+def test_shard_i_goes_to_rank_i_when_all_drives_are_online() -> None:
     order = drives(8)
     plan = plan_of(Scheme(4, 2), LARGE, order, {d.slot for d in order})
     assert plan is not None
@@ -47,7 +47,7 @@ def test_with_all_drives_index_i_sits_on_rank_i() -> None:
     assert not plan.reduced_width
 
 
-def test_small_blobs_are_m_plus_one_copies_and_not_narrow() -> None:
+def test_small_blobs_are_m_plus_one_copies_at_full_width() -> None:
     order = drives(6)
     plan = plan_of(Scheme(4, 2), COPIES_SIZE_BYTES_MAX, order, {d.slot for d in order})
     assert plan is not None
@@ -57,7 +57,7 @@ def test_small_blobs_are_m_plus_one_copies_and_not_narrow() -> None:
 
 @pytest.mark.parametrize("scheme", [Scheme(4, 2), Scheme(2, 1), Scheme(8, 3), Scheme(1, 0)])
 @pytest.mark.parametrize("size", [0, LARGE])
-def test_every_set_of_missing_drives_gives_distinct_live_seats_or_none(
+def test_any_missing_drives_give_distinct_live_targets_or_no_plan(
     scheme: Scheme, size: int
 ) -> None:
     order = drives(scheme.width + 1)
@@ -84,9 +84,7 @@ def test_every_set_of_missing_drives_gives_distinct_live_seats_or_none(
 
 @pytest.mark.parametrize("scheme", [Scheme(4, 2), Scheme(2, 1), Scheme(3, 3), Scheme(1, 0)])
 @pytest.mark.parametrize("size", [0, LARGE])
-def test_every_set_of_outcomes_commits_exactly_when_the_rule_says_so(
-    scheme: Scheme, size: int
-) -> None:
+def test_write_commits_exactly_when_quorum_is_met(scheme: Scheme, size: int) -> None:
     order = drives(scheme.width)
     plan = plan_of(scheme, size, order, {d.slot for d in order})
     assert plan is not None
@@ -125,7 +123,7 @@ def test_replacements_are_live_and_were_not_tried() -> None:
     assert replacement_drives(plan, {1}, order[:6], live, ()) == {}
 
 
-def test_a_drive_that_came_back_in_another_slot_is_no_replacement() -> None:
+def test_drive_readded_in_another_slot_is_not_a_replacement() -> None:
     order = drives(3)
     plan = plan_of(Scheme(1, 1), LARGE, order, {d.slot for d in order[:2]})
     assert plan is not None

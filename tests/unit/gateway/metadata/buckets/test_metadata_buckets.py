@@ -51,7 +51,7 @@ async def put(rig: Rig, bucket: str, key: str) -> None:
     )
 
 
-def test_a_bucket_is_its_owners_alone() -> None:
+def test_only_the_owner_can_access_a_bucket() -> None:
     rig = Rig()
 
     async def main() -> None:
@@ -75,7 +75,7 @@ def test_a_bucket_is_its_owners_alone() -> None:
 
 @settings(max_examples=40, deadline=None)
 @given(st.integers(0, 2**32), st.sampled_from([0.0, 0.3]))
-def test_of_racing_creations_one_gateway_gets_the_bucket(seed: int, lost: float) -> None:
+def test_exactly_one_racing_creation_wins(seed: int, lost: float) -> None:
     rig = Rig(seed, lost_responses=lost)
 
     async def attempt() -> bytes | None:
@@ -93,8 +93,8 @@ def test_of_racing_creations_one_gateway_gets_the_bucket(seed: int, lost: float)
     run(main)
 
 
-def test_the_first_write_window_refuses_no_creation() -> None:
-    """It opens while buckets and users are made, whose transactions compare that there is none."""
+def test_opening_the_first_write_window_does_not_fail_creations() -> None:
+    """The window opens during creations, whose transactions require that no window exists."""
     rig = Rig()
 
     async def main() -> None:
@@ -121,7 +121,7 @@ def test_the_first_write_window_refuses_no_creation() -> None:
     run(main)
 
 
-def test_a_bucket_with_objects_is_not_deleted_and_an_empty_one_is() -> None:
+def test_only_an_empty_bucket_can_be_deleted() -> None:
     rig = Rig()
 
     async def main() -> None:
@@ -139,7 +139,7 @@ def test_a_bucket_with_objects_is_not_deleted_and_an_empty_one_is() -> None:
 
 
 @pytest.mark.parametrize("count", [1, 50, 120])
-def test_uploads_in_progress_end_with_their_bucket(count: int) -> None:
+def test_deleting_a_bucket_aborts_its_uploads(count: int) -> None:
     rig = Rig()
 
     async def main() -> None:
@@ -220,7 +220,7 @@ def test_the_watch_follows_what_other_gateways_do() -> None:
     run(main)
 
 
-def test_a_stale_cache_never_answers_for_a_bucket_made_again() -> None:
+def test_stale_cache_is_not_used_for_a_recreated_bucket() -> None:
     rig = Rig()
 
     async def main() -> None:
@@ -243,7 +243,7 @@ def test_a_stale_cache_never_answers_for_a_bucket_made_again() -> None:
     run(main)
 
 
-def test_an_accounts_buckets_come_in_pages() -> None:
+def test_bucket_list_is_paginated() -> None:
     rig = Rig()
 
     async def main() -> None:
@@ -279,7 +279,7 @@ def test_an_accounts_buckets_come_in_pages() -> None:
     st.sampled_from(["", "/", "\x00"]),
     st.integers(1, 4),
 )
-def test_pages_of_a_real_bucket_follow_each_other(
+def test_object_listing_pages_are_contiguous(
     names: list[str], prefix: str, delimiter: str, keys_max: int
 ) -> None:
     rig = Rig()

@@ -1,4 +1,4 @@
-"""IAM entities in the metadata: races, lost answers and caching."""
+"""IAM entities in the metadata: races, lost responses and caching."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -58,7 +58,7 @@ def refusal_of(error: pytest.ExceptionInfo[IamError]) -> IamErrorCode:
     return error.value.code
 
 
-def test_of_two_that_make_the_same_user_one_succeeds() -> None:
+def test_exactly_one_racing_user_creation_wins() -> None:
     async def test(world: World) -> None:
         other = world.gateway().identities
         made = await asyncio.gather(
@@ -87,7 +87,7 @@ def test_changes_from_two_gateways_are_both_kept() -> None:
     run(test)
 
 
-def test_a_policy_that_is_attached_just_now_is_not_deleted() -> None:
+def test_concurrently_attached_policy_is_not_deleted() -> None:
     async def test(world: World) -> None:
         other = world.gateway().identities
         attached, deleted = await asyncio.gather(
@@ -100,7 +100,7 @@ def test_a_policy_that_is_attached_just_now_is_not_deleted() -> None:
     run(test)
 
 
-def test_a_group_with_a_member_that_comes_just_now_is_not_deleted() -> None:
+def test_group_with_a_concurrently_added_member_is_not_deleted() -> None:
     async def test(world: World) -> None:
         other = world.gateway().identities
         joined, deleted = await asyncio.gather(
@@ -114,7 +114,7 @@ def test_a_group_with_a_member_that_comes_just_now_is_not_deleted() -> None:
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_lost_answers_do_not_double_or_lose_a_change(seed: int) -> None:
+def test_lost_responses_neither_repeat_nor_lose_a_change(seed: int) -> None:
     async def main() -> None:
         world = await World(seed, lost_responses=0.25).begin()
         identities, account = world.identities, world.account
@@ -140,7 +140,7 @@ def test_lost_answers_do_not_double_or_lose_a_change(seed: int) -> None:
     asyncio.run(main())
 
 
-def test_a_user_signs_with_its_policies_and_those_of_its_groups() -> None:
+def test_user_gets_its_own_and_its_groups_policies() -> None:
     async def test(world: World) -> None:
         made = await grants.create_access_key(world.identities, world.account, "bob")
         await grants.put_inline(world.identities, world.account, GROUP, "team", "g", ALLOW)
@@ -157,7 +157,7 @@ def test_a_user_signs_with_its_policies_and_those_of_its_groups() -> None:
     run(test)
 
 
-def test_an_access_key_signs_until_its_end() -> None:
+def test_access_key_is_valid_until_it_expires() -> None:
     async def test(world: World) -> None:
         ends = world.clock.wall_ms + 1000
         made = await grants.create_access_key(
@@ -171,7 +171,7 @@ def test_an_access_key_signs_until_its_end() -> None:
     run(test)
 
 
-def test_a_policy_that_cannot_be_read_forbids_all() -> None:
+def test_unreadable_policy_denies_everything() -> None:
     async def test(world: World) -> None:
         made = await grants.create_access_key(world.identities, world.account, "bob")
 
@@ -187,7 +187,7 @@ def test_a_policy_that_cannot_be_read_forbids_all() -> None:
     run(test)
 
 
-def test_a_session_ends_with_its_time_its_role_and_its_account() -> None:
+def test_session_ends_on_expiry_or_with_its_role_or_account() -> None:
     async def test(world: World) -> None:
         role = msgspec.structs.replace(BLANK, document=pack_policy(TRUST.encode()))
         made = await world.identities.create(world.account, ROLE, "writer", role)
@@ -214,7 +214,7 @@ def test_a_session_ends_with_its_time_its_role_and_its_account() -> None:
     run(test)
 
 
-def test_an_account_is_deleted_only_when_nothing_of_iam_is_in_it() -> None:
+def test_account_with_iam_entities_cannot_be_deleted() -> None:
     async def test(world: World) -> None:
         with pytest.raises(AccountInUse):
             await world.metadata.accounts.delete("alice")
@@ -228,7 +228,7 @@ def test_an_account_is_deleted_only_when_nothing_of_iam_is_in_it() -> None:
     run(test)
 
 
-def test_nothing_is_made_in_an_account_that_is_gone() -> None:
+def test_nothing_can_be_created_in_a_deleted_account() -> None:
     async def test(world: World) -> None:
         with pytest.raises(IamError, match="does not exist"):
             await world.identities.create("999999999999", USER, "ghost", BLANK)

@@ -27,7 +27,7 @@ def run(test: Callable[[], Awaitable[None]]) -> None:
     asyncio.run(main())
 
 
-def test_an_account_has_the_shape_that_aws_gives() -> None:
+def test_account_ids_and_keys_have_aws_formats() -> None:
     rig = Rig()
 
     async def main() -> None:
@@ -79,7 +79,7 @@ def test_names_and_access_keys_are_unique() -> None:
         {"name": "a", "access_key": "KEY1", "secret_key": "with a space"},
     ],
 )
-def test_what_has_not_the_right_form_is_refused(given: dict[str, str]) -> None:
+def test_malformed_account_fields_are_rejected(given: dict[str, str]) -> None:
     rig = Rig()
 
     async def main() -> None:
@@ -135,8 +135,8 @@ def test_root_credentials_are_replaced_when_they_change() -> None:
     run(main)
 
 
-def test_a_deleted_identity_is_stale_for_the_stated_time_at_most() -> None:
-    """Without any watch; with one it is gone within milliseconds."""
+def test_deleted_identity_stays_cached_for_a_bounded_time() -> None:
+    """This is the bound without a watch. A watch evicts the identity within milliseconds."""
     rig = Rig()
 
     async def main() -> None:

@@ -46,7 +46,7 @@ ALLOW, DENY = document("Allow"), document("Deny")
 # Rules
 
 
-def test_a_new_version_counts_only_when_that_is_asked() -> None:
+def test_new_version_becomes_default_only_on_request() -> None:
     beside = FIRST.with_new(b"second", 20, as_default=False)
     assert beside.default == FIRST.default
     assert [each.version_id for each in beside.newest_first] == ["v2", "v1"]
@@ -55,7 +55,7 @@ def test_a_new_version_counts_only_when_that_is_asked() -> None:
     assert [each.number for each in instead.newest_first] == [3, 2, 1]
 
 
-def test_another_version_is_chosen() -> None:
+def test_default_version_can_be_changed() -> None:
     both = FIRST.with_new(b"second", 20, as_default=True)
     back = both.with_default(FIRST.default)
     assert back.default == FIRST.default
@@ -63,7 +63,7 @@ def test_another_version_is_chosen() -> None:
     assert back.with_default(FIRST.default) == back
 
 
-def test_the_version_that_counts_is_not_deleted() -> None:
+def test_default_version_cannot_be_deleted() -> None:
     both = FIRST.with_new(b"second", 20, as_default=True)
     with pytest.raises(IamError) as refused:
         both.without(both.default)
@@ -71,7 +71,7 @@ def test_the_version_that_counts_is_not_deleted() -> None:
     assert both.without(FIRST.default).newest_first == (both.default,)
 
 
-def test_there_are_five_versions_at_most_and_their_numbers_never_come_again() -> None:
+def test_at_most_five_versions_and_numbers_are_never_reused() -> None:
     versions = FIRST
     for number in range(2, VERSIONS_MAX + 1):
         versions = versions.with_new(b"", number, as_default=False)
@@ -84,7 +84,7 @@ def test_there_are_five_versions_at_most_and_their_numbers_never_come_again() ->
 
 
 @given(st.lists(st.tuples(st.sampled_from("ncd"), st.integers(1, 8), st.booleans()), max_size=30))
-def test_versions_stay_in_order_whatever_is_done(steps: list[tuple[str, int, bool]]) -> None:
+def test_versions_stay_ordered_after_any_operations(steps: list[tuple[str, int, bool]]) -> None:
     versions = FIRST
     for step, number, as_default in steps:
         try:
@@ -105,11 +105,11 @@ def test_versions_stay_in_order_whatever_is_done(steps: list[tuple[str, int, boo
     ("text", "expected"),
     [("v1", 1), ("v20", 20), ("v0", 0), ("v01", 0), ("1", 0), ("v1.a", 0), ("v" + "9" * 40, 0)],
 )
-def test_ids_of_versions(text: str, expected: int) -> None:
+def test_version_ids_are_parsed(text: str, expected: int) -> None:
     assert parse_version_number(text) == expected
 
 
-def test_a_record_from_before_versions_has_one() -> None:
+def test_legacy_policy_record_has_one_version() -> None:
     old = msgspec.structs.replace(BLANK, created_ms=7, document=b"says")
     assert versions_of(old) == PolicyVersions(PolicyVersion(1, 7, b"says"))
     both = versions_of(old).with_new(b"now", 8, as_default=True)
@@ -118,11 +118,11 @@ def test_a_record_from_before_versions_has_one() -> None:
     assert versions_of(changed).newest_first == both.newest_first
 
 
-# In the metadata
+# Storage in the metadata
 
 
 class World(Rig):
-    """An account with a user, and a policy that permits all."""
+    """An account with a user and a policy that allows everything."""
 
     async def begin(self) -> "World":
         lost, self.faulty.lost_responses = self.faulty.lost_responses, 0.0
@@ -147,7 +147,7 @@ def run(test: Callable[[World], Awaitable[None]], *, lost_responses: float = 0.0
     asyncio.run(main())
 
 
-def test_only_the_version_that_counts_is_judged_by() -> None:
+def test_only_the_default_version_is_evaluated() -> None:
     async def test(world: World) -> None:
         identities, account = world.identities, world.account
         made = await grants.create_access_key(identities, account, "bob")
@@ -170,7 +170,7 @@ def test_only_the_version_that_counts_is_judged_by() -> None:
     run(test)
 
 
-def test_versions_made_at_once_all_get_a_number() -> None:
+def test_concurrently_created_versions_get_distinct_numbers() -> None:
     async def test(world: World) -> None:
         gateways = [world.identities, world.gateway().identities, world.gateway().identities]
         made = await asyncio.gather(
@@ -186,7 +186,7 @@ def test_versions_made_at_once_all_get_a_number() -> None:
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_lost_answers_make_no_version_twice(seed: int) -> None:
+def test_lost_responses_do_not_duplicate_versions(seed: int) -> None:
     async def main() -> None:
         world = await World(seed, lost_responses=0.25).begin()
         identities, account, arn = world.identities, world.account, world.arn
@@ -202,7 +202,7 @@ def test_lost_answers_make_no_version_twice(seed: int) -> None:
     asyncio.run(main())
 
 
-def test_a_policy_with_further_versions_is_not_deleted() -> None:
+def test_policy_with_non_default_versions_cannot_be_deleted() -> None:
     async def test(world: World) -> None:
         identities, account = world.identities, world.account
         await create_version(identities, account, world.arn, DENY, as_default=True)
@@ -215,7 +215,7 @@ def test_a_policy_with_further_versions_is_not_deleted() -> None:
     run(test)
 
 
-def test_versions_that_are_not_there() -> None:
+def test_missing_versions_are_errors() -> None:
     async def test(world: World) -> None:
         identities, account = world.identities, world.account
         elsewhere = world.arn.replace("/all", "/path/all")
@@ -228,7 +228,7 @@ def test_versions_that_are_not_there() -> None:
     run(test)
 
 
-def test_whom_policies_are_attached_to() -> None:
+def test_entities_attached_to_a_policy_are_listed() -> None:
     async def test(world: World) -> None:
         identities, account = world.identities, world.account
         known = "arn:aws:iam::aws:policy/ReadOnlyAccess"

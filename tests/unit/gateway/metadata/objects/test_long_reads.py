@@ -1,4 +1,4 @@
-"""Who reads an object for long says so in the metadata, and garbage waits for him."""
+"""Long reads are registered in the metadata, and garbage collection waits for them."""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
@@ -19,7 +19,7 @@ RECORD = msgspec.structs.replace(a_record(), size_bytes=1000)
 
 
 class Reads(Scene):
-    """A process that reads, beside the duty."""
+    """A reading process, alongside the garbage collection job."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -32,7 +32,7 @@ class Reads(Scene):
         return await self.reads.protect(RECORD, opening)
 
     async def round(self, seconds: float) -> list[bytes]:
-        """So much later: the groups that are announced."""
+        """Advance the clock, run one round and return the registered blob groups."""
         self.clock.at += seconds
         await self.reads._update()
         found = await self.metastore.range(Range(keys.LONG_READS, prefix_end(keys.LONG_READS)))
@@ -47,7 +47,7 @@ async def more() -> AsyncIterator[Sequence[Buffer]]:
     yield (b"more",)
 
 
-def test_garbage_waits_for_who_still_reads_it_and_tells_what_that_holds() -> None:
+def test_garbage_collection_waits_for_readers_and_reports_held_data() -> None:
     async def run() -> None:
         scene = Reads()
         stream = await scene.begin()
@@ -74,7 +74,7 @@ def test_garbage_waits_for_who_still_reads_it_and_tells_what_that_holds() -> Non
     asyncio.run(run())
 
 
-def test_short_reads_and_those_that_nobody_takes_are_not_announced() -> None:
+def test_short_and_unconsumed_reads_are_not_registered() -> None:
     async def run() -> None:
         scene = Reads()
         assert await scene.begin(b"at hand") == b"at hand"
@@ -93,7 +93,7 @@ def test_short_reads_and_those_that_nobody_takes_are_not_announced() -> None:
     asyncio.run(run())
 
 
-def test_what_is_read_stays_announced_after_a_lost_lease_and_for_a_day_at_most() -> None:
+def test_registration_survives_a_lost_lease_and_expires_after_a_day() -> None:
     async def run() -> None:
         scene = Reads()
         stream = await scene.begin()
@@ -108,7 +108,7 @@ def test_what_is_read_stays_announced_after_a_lost_lease_and_for_a_day_at_most()
     asyncio.run(run())
 
 
-def test_a_process_that_ends_releases_what_it_read() -> None:
+def test_exiting_process_releases_its_reads() -> None:
     async def run() -> None:
         scene = Reads()
         stream = await scene.begin()
@@ -122,7 +122,7 @@ def test_a_process_that_ends_releases_what_it_read() -> None:
     asyncio.run(run())
 
 
-def test_a_read_that_failed_is_over_however_long_its_error_is_kept() -> None:
+def test_failed_read_is_released_even_if_its_error_is_retained() -> None:
     async def fail() -> bytes | ResponseStream:
         raise OSError
 

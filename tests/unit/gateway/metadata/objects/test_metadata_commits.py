@@ -1,4 +1,4 @@
-"""Commits and deletes of objects: races, lost answers, garbage and references."""
+"""Commits and deletes of objects: races, lost responses, garbage and references."""
 
 import asyncio
 import contextlib
@@ -108,7 +108,7 @@ def test_an_overwrite_queues_what_it_replaced_under_the_replaced_commit_id() -> 
     run(main)
 
 
-def test_a_stale_previous_costs_a_retry_and_loses_nothing() -> None:
+def test_stale_previous_record_causes_a_retry_and_loses_nothing() -> None:
     rig = Rig()
 
     async def main() -> None:
@@ -127,8 +127,8 @@ def test_a_stale_previous_costs_a_retry_and_loses_nothing() -> None:
 
 
 @pytest.mark.parametrize("what", ["write", "delete"])
-def test_who_lost_a_race_reads_after_the_pause(what: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Else whoever writes during the pause wins again."""
+def test_race_loser_rereads_after_the_backoff(what: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """If the read came before the backoff, any write during the backoff would win again."""
     rig = Rig()
     pauses: list[float] = []
 
@@ -152,7 +152,7 @@ def test_who_lost_a_race_reads_after_the_pause(what: str, monkeypatch: pytest.Mo
     run(main)
 
 
-def test_conditions_of_writes() -> None:
+def test_conditional_writes() -> None:
     rig = Rig()
 
     async def main() -> None:
@@ -173,7 +173,7 @@ def test_conditions_of_writes() -> None:
     run(main)
 
 
-def test_conditions_of_deletes() -> None:
+def test_conditional_deletes() -> None:
     rig = Rig()
 
     async def main() -> None:
@@ -194,7 +194,7 @@ def test_conditions_of_deletes() -> None:
 
 @settings(max_examples=60, deadline=None)
 @given(st.integers(0, 2**32), st.integers(2, 6), st.sampled_from([0.0, 0.3]))
-def test_of_racing_creations_exactly_one_wins(seed: int, writers: int, lost: float) -> None:
+def test_exactly_one_racing_creation_wins(seed: int, writers: int, lost: float) -> None:
     rig = Rig(seed, lost_responses=lost)
 
     async def attempt(record: ObjectRecord) -> bool | None:
@@ -224,7 +224,7 @@ def test_of_racing_creations_exactly_one_wins(seed: int, writers: int, lost: flo
 def test_racing_writes_and_deletes_leave_every_group_current_or_queued(
     seed: int, writers: int, lost: float
 ) -> None:
-    """Invariant: nothing is leaked, nothing in use is reclaimed, an acknowledged write counted."""
+    """Nothing leaks, nothing in use is reclaimed, and every acknowledged write took effect."""
     rig = Rig(seed, lost_responses=lost)
 
     async def attempt(number: int) -> bytes | None:
@@ -251,7 +251,7 @@ def test_racing_writes_and_deletes_leave_every_group_current_or_queued(
 
 
 @pytest.mark.parametrize("fate", ["applied", "lost"])
-def test_a_lost_answer_is_settled_by_the_identical_transaction(fate: str) -> None:
+def test_lost_response_is_resolved_by_resending_the_transaction(fate: str) -> None:
     rig = Rig()
 
     async def main() -> None:
@@ -276,7 +276,7 @@ def test_a_lost_answer_is_settled_by_the_identical_transaction(fate: str) -> Non
     run(main)
 
 
-def test_a_write_that_was_applied_and_replaced_meanwhile_answers_success() -> None:
+def test_write_applied_and_then_replaced_reports_success() -> None:
     rig = Rig()
 
     async def main() -> None:
@@ -301,7 +301,7 @@ def test_a_write_that_was_applied_and_replaced_meanwhile_answers_success() -> No
     run(main)
 
 
-def test_a_write_that_was_applied_copied_and_deleted_with_its_copy_does_not_come_again() -> None:
+def test_retry_does_not_resurrect_a_copied_and_deleted_object() -> None:
     rig = Rig()
 
     async def main() -> None:
@@ -327,7 +327,7 @@ def test_a_write_that_was_applied_copied_and_deleted_with_its_copy_does_not_come
     run(main)
 
 
-def test_a_delete_whose_answer_was_lost_does_not_take_the_next_object() -> None:
+def test_retried_delete_does_not_delete_the_next_object() -> None:
     rig = Rig()
 
     async def main() -> None:
@@ -376,7 +376,7 @@ def test_the_sweep_and_a_slow_upload_cannot_both_win() -> None:
     run(main)
 
 
-def test_a_copy_keeps_the_group_alive_until_its_last_record_ends() -> None:
+def test_group_stays_alive_until_its_last_copy_is_deleted() -> None:
     rig = Rig()
 
     async def main() -> None:
@@ -387,9 +387,9 @@ def test_a_copy_keeps_the_group_alive_until_its_last_record_ends() -> None:
         await copy(rig, "b", "c")
         assert len(await references(rig)) == 2
         await delete(rig, "b")
-        assert await reclaim_all(rig) == set()  # the first owner lives
+        assert await reclaim_all(rig) == set()  # the original owner still exists
         await delete(rig, "a")
-        assert await reclaim_all(rig) == set()  # c refers to it
+        assert await reclaim_all(rig) == set()  # c refers to the group
         await copy(rig, "c", "a")  # back onto the first owner's key, now by reference
         await put(rig, "c", rig.record())
         assert await reclaim_all(rig) == set()
@@ -400,7 +400,7 @@ def test_a_copy_keeps_the_group_alive_until_its_last_record_ends() -> None:
     run(main)
 
 
-def test_the_end_of_a_copy_does_not_reclaim_from_under_the_first_owner() -> None:
+def test_deleting_a_copy_does_not_reclaim_the_originals_blobs() -> None:
     rig = Rig()
 
     async def main() -> None:
@@ -427,18 +427,18 @@ def test_a_claim_and_a_copy_cannot_both_win() -> None:
         await copy(rig, "a", "b")
         await delete(rig, "a")
         (entry,) = (await garbage(rig)).values()
-        # The keeper reads while nothing refers to the group ...
+        # The keeper reads while nothing refers to the group.
         reference = next(iter(await references(rig)))
         (held,) = await rig.memory.get_many([reference])
         assert held is not None
         await rig.memory.txn(Txn((), (DeleteRange(reference),)))
         claim = await rig.claim(record.group, entry.owner_key)
         assert claim is not None
-        # ... and something does when it commits.
+        # A reference exists by the time the keeper commits.
         await rig.memory.txn(Txn((), (Put(reference, b""),)))
         assert not (await rig.memory.txn(claim)).succeeded
 
-        # The copy ends: the entry it queues is not overwritten by an older claim.
+        # Deleting the copy queues an entry, which an older claim must not overwrite.
         await rig.memory.txn(Txn((), (DeleteRange(reference),)))
         claim = await rig.claim(record.group, entry.owner_key)
         assert claim is not None
@@ -448,7 +448,7 @@ def test_a_claim_and_a_copy_cannot_both_win() -> None:
     run(main)
 
 
-def test_a_copy_onto_itself_stays_what_it_was() -> None:
+def test_copy_onto_itself_keeps_its_blob_group() -> None:
     rig = Rig()
 
     async def main() -> None:
@@ -464,7 +464,7 @@ def test_a_copy_onto_itself_stays_what_it_was() -> None:
     run(main)
 
 
-def test_a_copy_whose_source_changed_is_refused() -> None:
+def test_copy_is_rejected_if_its_source_changed() -> None:
     rig = Rig()
 
     async def main() -> None:
@@ -480,7 +480,7 @@ def test_a_copy_whose_source_changed_is_refused() -> None:
     run(main)
 
 
-def test_what_the_shards_rely_on_is_compared_and_named() -> None:
+def test_failed_shard_precondition_is_detected_and_identified() -> None:
     rig = Rig()
 
     async def main() -> None:
@@ -502,7 +502,7 @@ def test_what_the_shards_rely_on_is_compared_and_named() -> None:
     run(main)
 
 
-def test_nothing_is_committed_into_a_bucket_that_was_made_again() -> None:
+def test_nothing_is_committed_into_a_recreated_bucket() -> None:
     rig = Rig()
 
     async def main() -> None:
@@ -522,7 +522,7 @@ def test_nothing_is_committed_into_a_bucket_that_was_made_again() -> None:
     run(main)
 
 
-def test_an_unreachable_store_is_said_so_and_not_retried() -> None:
+def test_unreachable_store_is_reported_without_retries() -> None:
     rig = Rig()
 
     async def main() -> None:
@@ -560,7 +560,7 @@ def test_a_hundred_keys_go_in_one_transaction_within_the_limits() -> None:
     run(main)
 
 
-def test_copies_of_one_blob_are_deleted_in_transactions_of_their_own() -> None:
+def test_copies_of_one_blob_are_deleted_in_separate_transactions() -> None:
     rig = Rig()
 
     async def main() -> None:
@@ -576,7 +576,7 @@ def test_copies_of_one_blob_are_deleted_in_transactions_of_their_own() -> None:
     run(main)
 
 
-def test_one_refused_key_fails_no_other() -> None:
+def test_rejected_key_does_not_fail_the_rest_of_the_batch() -> None:
     rig = Rig()
 
     async def main() -> None:
@@ -627,14 +627,15 @@ def test_batches_racing_with_overwrites_leak_nothing(seed: int, lost: float) -> 
     run(main)
 
 
-def test_a_lookup_without_waiting_agrees_with_the_waiting_one() -> None:
+def test_synchronous_lookup_agrees_with_the_asynchronous_one() -> None:
     rig = Rig()
 
     async def main() -> None:
         await rig.ready()
         record = rig.record()
         await put(rig, "k", record)
-        assert rig.metadata.try_lookup_sync("bucket", "k", OWNER) is None  # the store cannot
+        # this store has no synchronous reads
+        assert rig.metadata.try_lookup_sync("bucket", "k", OWNER) is None
         rig.faulty.get_guarded_now = rig.memory.get_guarded_now  # type: ignore[attr-defined]
         rig.faulty.scan_guarded_now = rig.memory.scan_guarded_now  # type: ignore[attr-defined]
         quick = rig.gateway()
@@ -650,8 +651,8 @@ def test_a_lookup_without_waiting_agrees_with_the_waiting_one() -> None:
     run(main)
 
 
-def test_a_delete_whose_answer_was_lost_ends_what_replaced_the_object_on_condition() -> None:
-    """Had it come just before, the conditional write would have found nothing."""
+def test_retried_delete_removes_a_conditional_replacement() -> None:
+    """The delete cannot be ordered first, because the conditional write would then have failed."""
     rig = Rig()
 
     async def main() -> None:

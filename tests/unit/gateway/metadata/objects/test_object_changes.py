@@ -1,4 +1,4 @@
-"""Changes to objects as a listener is told them, from the metadata's watch."""
+"""Object change events that listeners receive from the metadata watch."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -15,7 +15,7 @@ from tests.support.doubles.metadata_doubles import OWNER, Rig, stored
 
 
 class Writer:
-    """Another gateway of the same store."""
+    """A second gateway on the same metadata store."""
 
     def __init__(self, rig: Rig) -> None:
         self.rig, self.metadata = rig, rig.gateway()
@@ -56,7 +56,7 @@ class Writer:
 
 
 def told(scene: Callable[[Writer], Awaitable[None]]) -> list[tuple[str, str]]:
-    """Event and key of each change."""
+    """Run the scenario and return the event name and key of each change."""
 
     async def run() -> list[tuple[str, str]]:
         rig = Rig()
@@ -81,7 +81,7 @@ def told(scene: Callable[[Writer], Awaitable[None]]) -> list[tuple[str, str]]:
     return asyncio.run(run())
 
 
-def test_writes_and_deletes_are_told_and_settings_are_not() -> None:
+def test_writes_and_deletes_emit_events_but_settings_do_not() -> None:
     async def scene(writer: Writer) -> None:
         await writer.put("a\x00b")
         await writer.put("parts", etag_parts=2)
@@ -98,7 +98,7 @@ def test_writes_and_deletes_are_told_and_settings_are_not() -> None:
     ]
 
 
-def test_delete_markers_are_told_from_deletions() -> None:
+def test_delete_markers_and_deletions_emit_different_events() -> None:
     async def scene(writer: Writer) -> None:
         await writer.put("old")
         await writer.version()
@@ -118,7 +118,7 @@ def test_delete_markers_are_told_from_deletions() -> None:
     ]
 
 
-def test_only_so_many_may_follow(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_number_of_listeners_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(object_changes, "FOLLOWERS_MAX", 1)
 
     async def run() -> None:

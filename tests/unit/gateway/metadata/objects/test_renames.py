@@ -1,4 +1,4 @@
-"""Renames are one transaction under races and lost answers."""
+"""Renames are atomic under races and lost responses."""
 
 import asyncio
 import contextlib
@@ -64,7 +64,7 @@ async def rename(
 
 
 @pytest.mark.parametrize("state", ["", ENABLED, SUSPENDED])
-def test_an_object_is_under_its_new_key_only_and_what_was_there_is_freed(state: str) -> None:
+def test_rename_moves_the_object_and_frees_the_replaced_one(state: str) -> None:
     rig = Rig()
 
     async def main() -> None:
@@ -84,7 +84,7 @@ def test_an_object_is_under_its_new_key_only_and_what_was_there_is_freed(state: 
     run(main)
 
 
-def test_a_record_that_comes_back_to_its_first_key_needs_no_reference() -> None:
+def test_rename_back_to_the_original_key_needs_no_reference() -> None:
     rig = Rig()
 
     async def main() -> None:
@@ -120,7 +120,7 @@ def test_a_rename_over_a_copy_of_itself_frees_nothing_that_is_used() -> None:
 
 
 @pytest.mark.parametrize("state", ["", ENABLED])
-def test_what_waits_for_reencoding_waits_under_its_new_key(state: str) -> None:
+def test_reencoding_request_moves_to_the_new_key(state: str) -> None:
     rig = Rig()
 
     async def main() -> None:
@@ -135,7 +135,7 @@ def test_what_waits_for_reencoding_waits_under_its_new_key(state: str) -> None:
     run(main)
 
 
-def test_a_rename_that_is_asked_for_again_is_not_carried_out_again() -> None:
+def test_repeated_rename_request_is_idempotent() -> None:
     rig = Rig()
 
     async def main() -> None:
@@ -151,7 +151,7 @@ def test_a_rename_that_is_asked_for_again_is_not_carried_out_again() -> None:
 
 
 @pytest.mark.parametrize("state", ["", ENABLED])
-def test_an_inventory_finds_what_was_renamed_behind_its_back(
+def test_shard_scan_finds_a_concurrently_renamed_object(
     state: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(inventory, "PAGE_RECORDS", 1)
@@ -180,7 +180,7 @@ def test_an_inventory_finds_what_was_renamed_behind_its_back(
 @given(
     st.integers(0, 2**32), st.sampled_from(["", ENABLED, SUSPENDED]), st.sampled_from([0.0, 0.2])
 )
-def test_whatever_races_an_object_is_never_lost_and_never_under_two_keys(
+def test_racing_renames_never_lose_or_duplicate_an_object(
     seed: int, state: str, lost: float
 ) -> None:
     rig = Rig(seed, lost_responses=lost)

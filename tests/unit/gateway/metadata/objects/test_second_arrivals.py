@@ -34,7 +34,7 @@ async def put(rig: Rig, key: str = "k") -> None:
 
 
 async def copy(rig: Rig) -> None:
-    """Of what is at "source"."""
+    """Copy the object with the key "source"."""
     entry, source = await rig.metadata.lookup("bucket", "source", OWNER)
     assert source is not None
     owner = blob_groups.group_owner_of_copy(
@@ -54,7 +54,7 @@ async def delete(rig: Rig) -> None:
 
 
 async def delete_version(rig: Rig) -> None:
-    """The only one."""
+    """Delete the key's only version."""
     entry, found = await rig.metadata.lookup("bucket", "k", OWNER)
     assert found is not None
     await rig.metadata.versions.delete_version(entry, "k", found.record.version_id)
@@ -80,7 +80,7 @@ async def rename(rig: Rig) -> None:
     [(state, end) for state in ("", ENABLED, SUSPENDED) for end in (delete, rename)]
     + [(state, delete_version) for state in (ENABLED, SUSPENDED)],
 )
-def test_an_object_that_has_ended_does_not_come_back(
+def test_duplicate_commit_does_not_resurrect_a_deleted_object(
     versioning: str, bring: Step, end: Step
 ) -> None:
     async def main() -> None:
@@ -98,7 +98,7 @@ def test_an_object_that_has_ended_does_not_come_back(
     asyncio.run(main())
 
 
-def test_a_copy_that_has_ended_does_not_come_back_when_its_end_is_forgotten() -> None:
+def test_deleted_copy_is_not_resurrected_after_its_garbage_entry_expires() -> None:
     async def main() -> None:
         rig = Rig()
         await rig.ready()
@@ -117,7 +117,7 @@ def test_a_copy_that_has_ended_does_not_come_back_when_its_end_is_forgotten() ->
             )
         )
         assert not (await rig.memory.txn(brought)).succeeded
-        await copy(rig)  # asked for anew it is another one
+        await copy(rig)  # a new request creates a different copy
         _, found = await rig.metadata.lookup("bucket", "k", OWNER)
         assert found is not None
 
@@ -125,10 +125,10 @@ def test_a_copy_that_has_ended_does_not_come_back_when_its_end_is_forgotten() ->
 
 
 @pytest.mark.parametrize("versioning", ["", ENABLED])
-def test_nobody_hears_of_a_refusal_that_cannot_be_looked_into_after_a_lost_answer(
+def test_unverifiable_failure_after_a_lost_response_is_an_unknown_outcome(
     versioning: str,
 ) -> None:
-    """What was not carried out, as far as is known, has its shards discarded."""
+    """A definite failure would discard the shards of a write that may have been applied."""
 
     async def main() -> None:
         rig = Rig()
@@ -139,8 +139,8 @@ def test_nobody_hears_of_a_refusal_that_cannot_be_looked_into_after_a_lost_answe
         async def applied_and_lost(txn: Txn) -> TxnResult:
             result = await apply(txn)
             if result.succeeded:
-                raise OutcomeUnknown("the answer was lost")
-            rig.faulty.unreachable = True  # after it has said that its compares are broken
+                raise OutcomeUnknown("the response was lost")
+            rig.faulty.unreachable = True  # right after it reports that the comparisons failed
             return result
 
         with pytest.MonkeyPatch.context() as patch:
@@ -152,8 +152,8 @@ def test_nobody_hears_of_a_refusal_that_cannot_be_looked_into_after_a_lost_answe
 
 
 @pytest.mark.parametrize("versioning", ["", ENABLED])
-def test_a_late_sending_is_recognised_though_the_map_has_changed_since(versioning: str) -> None:
-    """Else the write would be stored anew, and the shards that its record names be discarded."""
+def test_delayed_commit_is_recognized_after_a_map_change(versioning: str) -> None:
+    """Otherwise the write would be stored again, and the committed record's shards discarded."""
 
     async def main() -> None:
         rig = Rig()
@@ -169,7 +169,7 @@ def test_a_late_sending_is_recognised_though_the_map_has_changed_since(versionin
         async def late(txn: Txn) -> TxnResult:
             sent.append(txn)
             if len(sent) == 1:
-                raise OutcomeUnknown("it is on its way")
+                raise OutcomeUnknown("still in transit")
             if len(sent) == 2:
                 await rig.memory.txn(Txn((), (Put(place, encode(rig.record())),)))
             return await apply(txn)

@@ -1,4 +1,4 @@
-"""Commits in versioned buckets under races and lost answers."""
+"""Commits in versioned buckets under races and lost responses."""
 
 import asyncio
 import contextlib
@@ -106,7 +106,7 @@ async def delete_version(
 async def copy(
     rig: Rig, key: str, version_id: bytes, to: str, metadata: Metadata | None = None
 ) -> ObjectRecord | None:
-    """None when there is no such source."""
+    """Copy a version, or return None if the source does not exist."""
     metadata = metadata or rig.metadata
     entry, source = await metadata.versions.lookup("bucket", key, OWNER, version_id)
     if source is None or source.record.delete_marker:
@@ -128,8 +128,10 @@ async def copy(
 
 
 async def reencode(rig: Rig, record_key: bytes) -> tuple[ObjectRecord, ObjectRecord] | None:
-    """What the keeper does to an object stored narrow: a new group under the same record key. The
-    record before and after; None when it was too late."""
+    """Replace a record's blob group, as the keeper does for an object of reduced width.
+
+    Return the old and the new record, or None if the record changed first.
+    """
     (found,) = await rig.faulty.get_many([record_key])
     if found is None:
         return None
@@ -149,7 +151,7 @@ async def everything(rig: Rig) -> dict[bytes, KeyValue]:
 
 
 async def versions_of(rig: Rig, key: str = "k") -> list[ObjectRecord]:
-    """All versions of a key, newest first, as stored."""
+    """Return all stored versions of a key, newest first."""
     entry = await rig.metadata.bucket("bucket", OWNER)
     object_key = entry.object_key(key)
     others = keys.versions_of(object_key)
@@ -165,7 +167,7 @@ def records(space: dict[bytes, KeyValue]) -> Iterator[tuple[bytes, ObjectRecord]
 
 
 async def check(rig: Rig) -> None:
-    """What must hold of the key space whatever happened."""
+    """Assert the invariants of the key space."""
     space = await everything(rig)
     found = dict(records(space))
     by_object: dict[bytes, list[tuple[bytes, ObjectRecord]]] = {}
@@ -175,7 +177,7 @@ async def check(rig: Rig) -> None:
     for object_key, several in by_object.items():
         present = [(k, r) for k, r in several if not k.startswith(keys.VERSIONS)]
         others = [(k, r) for k, r in several if k.startswith(keys.VERSIONS)]
-        assert len(present) == 1, "one version is current, as long as there is any"
+        assert len(present) == 1, "a key with any versions has a current one"
         assert present[0][1].delete_marker == present[0][0].startswith(keys.MARKERS)
         assert all(record.order < present[0][1].order for _, record in others)
         assert all(key == keys.version(object_key, record.order) for key, record in others)
@@ -192,13 +194,13 @@ async def check(rig: Rig) -> None:
     assert await references(rig) == wanted
     used = {record.group: record.group_owner or key for key, record in found.items()}
     for group, owner in used.items():
-        if group:  # the sweep does not take it, whichever record it asks first
+        if group:  # the sweep cannot claim the group, whichever record it checks first
             assert await rig.claim(group, owner) is None
     queued = set(await garbage(rig))
     assert await reclaim_all(rig) == queued - set(used)
 
 
-def test_every_write_leaves_the_version_before_it_and_frees_nothing() -> None:
+def test_write_keeps_the_previous_version_and_frees_nothing() -> None:
     rig = Rig()
 
     async def main() -> None:
@@ -216,7 +218,7 @@ def test_every_write_leaves_the_version_before_it_and_frees_nothing() -> None:
     run(main)
 
 
-def test_the_last_version_to_end_leaves_nothing_behind() -> None:
+def test_deleting_the_last_version_leaves_nothing_behind() -> None:
     rig = Rig()
 
     async def main() -> None:
@@ -236,7 +238,7 @@ def test_the_last_version_to_end_leaves_nothing_behind() -> None:
     run(main)
 
 
-def test_orders_grow_though_the_clock_goes_back() -> None:
+def test_version_order_increases_when_the_clock_goes_back() -> None:
     rig = Rig()
 
     async def main() -> None:
@@ -259,7 +261,7 @@ def test_orders_grow_though_the_clock_goes_back() -> None:
     run(main)
 
 
-def test_suspended_writes_end_the_null_version_wherever_it_is() -> None:
+def test_suspended_write_replaces_the_null_version_at_any_position() -> None:
     rig = Rig()
 
     async def main() -> None:
@@ -301,7 +303,7 @@ def test_a_version_copied_onto_its_own_key_keeps_its_bytes_alive() -> None:
     run(main)
 
 
-def test_a_request_for_reencoding_moves_with_its_version() -> None:
+def test_reencoding_request_moves_with_its_version() -> None:
     rig = Rig()
 
     async def narrow() -> list[bytes]:
@@ -325,8 +327,8 @@ def test_a_request_for_reencoding_moves_with_its_version() -> None:
     run(main)
 
 
-def test_a_delete_marker_takes_over_no_request_for_reencoding() -> None:
-    """One that its object left behind when it ended: the keeper has not come to it yet."""
+def test_delete_marker_does_not_inherit_a_reencoding_request() -> None:
+    """The deleted object left the request behind, and the keeper has not processed it yet."""
     rig = Rig()
 
     async def main() -> None:
@@ -347,7 +349,7 @@ def test_a_delete_marker_takes_over_no_request_for_reencoding() -> None:
     run(main)
 
 
-def test_an_object_under_a_marker_does_not_count_for_conditions() -> None:
+def test_conditions_ignore_an_object_behind_a_delete_marker() -> None:
     rig = Rig()
     nothing_there = WriteConditions(if_none_match=parse_etags("*"))
 
@@ -385,7 +387,7 @@ def test_a_bucket_that_gets_versioning_during_a_write_keeps_the_version() -> Non
     run(main)
 
 
-def test_a_put_whose_answer_was_lost_finds_itself_among_the_older_versions() -> None:
+def test_put_with_a_lost_response_finds_itself_among_older_versions() -> None:
     rig = Rig()
 
     async def main() -> None:
@@ -397,7 +399,7 @@ def test_a_put_whose_answer_was_lost_finds_itself_among_the_older_versions() -> 
             rig.faulty.txn = inner  # type: ignore[method-assign]
             await rig.memory.txn(txn)
             others.append(await put(rig, metadata=rig.gateway()))
-            raise OutcomeUnknown("applied, but the answer was lost")
+            raise OutcomeUnknown("applied, but the response was lost")
 
         rig.faulty.txn = lose_the_answer  # type: ignore[method-assign,assignment]
         record = await put(rig)
@@ -407,7 +409,7 @@ def test_a_put_whose_answer_was_lost_finds_itself_among_the_older_versions() -> 
     run(main)
 
 
-def test_what_was_reencoded_under_another_key_moves_with_its_bytes() -> None:
+def test_version_reencoded_under_another_key_keeps_its_blobs_when_moved() -> None:
     rig = Rig()
 
     async def main() -> None:
@@ -423,7 +425,7 @@ def test_what_was_reencoded_under_another_key_moves_with_its_bytes() -> None:
         (current,) = await versions_of(rig)
         assert (current.group, current.group_owner) == (new.group, older)
         await check(rig)
-        await put(rig)  # back to where it was encoded: it is the first owner again
+        await put(rig)  # back under the key where it was encoded, so it is the original owner again
         assert (await versions_of(rig))[1].group_owner == b""
         await check(rig)
         await delete_version(rig, first.version_id)
@@ -433,7 +435,7 @@ def test_what_was_reencoded_under_another_key_moves_with_its_bytes() -> None:
     run(main)
 
 
-def test_deleting_the_current_version_and_the_one_below_it_at_once_ends_both() -> None:
+def test_concurrent_deletes_of_the_two_newest_versions_remove_both() -> None:
     for seed in range(30):
         rig = Rig(seed)
 
@@ -452,12 +454,10 @@ def test_deleting_the_current_version_and_the_one_below_it_at_once_ends_both() -
 
 @settings(max_examples=120, deadline=None)
 @given(st.integers(0, 2**32), st.sampled_from([0.0, 0.0, 0.2]))
-def test_whatever_races_nothing_acknowledged_is_lost_and_nothing_leaks(
-    seed: int, lost: float
-) -> None:
+def test_races_lose_no_acknowledged_write_and_leak_nothing(seed: int, lost: float) -> None:
     rig = Rig(seed, lost_responses=lost)
     choose = random.Random(seed)
-    elsewhere = [  # versions of another store, some older than what is here
+    elsewhere = [  # replicas from another store, some older than the local versions
         new_stamp(ENABLED, above=0, now_ns=at, random=rig.randomness.token(16)).version_id
         for at in (5, 6, rig.clock.now_ns(), rig.clock.now_ns() + 10**8, rig.clock.now_ns() + 10**9)
     ]
@@ -486,7 +486,7 @@ def test_whatever_races_nothing_acknowledged_is_lost_and_nothing_leaks(
             cause = EventCause("", replica=Replica(version, 1))
             if elsewhere.index(version) % 3:
                 made = await put(rig, key, metadata=metadata, narrow=True, cause=cause)
-                if not lost:  # else it may have been brought by another
+                if not lost:  # otherwise another client may have written this replica
                     groups_made.add(made.group)
                 keep(key, made)
             elif (marker := await delete(rig, key, metadata, cause)) is not None:
@@ -542,7 +542,7 @@ def test_whatever_races_nothing_acknowledged_is_lost_and_nothing_leaks(
 
 
 async def check_listings(rig: Rig, space: dict[bytes, ObjectRecord]) -> None:
-    """Pages of every size, and the keeper's inventory, show exactly what is stored."""
+    """Assert that listings of every page size, and the keeper's scan, match what is stored."""
     entry = await rig.metadata.bucket("bucket", OWNER)
     stored_ones = sorted((key[10:], record) for key, record in space.items())
     whole = [record.commit_id for _, record in stored_ones]
@@ -559,7 +559,7 @@ async def check_listings(rig: Rig, space: dict[bytes, ObjectRecord]) -> None:
     assert named == {record.data.blob for record in space.values() if record.data is not None}
 
 
-def test_the_inventory_reads_the_versions_of_a_key_at_one_instant(
+def test_shard_scan_reads_a_keys_versions_atomically(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(inventory, "PAGE_RECORDS", 3)
@@ -578,7 +578,7 @@ def test_the_inventory_reads_the_versions_of_a_key_at_one_instant(
 
 
 @pytest.mark.parametrize("state", ["", ENABLED])
-def test_writes_of_one_key_that_lost_a_race_go_on_one_at_a_time(state: str) -> None:
+def test_writes_that_lost_a_race_on_one_key_are_serialized(state: str) -> None:
     rig, count = Rig(), 30
 
     async def main() -> None:

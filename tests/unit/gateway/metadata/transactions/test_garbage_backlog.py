@@ -1,4 +1,4 @@
-"""Writes slow down and fail while too much garbage waits."""
+"""Writes slow down and then fail while the garbage backlog is too large."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -33,7 +33,7 @@ def small_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class Scene:
-    """Processes that write, a keeper, and how long writers were made to wait."""
+    """Writing processes and a keeper, with a record of the delays imposed on writers."""
 
     def __init__(self) -> None:
         self.rig = Rig()
@@ -61,7 +61,7 @@ class Scene:
         await self.metadata.commits.delete(entry, entry.object_key(key), previous=previous)
 
     async def overwrites(self, count: int, by: Metadata | None = None) -> int:
-        """So many are tried; how many are not refused."""
+        """Attempt `count` overwrites and return how many were accepted."""
         await self.put("k", by)
         done = 0
         for _ in range(count):
@@ -77,7 +77,7 @@ class Scene:
         return (await self.rig.memory.range(queue)).count
 
     async def keep(self, seconds: float, *processes: Metadata) -> None:
-        """So much later the keeper works, and all are told what it published."""
+        """Advance the clock, run the keeper and deliver what it published to the processes."""
         self.rig.clock.seconds += seconds
         await self.keeper.work()
         for metadata in (self.metadata, *processes):
@@ -94,7 +94,7 @@ def run(scenario: Callable[[Scene], Awaitable[None]]) -> None:
 
 
 @given(st.integers(0, 100), st.integers(0, 100))
-def test_the_more_wait_the_longer_is_the_delay(waiting: int, more: int) -> None:
+def test_delay_grows_with_the_backlog(waiting: int, more: int) -> None:
     delay = delay_seconds(waiting, SLOWED, MOST)
     assert (delay is None) == (waiting > MOST)
     if waiting <= SLOWED:
@@ -111,13 +111,13 @@ def test_entries_are_counted_in_nested_transactions_too() -> None:
     assert count_garbage_entries(operations) == 3
 
 
-def test_overwrites_and_deletes_are_slowed_then_refused_and_new_objects_never() -> None:
+def test_backlog_slows_then_rejects_overwrites_and_deletes_but_not_new_keys() -> None:
     async def scenario(scene: Scene) -> None:
         for number in range(10):
             await scene.put(f"old{number}")
         assert await scene.overwrites(SLOWED) == SLOWED
         assert scene.waits == []
-        # No keeper works: what this process queued itself is what it knows.
+        # No keeper runs, so the process knows only the entries that it queued itself.
         assert await scene.overwrites(MOST) == MOST - SLOWED - 1
         assert len(scene.waits) == MOST - SLOWED
         assert scene.waits == sorted(scene.waits)
@@ -144,14 +144,15 @@ def test_overwrites_and_deletes_are_slowed_then_refused_and_new_objects_never() 
     run(scenario)
 
 
-def test_it_ends_when_the_keeper_has_collected() -> None:
+def test_throttling_ends_after_garbage_collection() -> None:
     async def scenario(scene: Scene) -> None:
         await scene.overwrites(2 * MOST)
-        await scene.keep(COUNT_SECONDS)  # now it has seen them
+        await scene.keep(COUNT_SECONDS)  # the keeper has counted the entries
         with pytest.raises(GarbageBacklogged):
             await scene.put("k")
         await scene.keep(GRACE_SECONDS)
-        assert await scene.queued() == MOST  # remembered for late commits, and waiting for nothing
+        # retained for late commits, but not part of the backlog
+        assert await scene.queued() == MOST
         await scene.keep(COUNT_SECONDS)
         scene.waits.clear()
         assert await scene.overwrites(SLOWED // 2) == SLOWED // 2
@@ -160,21 +161,21 @@ def test_it_ends_when_the_keeper_has_collected() -> None:
     run(scenario)
 
 
-def test_what_others_queue_is_known_once_the_keeper_has_counted() -> None:
+def test_other_processes_garbage_counts_once_the_keeper_publishes() -> None:
     async def scenario(scene: Scene) -> None:
         other = scene.rig.gateway()
         assert await scene.overwrites(MOST, other) == MOST
         await scene.keep(COUNT_SECONDS, other)
         with pytest.raises(GarbageBacklogged):
             await scene.put("k")
-        # Published and counted: its own entries do not count twice.
+        # After the keeper publishes its count, the process's own entries are not counted twice.
         assert other.transactions.backlog.waiting == MOST
         assert scene.metadata.transactions.backlog.waiting == MOST
 
     run(scenario)
 
 
-def test_a_store_with_little_garbage_is_told_nothing() -> None:
+def test_small_backlog_is_not_published() -> None:
     async def scenario(scene: Scene) -> None:
         await scene.put("k")
         await scene.put("k")
@@ -185,7 +186,7 @@ def test_a_store_with_little_garbage_is_told_nothing() -> None:
     run(scenario)
 
 
-def test_what_is_queued_and_collected_again_and_again_never_adds_up(
+def test_repeatedly_collected_garbage_does_not_accumulate(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(garbage, "RETENTION_SECONDS", 0.0)
@@ -201,7 +202,7 @@ def test_what_is_queued_and_collected_again_and_again_never_adds_up(
     run(scenario)
 
 
-def test_many_own_transactions_are_remembered_together(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_backlog_stays_exact_beyond_the_unpublished_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(garbage_backlog, "ENTRIES_BEFORE_SLOWDOWN", 10 * UNPUBLISHED_MAX)
     monkeypatch.setattr(garbage_backlog, "ENTRIES_MAX", 20 * UNPUBLISHED_MAX)
 
@@ -215,7 +216,7 @@ def test_many_own_transactions_are_remembered_together(monkeypatch: pytest.Monke
     run(scenario)
 
 
-def test_a_claim_that_fails_does_not_keep_the_others_from_being_collected() -> None:
+def test_failed_claim_does_not_block_collection_of_other_entries() -> None:
     async def scenario(scene: Scene) -> None:
         deleted: list[BlobRef] = []
 
@@ -231,7 +232,7 @@ def test_a_claim_that_fails_does_not_keep_the_others_from_being_collected() -> N
             nonlocal calls
             calls += 1
             if calls == 7:
-                raise MetastoreUnavailable("gone for a moment")
+                raise MetastoreUnavailable("temporarily unavailable")
             return await txn(asked)
 
         with pytest.MonkeyPatch.context() as patched:

@@ -14,13 +14,13 @@ def run(scene: Coroutine[Any, Any, None]) -> None:
     asyncio.run(asyncio.wait_for(scene, 10))
 
 
-def test_one_at_a_time_in_the_order_of_asking() -> None:
+def test_lock_is_exclusive_and_granted_in_request_order() -> None:
     async def scene() -> None:
         at_keys, told = KeyLocks(), list[str]()
 
         async def write(name: str, key: bytes) -> None:
             with at_keys.for_key(key) as turn:
-                for _ in range(2):  # a second lost race costs no second wait
+                for _ in range(2):  # losing a second race does not queue the writer again
                     await turn.wait()
                     told.append(name)
                     await asyncio.sleep(0)
@@ -34,7 +34,7 @@ def test_one_at_a_time_in_the_order_of_asking() -> None:
     run(scene())
 
 
-def test_who_gives_up_holds_nobody_up() -> None:
+def test_cancelled_writer_does_not_block_others() -> None:
     async def scene() -> None:
         at_keys = KeyLocks()
 
@@ -45,15 +45,15 @@ def test_who_gives_up_holds_nobody_up() -> None:
 
         writes = [asyncio.create_task(write()) for _ in range(4)]
         await asyncio.sleep(0)
-        writes[0].cancel()  # it has the turn
-        writes[2].cancel()  # it waits
+        writes[0].cancel()  # holds the lock
+        writes[2].cancel()  # waits for the lock
         ends = await asyncio.gather(*writes, return_exceptions=True)
         assert [isinstance(end, asyncio.CancelledError) for end in ends] == [True, False] * 2
 
     run(scene())
 
 
-def test_who_hangs_is_waited_for_briefly(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wait_for_a_hung_holder_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(key_locks, "WAIT_SECONDS_MAX", 0.01)
 
     async def scene() -> None:

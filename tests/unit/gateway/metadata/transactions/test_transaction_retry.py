@@ -1,4 +1,4 @@
-"""Retries of transactions whose answer was lost."""
+"""Retries of transactions whose response was lost."""
 
 import asyncio
 
@@ -15,7 +15,7 @@ from placement.metastore.interface import Txn, TxnResult
 
 
 class Time:
-    """A clock that moves when somebody waits."""
+    """A clock that advances only on sleep."""
 
     def __init__(self) -> None:
         self.seconds = 0.0
@@ -40,7 +40,7 @@ class Time:
 
 
 class SilentStore:
-    """Answers nothing for the first `lost` tries, each of which lasts `try_seconds`."""
+    """A store that loses the first `lost` responses. Each attempt takes `try_seconds`."""
 
     def __init__(self, time: Time, *, lost: int, try_seconds: float) -> None:
         self.time, self.lost, self.try_seconds = time, lost, try_seconds
@@ -50,7 +50,7 @@ class SilentStore:
         self.tries += 1
         if self.tries <= self.lost:
             await self.time.sleep(self.try_seconds)
-            raise OutcomeUnknown("no answer")
+            raise OutcomeUnknown("no response")
         return TxnResult(True, 7, ())
 
 
@@ -59,13 +59,13 @@ def run(store: SilentStore) -> TxnOutcome:
     return asyncio.run(transactions.run(Txn()))
 
 
-def test_answers_that_are_lost_with_their_connection_are_asked_for_again() -> None:
+def test_transaction_is_retried_after_a_lost_connection() -> None:
     store = SilentStore(Time(), lost=UNKNOWN_TRIES - 1, try_seconds=0.01)
     assert run(store) == TxnOutcome(True, True, 7)
     assert store.tries == UNKNOWN_TRIES
 
 
-def test_a_store_that_never_answers_is_given_up_after_one_long_try() -> None:
+def test_unresponsive_store_fails_after_one_long_attempt() -> None:
     store = SilentStore(Time(), lost=100, try_seconds=30.0)
     with pytest.raises(OutcomeUnknown):
         run(store)
@@ -73,14 +73,14 @@ def test_a_store_that_never_answers_is_given_up_after_one_long_try() -> None:
     assert store.time.seconds == 30.0
 
 
-def test_tries_go_on_only_for_so_long() -> None:
+def test_retries_stop_at_the_deadline() -> None:
     store = SilentStore(Time(), lost=100, try_seconds=UNKNOWN_SECONDS_MAX / 2.5)
     with pytest.raises(OutcomeUnknown):
         run(store)
     assert store.tries == 3
 
 
-def test_what_was_never_sent_is_known_not_to_have_happened() -> None:
+def test_unsent_transaction_is_a_definite_failure() -> None:
     class Absent(SilentStore):
         async def txn(self, txn: Txn) -> TxnResult:
             self.tries += 1
@@ -93,7 +93,7 @@ def test_what_was_never_sent_is_known_not_to_have_happened() -> None:
     assert store.tries == 1
 
 
-def test_a_store_that_dies_with_an_answer_is_asked_again_when_it_is_back() -> None:
+def test_transaction_is_retried_after_the_store_restarts() -> None:
     class Restarting(SilentStore):
         async def txn(self, txn: Txn) -> TxnResult:
             if self.tries and self.time.seconds < 5.0:
@@ -106,7 +106,7 @@ def test_a_store_that_dies_with_an_answer_is_asked_again_when_it_is_back() -> No
     assert store.time.seconds < 6.0
 
 
-def test_a_store_that_dies_with_an_answer_and_stays_away_is_given_up() -> None:
+def test_retries_stop_if_the_store_stays_offline() -> None:
     class Gone(SilentStore):
         async def txn(self, txn: Txn) -> TxnResult:
             if self.tries:
@@ -119,8 +119,8 @@ def test_a_store_that_dies_with_an_answer_and_stays_away_is_given_up() -> None:
     assert UNKNOWN_SECONDS_MAX <= store.time.seconds < UNKNOWN_SECONDS_MAX + 1
 
 
-def test_a_store_that_fills_up_with_a_write_is_not_waited_for() -> None:
-    """Somebody has to make room. Meanwhile every write that met it held its client for the whole time."""
+def test_full_store_is_not_retried() -> None:
+    """A full store needs an operator, so retrying would only keep the client waiting."""
 
     class Full(SilentStore):
         async def txn(self, txn: Txn) -> TxnResult:

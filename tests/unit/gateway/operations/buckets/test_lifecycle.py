@@ -43,7 +43,7 @@ def _rule(**said: Any) -> LifecycleRule:
     return LifecycleRule(**{"id": "r", "enabled": True, **said})
 
 
-def test_a_thousand_rules_with_long_prefixes_and_tags_have_room() -> None:
+def test_thousand_rules_with_long_prefixes_and_tags_fit() -> None:
     letters = random.Random(1)
 
     def rule(number: int) -> str:
@@ -60,20 +60,20 @@ def test_a_thousand_rules_with_long_prefixes_and_tags_have_room() -> None:
     assert len(packed) <= PACKED_SIZE_BYTES_MAX
 
 
-def test_an_object_ends_at_the_midnight_after_its_days() -> None:
+def test_object_expires_at_the_midnight_after_its_days() -> None:
     assert due_ms(0, 1) == DAY_MS
     assert due_ms(1, 1) == 2 * DAY_MS
     assert due_ms(1, 3, day_ms=10) == 31
 
 
-def test_what_would_end_after_all_dates_that_can_be_told_ends_at_the_last() -> None:
+def test_expiration_is_clamped_to_the_last_representable_date() -> None:
     due = current_expiry((_rule(expire_days=2**31 - 1),), "k", tags=(), size_bytes=1, modified_ms=1)
     assert due is not None
     assert format_iso8601(due.at_ms) == "9999-12-31T00:00:00.000Z"
     assert format_http_date(due.at_ms // 1000) == "Fri, 31 Dec 9999 00:00:00 GMT"
 
 
-def test_of_several_rules_the_one_that_ends_an_object_first_is_told() -> None:
+def test_earliest_expiring_rule_is_reported() -> None:
     rules = (
         _rule(id="late", expire_days=3),
         _rule(id="first", expire_days=1),
@@ -106,9 +106,7 @@ def test_of_several_rules_the_one_that_ends_an_object_first_is_told() -> None:
         ({"expire_lone_markers": True}, False),
     ],
 )
-def test_a_current_object_ends_by_the_rules_that_concern_it(
-    said: dict[str, Any], ends: bool
-) -> None:
+def test_current_object_expires_by_matching_rules(said: dict[str, Any], ends: bool) -> None:
     asked: dict[str, Any] = {
         "tags": (("t", "1"),),
         "size_bytes": 10,
@@ -121,7 +119,7 @@ def test_a_current_object_ends_by_the_rules_that_concern_it(
 @pytest.mark.parametrize(
     ("newer", "now_ms", "ends"), [(1, DAY_MS, False), (2, DAY_MS, True), (2, DAY_MS - 1, False)]
 )
-def test_a_noncurrent_version_ends_beyond_the_kept_ones(
+def test_noncurrent_versions_expire_beyond_the_retained_count(
     newer: int, now_ms: int, ends: bool
 ) -> None:
     rules = (_rule(noncurrent_days=1, noncurrent_kept=2),)
@@ -135,7 +133,7 @@ def test_a_noncurrent_version_ends_beyond_the_kept_ones(
     assert is_noncurrent_expired(rules, "k", **asked) is ends
 
 
-def test_a_lone_marker_ends_at_once_or_by_age() -> None:
+def test_lone_delete_marker_expires_immediately_or_by_age() -> None:
     at_once, by_age = _rule(expire_lone_markers=True), _rule(expire_days=1)
     assert is_lone_marker_expired((at_once,), "k", modified_ms=0, now_ms=0)
     assert not is_lone_marker_expired((by_age,), "k", modified_ms=0, now_ms=DAY_MS - 1)
@@ -144,7 +142,7 @@ def test_a_lone_marker_ends_at_once_or_by_age() -> None:
     assert not is_lone_marker_expired((tagged,), "k", modified_ms=0, now_ms=DAY_MS)
 
 
-def test_an_upload_is_given_up_after_its_days() -> None:
+def test_incomplete_upload_is_aborted_after_its_days() -> None:
     rules = (_rule(abort_days=1, prefix="a"),)
     assert upload_expiry(rules, "a", begun_ms=0) == Expiry(DAY_MS, rules[0].id)
     assert upload_expiry(rules, "b", begun_ms=0) is None
@@ -185,20 +183,20 @@ def test_an_upload_is_given_up_after_its_days() -> None:
         ),
     ],
 )
-def test_a_rule_that_aws_refuses_is_refused(rule: str, code: str) -> None:
+def test_invalid_rule_is_rejected_as_by_aws(rule: str, code: str) -> None:
     with pytest.raises(S3Error) as raised:
         parse_lifecycle(_document(rule))
     assert raised.value.code.code == code
 
 
-def test_two_rules_of_one_id_are_refused() -> None:
+def test_duplicate_rule_ids_are_rejected() -> None:
     rule = STATUS + FILTER + EXPIRE + "<ID>same</ID>"
     with pytest.raises(S3Error) as raised:
         parse_lifecycle(_document(rule, rule))
     assert raised.value.code.code == "InvalidArgument"
 
 
-def test_rules_come_back_as_they_were_read() -> None:
+def test_rules_round_trip() -> None:
     everything = (
         "<ID>i</ID><Filter><And><Prefix>a</Prefix><Tag><Key>t</Key><Value/></Tag>"
         "<ObjectSizeGreaterThan>0</ObjectSizeGreaterThan></And></Filter>" + STATUS + EXPIRE
@@ -220,8 +218,8 @@ def test_rules_come_back_as_they_were_read() -> None:
 @pytest.mark.parametrize(
     "inside", ["", "<ExpiredObjectDeleteMarker>false</ExpiredObjectDeleteMarker>"]
 )
-def test_an_expiration_that_ends_nothing_is_shown_as_it_was_said(inside: str) -> None:
-    """Terraform sends both, and sees a change to be made in any other answer."""
+def test_no_op_expiration_is_returned_as_sent(inside: str) -> None:
+    """Terraform sends both forms, and reports a diff if the response differs."""
     said = f"<Expiration>{inside}</Expiration>"
     (fields,) = parse_lifecycle(_document(STATUS + FILTER + said))
     rule = LifecycleRule(**fields)
@@ -231,7 +229,7 @@ def test_an_expiration_that_ends_nothing_is_shown_as_it_was_said(inside: str) ->
 
 
 @given(st.text(max_size=200), st.text(max_size=30))
-def test_no_text_makes_the_reader_fail_otherwise_than_by_refusing(text: str, value: str) -> None:
+def test_random_documents_raise_only_s3_errors(text: str, value: str) -> None:
     dated = f"{STATUS}{FILTER}<Expiration><Date>{value}</Date></Expiration>"
     for document in (text.encode(), _document(text), _document(dated)):
         with contextlib.suppress(S3Error):

@@ -1,4 +1,4 @@
-"""How long a stream of events goes on."""
+"""Event streams end when the listener loses access."""
 
 import asyncio
 import json
@@ -31,7 +31,7 @@ async def delete_policy(rig: Rig, _: str) -> None:
 
 @pytest.mark.parametrize("bucket", ["bucket", None])
 @pytest.mark.parametrize("revoke", [delete_key, delete_policy])
-def test_a_stream_ends_with_the_key_or_the_permission(
+def test_stream_ends_when_the_access_key_or_permission_is_removed(
     revoke: Callable[[Rig, str], Awaitable[None]],
     bucket: str | None,
     monkeypatch: pytest.MonkeyPatch,

@@ -95,7 +95,7 @@ class Store:
 
 
 def parsed(body: bytes) -> Any:
-    """Nested dictionaries; what repeats in S3's lists is a list."""
+    """Parse XML into nested dictionaries. Elements that S3 repeats become lists."""
 
     def value(node: Any) -> Any:
         if not len(node):
@@ -146,7 +146,7 @@ def test_buckets_are_listed_with_their_owner(store: Store) -> None:
     assert "BucketRegion" not in only
 
 
-def test_buckets_come_in_pages_when_asked(store: Store) -> None:
+def test_bucket_list_is_paginated_on_request(store: Store) -> None:
     store.ask("CreateBucket", "second")
     first = store.xml("ListBuckets", None, max_buckets="1")
     assert [each["Name"] for each in first["Buckets"]["Bucket"]] == ["bucket"]
@@ -159,11 +159,11 @@ def test_buckets_come_in_pages_when_asked(store: Store) -> None:
 
 
 @pytest.mark.parametrize("limit", ["0", "10001", "x", "-1", "", "99999999999"])
-def test_an_impossible_page_of_buckets_is_refused(store: Store, limit: str) -> None:
+def test_invalid_max_buckets_is_rejected(store: Store, limit: str) -> None:
     assert code_of(store, "ListBuckets", None, max_buckets=limit) == "InvalidArgument"
 
 
-def test_a_bucket_made_again_is_fine_in_the_oldest_region_only(store: Store) -> None:
+def test_recreating_a_bucket_succeeds_only_in_us_east_1(store: Store) -> None:
     made = [("Location", "/bucket"), ("x-amz-bucket-arn", "arn:aws:s3:::bucket")]
     assert store.ask("CreateBucket").headers == made
     tags = (
@@ -239,12 +239,12 @@ def test_acls_show_the_owner_and_are_checked(store: Store) -> None:
 
 
 @pytest.mark.parametrize("kind", ["3", "0", "two", "22"])
-def test_a_list_type_that_there_is_not_is_refused(store: Store, kind: str) -> None:
+def test_unknown_list_type_is_rejected(store: Store, kind: str) -> None:
     assert code_of(store, "ListObjects", list_type=kind) == "InvalidArgument"
 
 
 @pytest.mark.parametrize("kind", ["", "1"])
-def test_the_first_list_type_may_be_named(store: Store, kind: str) -> None:
+def test_list_type_v1_may_be_given_explicitly(store: Store, kind: str) -> None:
     assert store.xml("ListObjects", list_type=kind)["IsTruncated"] == "false"
 
 
@@ -262,7 +262,7 @@ def test_a_flat_listing_shows_each_object_as_stored(store: Store) -> None:
     assert first["Owner"]["ID"] == OWNER.canonical_id
 
 
-def test_version_two_follows_its_token_to_the_end(store: Store) -> None:
+def test_v2_listing_is_paginated_by_token(store: Store) -> None:
     store.put("a/1", "a/2", "b", "c/1", "d")
     seen: list[str] = []
     token: str | None = None
@@ -281,7 +281,7 @@ def test_version_two_follows_its_token_to_the_end(store: Store) -> None:
     assert seen == ["a/", "b", "c/", "d"]
 
 
-def test_version_one_follows_its_marker(store: Store) -> None:
+def test_v1_listing_is_paginated_by_marker(store: Store) -> None:
     store.put("a/1", "a/2", "b")
     page = store.xml("ListObjects", delimiter="/", max_keys="1")
     assert page["NextMarker"] == "a/"
@@ -290,13 +290,13 @@ def test_version_one_follows_its_marker(store: Store) -> None:
     assert "NextMarker" not in store.xml("ListObjects", max_keys="1")
 
 
-def test_owners_come_with_version_two_only_when_asked(store: Store) -> None:
+def test_v2_listing_includes_owners_only_on_request(store: Store) -> None:
     store.put("k")
     assert "Owner" not in store.xml("ListObjectsV2")["Contents"][0]
     assert "Owner" in store.xml("ListObjectsV2", fetch_owner="true")["Contents"][0]
 
 
-def test_names_are_url_encoded_when_asked(store: Store) -> None:
+def test_names_are_url_encoded_on_request(store: Store) -> None:
     store.put("foo+1/bar", "quux ab/thud", "asdf+b", "é\x01")
     listed = store.xml("ListObjects", delimiter="/", encoding_type="url")
     assert names(listed) == (["asdf%2Bb", "%C3%A9%01"], ["foo%2B1/", "quux%20ab/"])
@@ -304,14 +304,14 @@ def test_names_are_url_encoded_when_asked(store: Store) -> None:
     assert code_of(store, "ListObjects", encoding_type="gzip") == "InvalidArgument"
 
 
-def test_keys_with_line_breaks_are_written_one_by_one(store: Store) -> None:
+def test_keys_with_line_breaks_are_listed_individually(store: Store) -> None:
     store.put("a\nb", "c&d", "e")
     assert names(store.xml("ListObjects")) == (["a\nb", "c&d", "e"], [])
     encoded = store.xml("ListObjects", encoding_type="url")
     assert names(encoded) == (["a%0Ab", "c%26d", "e"], [])
 
 
-def test_control_characters_are_references_in_plain_listings(store: Store) -> None:
+def test_control_characters_are_escaped_in_unencoded_listings(store: Store) -> None:
     store.put("a\x01b")
     body = store.ask("ListObjectsV2").body
     assert isinstance(body, bytes)
@@ -319,11 +319,11 @@ def test_control_characters_are_references_in_plain_listings(store: Store) -> No
 
 
 @pytest.mark.parametrize("text", ["blah", "-1", "2147483648", "1.5", "99999999999999"])
-def test_an_impossible_number_of_keys_is_refused(store: Store, text: str) -> None:
+def test_invalid_max_keys_is_rejected(store: Store, text: str) -> None:
     assert code_of(store, "ListObjects", max_keys=text) == "InvalidArgument"
 
 
-def test_zero_and_too_many_keys_are_taken(store: Store) -> None:
+def test_zero_and_oversized_max_keys_are_accepted(store: Store) -> None:
     store.put("k")
     nothing = store.xml("ListObjectsV2", max_keys="0")
     assert (names(nothing), nothing["IsTruncated"]) == (([], []), "false")
@@ -331,7 +331,7 @@ def test_zero_and_too_many_keys_are_taken(store: Store) -> None:
 
 
 @pytest.mark.parametrize("token", ["x", "AA==", "AQlr", "é", "AQD_", "A" * 5000])
-def test_a_foreign_token_is_refused(store: Store, token: str) -> None:
+def test_foreign_continuation_token_is_rejected(store: Store, token: str) -> None:
     assert code_of(store, "ListObjectsV2", continuation_token=token) == "InvalidArgument"
 
 
@@ -347,7 +347,7 @@ def test_a_token_survives_the_delete_of_the_key_it_names(store: Store) -> None:
     assert names(store.xml("ListObjectsV2", continuation_token=token)) == (["b", "c"], [])
 
 
-def test_each_object_is_its_null_version(store: Store) -> None:
+def test_unversioned_objects_are_listed_as_null_versions(store: Store) -> None:
     store.put("a", "b/1", "c")
     listed = store.xml("ListObjectVersions", delimiter="/", max_keys="1")
     (version,) = listed["Version"]
@@ -359,5 +359,5 @@ def test_each_object_is_its_null_version(store: Store) -> None:
     assert code_of(store, "ListObjectVersions", version_id_marker="null") == "InvalidArgument"
 
 
-def test_errors_of_decoding_are_answers_themselves() -> None:
+def test_decoding_errors_are_s3_errors() -> None:
     assert to_s3_error(S3Error(ErrorCode.MALFORMED_XML)) is not None

@@ -39,7 +39,7 @@ def _read(inside: str) -> Website:
     ("key", "document"),
     [("", "index.html"), ("a/", "a/index.html"), ("a", "a"), ("/", "/index.html")],
 )
-def test_a_folder_is_its_index_document(key: str, document: str) -> None:
+def test_directory_path_resolves_to_its_index_document(key: str, document: str) -> None:
     assert document_key(_read(INDEX), key) == document
 
 
@@ -54,7 +54,7 @@ def test_a_folder_is_its_index_document(key: str, document: str) -> None:
         ("x", 404, None),
     ],
 )
-def test_rules_send_away_what_meets_their_conditions(
+def test_routing_rules_redirect_matching_requests(
     key: str, status: int | None, location: str | None
 ) -> None:
     rule = find_routing_rule(_read(EVERYTHING), key, status)
@@ -79,7 +79,7 @@ def test_rules_send_away_what_meets_their_conditions(
         ),
     ],
 )
-def test_a_rule_may_send_on_with_a_query_or_a_fragment(said: str, location: str) -> None:
+def test_redirect_may_have_a_query_or_fragment(said: str, location: str) -> None:
     condition = (
         "<Condition><HttpErrorCodeReturnedEquals>404</HttpErrorCodeReturnedEquals></Condition>"
     )
@@ -89,7 +89,7 @@ def test_a_rule_may_send_on_with_a_query_or_a_fragment(said: str, location: str)
     assert location_of(rule, "a/b?#c", protocol="http", host="h") == location
 
 
-def test_a_location_holds_no_raw_controls() -> None:
+def test_location_has_no_raw_control_characters() -> None:
     assert directory_location("a\r\nb é") == "/a%0D%0Ab%20%C3%A9/"
     assert directory_location("/other.test") == "/%2Fother.test/"
 
@@ -102,7 +102,7 @@ def test_a_location_holds_no_raw_controls() -> None:
         EVERYTHING,
     ],
 )
-def test_a_document_is_kept_and_shown_as_it_was_said(inside: str) -> None:
+def test_website_document_round_trips(inside: str) -> None:
     website = _read(inside)
     assert unpack_website(pack_website(website), "bucket") == website
     shown = "".join(website_elements(website_fields(website)))
@@ -159,13 +159,13 @@ REDIRECT = "<Redirect><HostName>h</HostName></Redirect>"
         ),
     ],
 )
-def test_a_wrong_document_is_refused(inside: str, code: str) -> None:
+def test_invalid_document_is_rejected(inside: str, code: str) -> None:
     with pytest.raises(S3Error) as refused:
         _read(inside)
     assert refused.value.code.code == code
 
 
 @given(st.lists(st.sampled_from([*EVERYTHING.replace(">", ">\0").split("\0"), "x", INDEX])))
-def test_any_document_is_read_or_refused(pieces: list[str]) -> None:
+def test_random_documents_are_parsed_or_rejected(pieces: list[str]) -> None:
     with contextlib.suppress(S3Error):
         _read("".join(pieces))

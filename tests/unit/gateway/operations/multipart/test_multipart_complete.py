@@ -43,7 +43,7 @@ from tests.support.doubles.multipart_service import (
 
 @pytest.fixture
 def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
-    """Runs a scenario; parts of 4 KiB suffice."""
+    """Return a scenario runner with a minimum part size of 4 KiB."""
     return runner_in(tmp_path, monkeypatch)
 
 
@@ -79,7 +79,7 @@ def test_parts_become_an_object_with_headers_checksum_and_date_of_the_upload(run
     run(scenario)
 
 
-def test_a_repeated_completion_gets_the_same_answer_and_another_list_none(run: Run) -> None:
+def test_repeated_completion_succeeds_only_with_the_same_part_list(run: Run) -> None:
     async def scenario(service: Service) -> None:
         upload_id = await service.create()
         parts = await uploaded(service, upload_id)
@@ -93,7 +93,7 @@ def test_a_repeated_completion_gets_the_same_answer_and_another_list_none(run: R
             service.call("ListParts", "GET", f"key?uploadId={upload_id}"),
         ):
             assert (await refused(call)).code is ErrorCode.NO_SUCH_UPLOAD
-        assert (await service.abort(upload_id)).status == 204  # and nothing is changed
+        assert (await service.abort(upload_id)).status == 204  # and nothing changes
         await service.call("PutObject", "PUT", "key", b"newer")
         assert (await service.complete(upload_id, parts)).body == first.body
         assert await service.body() == b"newer"
@@ -101,7 +101,7 @@ def test_a_repeated_completion_gets_the_same_answer_and_another_list_none(run: R
     run(scenario)
 
 
-def test_completions_at_the_same_time_all_succeed_with_one_object(run: Run) -> None:
+def test_concurrent_completions_all_succeed_with_one_object(run: Run) -> None:
     async def scenario(service: Service) -> None:
         upload_id = await service.create()
         parts = await uploaded(service, upload_id)
@@ -117,8 +117,8 @@ def test_completions_at_the_same_time_all_succeed_with_one_object(run: Run) -> N
     run(scenario)
 
 
-def test_lost_answers_do_not_break_a_completion(run: Run) -> None:
-    """A client that asks again until it is told gets its object, and nothing is left over."""
+def test_completion_survives_lost_responses(run: Run) -> None:
+    """A client that retries until it gets a response gets its object, and nothing leaks."""
 
     async def told(call: Callable[[], Awaitable[T]]) -> T:
         while True:
@@ -156,7 +156,7 @@ def test_lost_answers_do_not_break_a_completion(run: Run) -> None:
         (lambda parts: [], ErrorCode.MALFORMED_XML),
     ],
 )
-def test_a_bad_part_list_is_refused_and_leaves_the_upload_open(
+def test_invalid_part_list_is_rejected_and_leaves_the_upload_open(
     run: Run,
     change: Callable[[list[tuple[int, str]]], list[tuple[int, str]]],
     code: ErrorCode,
@@ -171,7 +171,7 @@ def test_a_bad_part_list_is_refused_and_leaves_the_upload_open(
     run(scenario)
 
 
-def test_a_small_part_before_the_last_is_named_with_its_size(run: Run) -> None:
+def test_too_small_part_is_reported_with_its_size(run: Run) -> None:
     async def scenario(service: Service) -> None:
         upload_id = await service.create()
         first = await service.part(upload_id, 1, b"small")
@@ -205,7 +205,7 @@ def test_a_replaced_part_and_unused_ones_are_queued_as_garbage(run: Run) -> None
     run(scenario)
 
 
-def test_an_aborted_upload_leaves_its_parts_to_the_garbage_entry_of_the_group(run: Run) -> None:
+def test_abort_queues_all_parts_under_the_groups_garbage_entry(run: Run) -> None:
     async def scenario(service: Service) -> None:
         upload_id = await service.create()
         await uploaded(service, upload_id)
@@ -247,7 +247,7 @@ def test_conditions_that_fail_leave_the_upload_open(run: Run) -> None:
 
 
 @pytest.mark.parametrize("answer_lost", [False, True])
-def test_a_condition_that_breaks_at_the_last_moment_reopens_the_upload(
+def test_condition_failing_at_commit_reopens_the_upload(
     run: Run, monkeypatch: pytest.MonkeyPatch, answer_lost: bool
 ) -> None:
     async def scenario(service: Service) -> None:
@@ -273,7 +273,7 @@ def test_a_condition_that_breaks_at_the_last_moment_reopens_the_upload(
     run(scenario)
 
 
-def test_parts_stand_still_while_a_completion_runs_and_a_cut_off_one_resumes(
+def test_parts_are_frozen_during_completion_and_an_interrupted_one_resumes(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario(service: Service) -> None:
@@ -296,7 +296,7 @@ def test_parts_stand_still_while_a_completion_runs_and_a_cut_off_one_resumes(
     run(scenario)
 
 
-def test_a_completion_that_was_cut_off_long_ago_is_undone_by_a_further_part(
+def test_new_part_cancels_a_stale_interrupted_completion(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario(service: Service) -> None:
@@ -320,7 +320,7 @@ def test_a_completion_that_was_cut_off_long_ago_is_undone_by_a_further_part(
     run(scenario)
 
 
-def test_a_part_that_comes_between_reading_and_freezing_makes_the_completion_look_again(
+def test_part_uploaded_just_before_the_freeze_restarts_the_completion(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario(service: Service) -> None:
@@ -397,7 +397,7 @@ def test_ten_thousand_parts_complete_in_one_transaction_of_bounded_size(run: Run
     run(scenario)
 
 
-def test_a_manifest_that_the_sweep_took_is_written_again(
+def test_manifest_removed_by_the_sweep_is_rewritten(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario(service: Service) -> None:
@@ -444,10 +444,10 @@ def test_a_manifest_that_cannot_be_stored_leaves_the_upload_open(run: Run) -> No
 
 @pytest.mark.parametrize("versioned", [False, True])
 @pytest.mark.parametrize("count", [3, 29])
-def test_a_completion_whose_answer_was_lost_does_not_take_anothers_object_for_its_own(
+def test_completion_with_a_lost_response_does_not_claim_anothers_object(
     run: Run, monkeypatch: pytest.MonkeyPatch, versioned: bool, count: int
 ) -> None:
-    """Two lists for one upload: the second takes over while the first is about to commit."""
+    """Two part lists complete one upload. The second takes over just before the first commits."""
 
     async def scenario(service: Service) -> None:
         if versioned:

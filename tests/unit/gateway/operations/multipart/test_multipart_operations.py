@@ -40,12 +40,12 @@ from tests.support.doubles.s3_requests import request_of
 
 @pytest.fixture
 def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
-    """Runs a scenario; parts of 4 KiB suffice."""
+    """Return a scenario runner with a minimum part size of 4 KiB."""
     return runner_in(tmp_path, monkeypatch)
 
 
 @pytest.mark.parametrize("name", [algorithm.text for algorithm in ChecksumAlgorithm])
-def test_checksums_are_demanded_stored_and_combined(run: Run, name: str) -> None:
+def test_checksums_are_required_stored_and_combined(run: Run, name: str) -> None:
     algorithm = ChecksumAlgorithm(name)
 
     async def scenario(service: Service) -> None:
@@ -117,7 +117,7 @@ def test_checksums_are_demanded_stored_and_combined(run: Run, name: str) -> None
     run(scenario)
 
 
-def test_a_checksum_that_the_upload_did_not_name_is_verified_and_told_again(run: Run) -> None:
+def test_undeclared_part_checksum_is_verified_and_echoed(run: Run) -> None:
     async def scenario(service: Service) -> None:
         upload_id = await service.create()
         value = b64encode(compute_checksum(ChecksumAlgorithm.CRC32, b"body")).decode()
@@ -143,7 +143,7 @@ def test_a_checksum_that_the_upload_did_not_name_is_verified_and_told_again(run:
     run(scenario)
 
 
-def test_a_checksum_of_the_object_that_the_upload_did_not_name_is_passed_over(run: Run) -> None:
+def test_undeclared_object_checksum_is_ignored(run: Run) -> None:
     async def scenario(service: Service) -> None:
         upload_id = await service.create()
         etag = await service.part(upload_id, 1, b"abc")
@@ -155,7 +155,7 @@ def test_a_checksum_of_the_object_that_the_upload_did_not_name_is_passed_over(ru
     run(scenario)
 
 
-def test_a_completion_is_repeated_only_while_there_is_an_object(run: Run) -> None:
+def test_completion_can_be_repeated_only_while_the_object_exists(run: Run) -> None:
     async def scenario(service: Service) -> None:
         upload_id = await service.create()
         parts = [(1, await service.part(upload_id, 1, b"abc"))]
@@ -183,7 +183,7 @@ def test_part_numbers_run_from_1_to_10000(run: Run, number: str) -> None:
 
 
 @pytest.mark.parametrize("upload_id", ["abc1234def", "0" * 32, "F" * 32, "", "zz" * 16])
-def test_uploads_that_never_were_are_not_found(run: Run, upload_id: str) -> None:
+def test_unknown_upload_ids_are_not_found(run: Run, upload_id: str) -> None:
     async def scenario(service: Service) -> None:
         for call in (
             service.part(upload_id, 1, b"x"),
@@ -252,7 +252,7 @@ def test_uploads_are_listed_by_key_and_initiation_until_they_are_done(run: Run) 
         answer = await listed("delimiter=/&encoding-type=url")
         assert texts_of(answer, "Upload/Key") == ["b", "b", "c%20d"]
         assert texts_of(answer, "CommonPrefixes/Prefix") == ["a/"]
-        # The last upload is named also where nothing comes after it; a prefix only when asked for.
+        # The next markers are set even on the last page. The prefix is echoed only if requested.
         assert text_of(answer, "NextKeyMarker") == "c%20d"
         assert text_of(answer, "NextUploadIdMarker") == ids["c%20d"][0]
         assert texts_of(answer, "Prefix") == []
@@ -272,7 +272,7 @@ def test_uploads_are_listed_by_key_and_initiation_until_they_are_done(run: Run) 
     run(scenario)
 
 
-def test_listing_reads_nothing_of_uploads_that_are_done(run: Run) -> None:
+def test_listing_does_not_read_finished_uploads(run: Run) -> None:
     async def scenario(service: Service) -> None:
         for number in range(20):
             key = f"done{number}"
@@ -299,7 +299,7 @@ def test_listing_reads_nothing_of_uploads_that_are_done(run: Run) -> None:
     run(scenario)
 
 
-def test_uploads_that_an_earlier_version_finished_answer_alike_and_are_not_listed(run: Run) -> None:
+def test_uploads_finished_by_an_older_release_behave_alike_and_are_unlisted(run: Run) -> None:
     async def scenario(service: Service) -> None:
         upload_id = await service.create()
         parts = [(1, await service.part(upload_id, 1, b"x"))]
@@ -356,7 +356,7 @@ def test_parts_are_copied_from_ranges_of_plain_and_multipart_objects(run: Run) -
 
 
 @pytest.mark.parametrize("name", ["CRC64NVME", "CRC32", "SHA256"])
-def test_the_copy_of_a_multipart_object_is_one_object(run: Run, name: str) -> None:
+def test_copy_of_a_multipart_object_is_a_single_part_object(run: Run, name: str) -> None:
     """Source: S3 API Reference, "Object", and User Guide, "Checking object integrity"."""
     algorithm, whole = ChecksumAlgorithm(name), b"".join(BODIES)
 
@@ -384,7 +384,7 @@ def test_the_copy_of_a_multipart_object_is_one_object(run: Run, name: str) -> No
         assert text_of(copied, "ETag") == etag
         assert text_of(copied, f"Checksum{name}") == expected.decode()
         assert text_of(copied, "ChecksumType") == "FULL_OBJECT"
-        assert service.blobs() == before  # its bytes are the source's
+        assert service.blobs() == before  # the copy shares the source's bytes
         told = dict((await service.call("HeadObject", "HEAD", "key?partNumber=1")).headers)
         assert told["ETag"] == etag
         assert "x-amz-mp-parts-count" not in told
@@ -404,7 +404,7 @@ def test_the_copy_of_a_multipart_object_is_one_object(run: Run, name: str) -> No
     run(scenario)
 
 
-def test_a_copy_reads_its_source_only_for_an_etag_that_it_lacks(
+def test_copy_reads_its_source_only_to_compute_a_missing_etag(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario(service: Service) -> None:
@@ -438,7 +438,7 @@ def test_a_copy_reads_its_source_only_for_an_etag_that_it_lacks(
     run(scenario)
 
 
-def test_uploads_tell_when_they_are_given_up(run: Run) -> None:
+def test_uploads_report_their_abort_date(run: Run) -> None:
     async def scenario(service: Service) -> None:
         rule = LifecycleRule(id="ends uploads", enabled=True, abort_days=2)
 
@@ -460,7 +460,7 @@ def test_uploads_tell_when_they_are_given_up(run: Run) -> None:
     run(scenario)
 
 
-def test_copies_of_parts_that_cannot_be_are_refused(run: Run) -> None:
+def test_invalid_part_copies_are_rejected(run: Run) -> None:
     async def scenario(service: Service) -> None:
         await service.call("PutObject", "PUT", "source", b"12345")
         upload_id = await service.create()
@@ -486,13 +486,13 @@ def test_copies_of_parts_that_cannot_be_are_refused(run: Run) -> None:
     run(scenario)
 
 
-def test_a_part_in_fewer_drives_marks_the_object_for_encoding_anew(run: Run) -> None:
+def test_reduced_width_part_marks_the_object_for_reencoding(run: Run) -> None:
     async def scenario(service: Service) -> None:
         for drive in list(service.node.drives.values())[:2]:
             drive.fails = Outcome.DRIVE_FAILED
         await service.topology.refresh()
         upload_id = await service.create()
-        # The first write finds out about the drives; later ones plan without them.
+        # The first write discovers the failed drives. Later writes plan without them.
         await service.part(upload_id, 1, b"n" * 100_000)
         etag = await service.part(upload_id, 1, b"n" * 100_000)
         await service.complete(upload_id, [(1, etag)])

@@ -28,7 +28,7 @@ from tests.support.doubles.multipart_service import STRIPE
 
 
 class Service(multipart_service.Service):
-    """With what is asked of plain objects."""
+    """A test service with helpers for single-part object requests."""
 
     async def put(self, key: str, body: bytes, **headers: str) -> S3Response:
         return await self.call("PutObject", "PUT", key, body, **headers)
@@ -81,7 +81,7 @@ Run = Callable[[Callable[[Service], Awaitable[None]]], None]
 
 
 @pytest.mark.parametrize("size", [0, 5, 20_000, 5 * STRIPE + 1])
-def test_put_get_and_head_tell_the_same(size: int, run: Run) -> None:
+def test_put_get_and_head_return_the_same_metadata(size: int, run: Run) -> None:
     async def scenario(s: Service) -> None:
         data = bytes(range(256)) * (size // 256 + 1)
         data = data[:size]
@@ -105,7 +105,7 @@ def test_put_get_and_head_tell_the_same(size: int, run: Run) -> None:
     run(scenario)
 
 
-def test_what_a_body_announces_is_verified_and_a_refused_one_leaves_nothing(run: Run) -> None:
+def test_declared_digests_are_verified_and_a_rejected_body_leaves_nothing(run: Run) -> None:
     async def scenario(s: Service) -> None:
         for size in (10, 10 * STRIPE):
             wrong = base64.b64encode(bytes(16)).decode()
@@ -156,7 +156,7 @@ def test_ranges(size: int, run: Run) -> None:
     run(scenario)
 
 
-def test_the_last_bytes_of_an_empty_object_are_none(run: Run) -> None:
+def test_suffix_range_of_an_empty_object_is_empty(run: Run) -> None:
     async def scenario(s: Service) -> None:
         await s.put("k", b"")
         for ask in (s.get, s.head):
@@ -171,7 +171,7 @@ def test_the_last_bytes_of_an_empty_object_are_none(run: Run) -> None:
     run(scenario)
 
 
-def test_a_resumed_download_goes_on_only_in_the_object_that_it_began(run: Run) -> None:
+def test_if_range_resumes_only_the_same_object(run: Run) -> None:
     async def scenario(s: Service) -> None:
         etag = headers_of(await s.put("k", b"old data"))["etag"]
         modified = headers_of(await s.head("k"))["last-modified"]
@@ -183,7 +183,8 @@ def test_a_resumed_download_goes_on_only_in_the_object_that_it_began(run: Run) -
             got = await s.get("k", range="bytes=4-", if_range=fails)
             assert (got.status, await bytes_of(got)) == (200, b"old data")
         await s.put("k", b"new")
-        got = await s.get("k", range="bytes=4-", if_range=etag)  # beyond the end of what is there
+        # beyond the end of the current object
+        got = await s.get("k", range="bytes=4-", if_range=etag)
         assert (got.status, await bytes_of(got)) == (200, b"new")
         assert (await s.head("k", range="bytes=1-", if_range=etag)).status == 200
 
@@ -211,7 +212,7 @@ def test_conditional_reads(run: Run) -> None:
                 "Thu, 01 Dec 2033 16:00:00 GMT",
             )
         future = "Fri, 01 Jan 2100 00:00:00 GMT"
-        assert (await s.get("k", if_modified_since=future)).status == 200  # no date that can be
+        assert (await s.get("k", if_modified_since=future)).status == 200  # an invalid date
         now = headers_of(unmodified)["last-modified"]
         assert (await s.get("k", if_modified_since=now)).status == 304
         with pytest.raises(PreconditionFailed):
@@ -228,7 +229,7 @@ def test_conditional_writes_and_deletes(run: Run) -> None:
         with pytest.raises(PreconditionFailed):
             await s.put("k", b"y", if_none_match="*")
         await s.put("k", b"y", if_match=etag)
-        with pytest.raises(S3Error) as caught:  # S3 compares no dates when it writes
+        with pytest.raises(S3Error) as caught:  # S3 ignores date conditions on writes
             await s.put("k", b"z", if_unmodified_since="Sat, 01 Jan 2000 00:00:00 GMT")
         assert caught.value.code is ErrorCode.NOT_IMPLEMENTED
         with pytest.raises(PreconditionFailed):
@@ -241,7 +242,7 @@ def test_conditional_writes_and_deletes(run: Run) -> None:
     run(scenario)
 
 
-def test_of_racing_conditional_writes_exactly_one_wins(run: Run) -> None:
+def test_exactly_one_racing_conditional_write_wins(run: Run) -> None:
     async def scenario(s: Service) -> None:
         async def attempt(number: int) -> bool:
             try:
@@ -290,7 +291,7 @@ def test_response_overrides_replace_content_headers(run: Run) -> None:
     run(scenario)
 
 
-def test_keys_that_xml_cannot_hold_are_deleted_with_others(run: Run) -> None:
+def test_batch_delete_accepts_keys_that_are_invalid_in_xml(run: Run) -> None:
     async def scenario(s: Service) -> None:
         for key in ("a%01%EF%BF%BE", "b"):
             await s.put(key, b"x")
@@ -308,7 +309,7 @@ def test_keys_that_xml_cannot_hold_are_deleted_with_others(run: Run) -> None:
     run(scenario)
 
 
-def test_delete_many_tells_of_each_key(run: Run) -> None:
+def test_batch_delete_reports_each_key(run: Run) -> None:
     async def scenario(s: Service) -> None:
         for key in ("a", "b&"):
             await s.put(key.replace("&", "%26"), b"x")
@@ -406,7 +407,7 @@ def test_a_copy_onto_itself_needs_new_metadata(run: Run) -> None:
     run(scenario)
 
 
-def test_a_copy_may_ask_for_another_checksum(run: Run) -> None:
+def test_copy_may_request_another_checksum(run: Run) -> None:
     async def scenario(s: Service) -> None:
         data = bytes(range(256)) * 1000
         await s.put("k", data)
@@ -434,7 +435,7 @@ def test_a_malformed_copy_source_is_an_invalid_argument(source: str, run: Run) -
     run(scenario)
 
 
-def test_a_copy_judges_its_source_and_says_what_is_missing(run: Run) -> None:
+def test_copy_checks_source_conditions_and_reports_what_is_missing(run: Run) -> None:
     async def scenario(s: Service) -> None:
         await s.put("k", b"data")
         with pytest.raises(PreconditionFailed):
@@ -454,7 +455,7 @@ def test_a_copy_judges_its_source_and_says_what_is_missing(run: Run) -> None:
 
 
 async def _multipart(s: Service, *, manifest: bool) -> list[bytes]:
-    """An object of parts as a completed upload leaves it."""
+    """Store a multipart object as a completed upload would."""
     bodies = [b"a" * 70_000, b"b" * 10, b"c" * 30_000]
     group = GroupId(b"U" * 16)
     parts = []
@@ -493,7 +494,7 @@ def test_multipart_objects_are_read_whole_by_range_and_by_part(manifest: bool, r
         assert await bytes_of(got) == whole
         assert headers_of(got)["etag"] == f'"{"00" * 16}-3"'
         assert await bytes_of(await s.get("mp", range="bytes=69999-70011")) == whole[69_999:70_012]
-        # By its place: the numbers that were uploaded have gaps.
+        # Parts are addressed by position, because the uploaded part numbers have gaps.
         part = await s.get("mp?partNumber=2", x_amz_checksum_mode="ENABLED")
         told = headers_of(part)
         assert part.status == 206
@@ -548,7 +549,7 @@ def test_attributes_page_through_parts(run: Run) -> None:
     run(scenario)
 
 
-def test_drives_failing_in_the_commit_cost_no_put(run: Run) -> None:
+def test_put_survives_drives_failing_during_the_commit(run: Run) -> None:
     async def scenario(s: Service) -> None:
         for size in (10, 40_000, 20 * STRIPE):
             for drive in s.node.drives.values():
@@ -580,7 +581,7 @@ def test_drives_failing_in_the_commit_cost_no_put(run: Run) -> None:
     run(scenario)
 
 
-def test_a_new_map_or_a_removed_mark_between_write_and_commit_costs_no_put(run: Run) -> None:
+def test_put_survives_a_new_map_or_removed_mark_before_the_commit(run: Run) -> None:
     async def scenario(s: Service) -> None:
         broken = next(iter(s.node.drives.values()))
         broken.fails = Outcome.DRIVE_FAILED
@@ -607,7 +608,7 @@ def test_a_new_map_or_a_removed_mark_between_write_and_commit_costs_no_put(run: 
     run(scenario)
 
 
-def test_lost_data_are_an_error_and_a_replaced_object_is_read_again(run: Run) -> None:
+def test_lost_data_is_an_error_and_a_replaced_object_is_reread(run: Run) -> None:
     async def scenario(s: Service) -> None:
         await s.put("k", b"x" * 50_000)
         record = await s.record("k")
@@ -645,7 +646,7 @@ def test_the_record_in_the_envelope_is_the_committed_one(run: Run) -> None:
         ("abc/" + "€".encode().decode("latin-1"), "€", None),
     ],
 )
-def test_copy_sources(text: str, key: str, version: bytes | None) -> None:
+def test_copy_sources_are_parsed(text: str, key: str, version: bytes | None) -> None:
     source = copy_object.parse_copy_source({"x-amz-copy-source": text})
     assert (source.bucket, source.key, source.version) == ("abc", key, version)
 
@@ -663,7 +664,7 @@ def test_copy_sources(text: str, key: str, version: bytes | None) -> None:
         ),
     ],
 )
-def test_what_names_no_copy_source_is_refused(text: str, message: str) -> None:
+def test_invalid_copy_source_is_rejected(text: str, message: str) -> None:
     with pytest.raises(S3Error) as caught:
         copy_object.parse_copy_source({"x-amz-copy-source": text})
     assert (caught.value.code, caught.value.message) == (ErrorCode.INVALID_ARGUMENT, message)

@@ -47,7 +47,7 @@ HEADERS = [
 
 
 @pytest.mark.parametrize(("headers", "expected"), HEADERS)
-def test_headers_ask_for_a_list(
+def test_acl_headers_are_parsed(
     headers: dict[str, str], expected: RequestedAcl | ErrorCode | None
 ) -> None:
     if isinstance(expected, ErrorCode):
@@ -59,7 +59,7 @@ def test_headers_ask_for_a_list(
         assert parse_acl_headers({}, headers) == expected
 
 
-def test_canned_lists_are_as_documented() -> None:
+def test_canned_acls_are_as_documented() -> None:
     def canned(name: str, owner: str = "o", *, of_bucket: bool = False) -> acl.Grants | None:
         return acl.canned_grants(name, owner, "b", of_bucket=of_bucket)
 
@@ -88,7 +88,7 @@ def grant(
     ).encode()
 
 
-def test_documents_are_read() -> None:
+def test_documents_are_parsed() -> None:
     assert parse_acl(grant()).grants == (RequestedGrant("CanonicalUser", "a", "READ"),)
     assert parse_public_access_block(
         b"<PublicAccessBlockConfiguration><BlockPublicPolicy>TRUE</BlockPublicPolicy>"
@@ -113,7 +113,7 @@ def test_documents_are_read() -> None:
         grant(value="<ID><ID>a</ID></ID>"),
     ],
 )
-def test_lists_that_are_none_are_refused(text: bytes) -> None:
+def test_invalid_acls_are_rejected(text: bytes) -> None:
     with pytest.raises(S3Error) as caught:
         parse_acl(text)
     assert caught.value.code in (ErrorCode.MALFORMED_ACL, ErrorCode.MALFORMED_XML)
@@ -131,7 +131,7 @@ TREES = st.recursive(
 
 
 @given(TREES)
-def test_random_documents_are_refused_in_order(inside: str) -> None:
+def test_random_documents_raise_only_s3_errors(inside: str) -> None:
     for root, parse in (
         ("AccessControlPolicy", parse_acl),
         ("OwnershipControls", parse_ownership),
@@ -142,6 +142,6 @@ def test_random_documents_are_refused_in_order(inside: str) -> None:
 
 
 @given(st.text(alphabet='id=uriemailAddress",  x\n\xe9', max_size=60))
-def test_random_grants_are_refused_in_order(text: str) -> None:
+def test_random_grants_raise_only_s3_errors(text: str) -> None:
     with contextlib.suppress(S3Error):
         parse_acl_headers({"x-amz-grant-read": text})

@@ -48,7 +48,7 @@ BLOCKED = "<BlockedEncryptionTypes><EncryptionType>{}</EncryptionType></BlockedE
         (document(AES + BLOCKED.format("NONE")), EncryptionRuleDocument("AES256")),
     ],
 )
-def test_a_rule_is_read(text: bytes, rule: EncryptionRuleDocument) -> None:
+def test_encryption_rule_is_parsed(text: bytes, rule: EncryptionRuleDocument) -> None:
     assert parse_encryption(text) == rule
 
 
@@ -75,7 +75,7 @@ def test_a_rule_is_read(text: bytes, rule: EncryptionRuleDocument) -> None:
         f"<{ROOT}><Rules>{AES}</Rules></{ROOT}>".encode(),
     ],
 )
-def test_what_is_malformed_is_refused(text: bytes) -> None:
+def test_malformed_document_is_rejected(text: bytes) -> None:
     with pytest.raises(S3Error) as raised:
         parse_encryption(text)
     assert raised.value.code is ErrorCode.MALFORMED_XML
@@ -92,7 +92,7 @@ def test_what_is_malformed_is_refused(text: bytes) -> None:
         max_size=8,
     )
 )
-def test_nothing_does_worse_than_malformed(pieces: list[str]) -> None:
+def test_random_documents_raise_only_malformed_xml(pieces: list[str]) -> None:
     with contextlib.suppress(S3Error):
         parse_encryption(f"<{ROOT}>{''.join(pieces)}</{ROOT}>".encode())
 
@@ -113,7 +113,7 @@ def test_nothing_does_worse_than_malformed(pieces: list[str]) -> None:
         ("<SSE-KMS><Key>a</Key></SSE-KMS>", None),
     ],
 )
-def test_what_an_update_says(inner: str, update: EncryptionUpdate | None) -> None:
+def test_encryption_update_is_parsed(inner: str, update: EncryptionUpdate | None) -> None:
     text = f"<ObjectEncryption>{inner}</ObjectEncryption>".encode()
     if update is not None:
         assert parse_encryption_update(text) == update

@@ -23,7 +23,7 @@ ACCELERATION = "<AccelerateConfiguration>{}</AccelerateConfiguration>"
         (enables_acceleration, ACCELERATION, "<Status>Enabled</Status>", True),
     ],
 )
-def test_what_asks_for_more(
+def test_non_default_setting_is_detected(
     read: Callable[[bytes], bool], root: str, inside: str, expected: bool
 ) -> None:
     assert read(root.format(inside).encode()) is expected
@@ -44,7 +44,7 @@ def test_what_asks_for_more(
         (enables_acceleration, "nonsense"),
     ],
 )
-def test_what_is_off(read: Callable[[bytes], bool], text: str) -> None:
+def test_invalid_document_is_malformed_xml(read: Callable[[bytes], bool], text: str) -> None:
     with pytest.raises(S3Error) as refused:
         read(text.encode())
     assert refused.value.code is ErrorCode.MALFORMED_XML

@@ -23,7 +23,7 @@ FORMAT = "<TargetObjectKeyFormat>{}</TargetObjectKeyFormat>"
         ),
     ],
 )
-def test_what_is_read(inside: str, expected: dict[str, str] | None) -> None:
+def test_valid_document_is_parsed(inside: str, expected: dict[str, str] | None) -> None:
     assert parse_logging(ROOT.format(inside).encode()) == expected
 
 
@@ -42,7 +42,7 @@ def test_what_is_read(inside: str, expected: dict[str, str] | None) -> None:
         ),
     ],
 )
-def test_what_is_refused(inside: str, code: ErrorCode) -> None:
+def test_invalid_document_is_rejected(inside: str, code: ErrorCode) -> None:
     with pytest.raises(S3Error) as refused:
         parse_logging(ROOT.format(inside).encode())
     assert refused.value.code is code

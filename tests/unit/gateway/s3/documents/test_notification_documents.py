@@ -11,7 +11,7 @@ FILTER = "<Filter><S3Key>{}</S3Key></Filter>"
 PREFIX = "<FilterRule><Name>prefix</Name><Value>a/</Value></FilterRule>"
 
 
-def test_rules_come_back_as_they_were() -> None:
+def test_rules_round_trip() -> None:
     whole = QUEUE.format(f"<Id>one</Id>{FILTER.format(PREFIX)}") + (
         "<CloudFunctionConfiguration><CloudFunction>f</CloudFunction><Event>e</Event><Event>g</Event>"
         "</CloudFunctionConfiguration>"
@@ -25,7 +25,7 @@ def test_rules_come_back_as_they_were() -> None:
     assert parse_notifications(ROOT.format(shown).encode()) == [rules[0], {**rules[1], "id": "x"}]
 
 
-def test_none_is_a_configuration_too() -> None:
+def test_empty_configuration_is_valid() -> None:
     assert parse_notifications(ROOT.format("\n").encode()) == []
 
 
@@ -50,7 +50,7 @@ def test_none_is_a_configuration_too() -> None:
         ("<EventBridgeConfiguration/>", ErrorCode.NOT_IMPLEMENTED),
     ],
 )
-def test_what_is_refused(inside: str, code: ErrorCode) -> None:
+def test_invalid_document_is_rejected(inside: str, code: ErrorCode) -> None:
     with pytest.raises(S3Error) as refused:
         parse_notifications(ROOT.format(inside).encode())
     assert refused.value.code is code

@@ -17,12 +17,12 @@ CRITERIA = "<SourceSelectionCriteria>{}</SourceSelectionCriteria>"
 
 
 def older(inside: str = "", *, name: str = "one", to: str = "") -> str:
-    """A rule with a Prefix of its own."""
+    """Return a V1 rule, which has a top-level Prefix."""
     return f"<Rule><ID>{name}</ID><Prefix>a/</Prefix>{ON}{inside}{TO.format(to)}</Rule>"
 
 
 def newer(chosen: str = "", *, name: str = "one", priority: int = 1, markers: str = MARKERS) -> str:
-    """A rule with a Filter."""
+    """Return a V2 rule, which has a Filter."""
     return (
         f"<Rule><ID>{name}</ID><Priority>{priority}</Priority><Filter>{chosen}</Filter>{ON}"
         f"{TO.format('')}{markers}</Rule>"
@@ -30,7 +30,7 @@ def newer(chosen: str = "", *, name: str = "one", priority: int = 1, markers: st
 
 
 def shown(document: str) -> str:
-    """What is shown of the rules that are read from it."""
+    """Parse the document and render its rules as XML again."""
     _, rules = parse_replication(ROOT.format(document).encode())
     return "".join(rule_element(asdict(ReplicationRule(**rule))) for rule in rules)
 
@@ -63,11 +63,11 @@ def shown(document: str) -> str:
         older(to=f"<Metrics>{OFF}<EventThreshold><Minutes>15</Minutes></EventThreshold></Metrics>"),
     ],
 )
-def test_rules_are_shown_as_they_were_given(rules: str) -> None:
+def test_rules_round_trip(rules: str) -> None:
     assert shown(rules) == rules
 
 
-def test_what_terraform_writes_is_understood() -> None:
+def test_document_from_terraform_is_parsed() -> None:
     document = (
         '<ReplicationConfiguration xmlns="http://s3.amazonaws.com/doc/2006-03-01/">'
         "<Role>arn:aws:iam::123456789012:role/replication</Role><Rule><DeleteMarkerReplication>"
@@ -130,7 +130,7 @@ def refusal(document: str) -> S3Error:
         ROOT.format(newer(markers="<DeleteMarkerReplication/>")),
     ],
 )
-def test_what_is_no_configuration_is_refused(document: str) -> None:
+def test_malformed_document_is_rejected(document: str) -> None:
     assert refusal(document).code is ErrorCode.MALFORMED_XML
 
 
@@ -170,13 +170,13 @@ def test_what_is_no_configuration_is_refused(document: str) -> None:
         (older(CRITERIA.format("")), ErrorCode.INVALID_REQUEST, "SourceSelectionCriteria"),
     ],
 )
-def test_rules_that_cannot_be_are_refused(rules: str, code: ErrorCode, said: str) -> None:
+def test_invalid_rules_are_rejected(rules: str, code: ErrorCode, said: str) -> None:
     refused = refusal(ROOT.format(rules))
     assert refused.code is code
     assert said in refused.message
 
 
-def test_a_role_is_named() -> None:
+def test_empty_role_is_rejected() -> None:
     refused = refusal(ROOT.format(older()).replace("<Role>r</Role>", "<Role/>"))
     assert refused.code is ErrorCode.INVALID_ARGUMENT
 
@@ -199,7 +199,7 @@ def test_a_role_is_named() -> None:
         ),
     ],
 )
-def test_what_is_not_offered_is_never_ignored(name: str, rule: str) -> None:
+def test_unsupported_elements_are_rejected(name: str, rule: str) -> None:
     refused = refusal(ROOT.format(rule))
     assert refused.code is ErrorCode.NOT_IMPLEMENTED
     assert name in refused.message
