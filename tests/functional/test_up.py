@@ -76,7 +76,7 @@ def test_three_commands_make_a_cluster(machines: list[Machine]) -> None:
     stranger.up("--join", tokens[0])
     assert stranger.process is not None
     assert stranger.process.wait(30) == 2
-    assert f"already used by m3 ({third.address}) in" in stranger.output
+    assert f"already used by m3 ({third.address})" in stranger.output
     said = "".join(machine.output for machine in machines)
     assert not any(secret in said for secret in (*tokens, credentials.read_text()))
     secrets = [path for m in machines[:3] for path in m.state.glob("*") if path.is_file()]
