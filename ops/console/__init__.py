@@ -1,2 +1,5 @@
-"""The web console: a process of its own that speaks to the store as any client does, in the name of who has
-signed in. It keeps nothing; a session is sealed into its cookie."""
+"""The web console, a separate process that calls the store like any other client.
+
+It signs every request with the signed-in user's credentials. It keeps no state: each session is
+encrypted into a cookie.
+"""

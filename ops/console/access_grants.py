@@ -1,4 +1,4 @@
-"""Policies made of what a form asks: access to a folder, perhaps until a day. Pure."""
+"""Converts between folder access grants and the IAM policies that implement them."""
 
 import json
 import re
@@ -10,12 +10,12 @@ MAY: Final = {
     "write": ("s3:GetObject", "s3:GetObjectVersion", "s3:PutObject", "s3:DeleteObject"),
     "store": ("s3:PutObject",),
 }
-"""What a form offers, and the actions that this takes."""
+"""The S3 actions that each access level of the grant form allows."""
 _NAME_LENGTH_MAX: Final = 128
 
 
 class Grant(NamedTuple):
-    """What may be done in a folder, until the end of a day; "" for no end."""
+    """Access to one folder of a bucket. `until` is the last valid day, or "" for no expiry."""
 
     bucket: str
     folder: str
@@ -23,18 +23,24 @@ class Grant(NamedTuple):
     until: str = ""
 
     def is_again(self, other: "Grant | None") -> bool:
-        """Whether both differ in nothing but their end."""
+        """Return whether `other` grants the same access, ignoring the expiration date."""
         return other is not None and self._replace(until="") == other._replace(until="")
 
 
 def as_folder(typed: str) -> str:
-    """The prefix of a folder as people write it, also like `a/*`; "" for the whole bucket."""
+    """Normalize a folder name as a user types it (`a`, `/a/`, `a/*`) to a key prefix.
+
+    The result is "" for the whole bucket.
+    """
     name = re.sub(r"(^|/)\*$", "", typed.strip()).strip("/")
     return f"{name}/" if name else ""
 
 
 def folder_policy(bucket: str, folder: str, may: str, until: str = "") -> str:
-    """Lets its holder list the folder and do that with its files, until the end of a day (2026-01-31)."""
+    """Return a JSON policy that grants an access level on a folder.
+
+    `until` is the last valid day in UTC, such as 2026-01-31, or "" for no expiry.
+    """
     resource = f"arn:aws:s3:::{bucket}"
     ends: dict[str, Any] = {}
     if until:
@@ -54,7 +60,9 @@ def folder_policy(bucket: str, folder: str, may: str, until: str = "") -> str:
 
 
 def granted(document: str) -> Grant | None:
-    """What such a policy was made of; None for other policies."""
+    """Recover the grant from a policy that `folder_policy` wrote. Return None for other
+    policies.
+    """
     try:
         told = json.loads(document)
         files = told["Statement"][0]
@@ -68,18 +76,21 @@ def granted(document: str) -> Grant | None:
 
 
 def grant_name(bucket: str, folder: str, may: str, number: int = 0) -> str:
-    """Of such a policy: always the same for the same folder, and another one for each other folder.
-    Each `number` gives one more name, for when somebody changed the policy of the first."""
+    """Return a stable policy name that is unique to a bucket, folder and access level.
+
+    Each `number` gives an alternative name, for use when someone has edited the policy with the
+    previous name.
+    """
     mark = sha256(f"{'/' * number}{may}/{bucket}/{folder}".encode()).hexdigest()[:12]
     return f"{former_name(bucket, folder, may)[: _NAME_LENGTH_MAX - 1 - len(mark)]}-{mark}"
 
 
 def former_name(bucket: str, folder: str, may: str) -> str:
-    """What earlier versions called it. Different folders can share such a name."""
+    """Return the policy name that earlier releases gave a grant. It is not unique to a folder."""
     name = re.sub(r"[^A-Za-z0-9+=,.@_-]+", "-", f"{may}-{bucket}-{folder}".strip("/"))
     return name[:_NAME_LENGTH_MAX].strip("-")
 
 
 def _plain(text: str) -> str:
-    """Characters that stand for themselves: policies know these as wildcards and variables."""
+    """Escape the characters that IAM policies treat as wildcards or variables."""
     return re.sub(r"[*?$]", lambda match: f"${{{match[0]}}}", text)

@@ -1,5 +1,4 @@
-"""The web console: sessions, and what all pages have in common. Pages send S3 and admin requests with the
-credentials of the signed-in user."""
+"""The console's FastAPI application: session checks, security headers and template rendering."""
 
 from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime
@@ -61,13 +60,14 @@ _HEADERS: Final = {
     " img-src 'self'; connect-src 'self'; form-action 'self'; frame-ancestors 'none';"
     " base-uri 'none'",
     "x-content-type-options": "nosniff",
-    "referrer-policy": "same-origin",  # with less, browsers do not say where a form comes from
+    # A stricter policy stops browsers from sending Origin with forms.
+    "referrer-policy": "same-origin",
     "cache-control": "no-store",
 }
 
 
 class Console:
-    """The pages, and what they have in common."""
+    """Builds the console's web application from its pages, templates and sessions."""
 
     def __init__(
         self,
@@ -100,11 +100,10 @@ class Console:
         self._templates.tests["refused"] = lambda part: isinstance(part, Refused)
 
     def _today(self) -> str:
-        """The first day that a form can name as the last one."""
+        """Return today's date in UTC, which is the earliest expiration date that forms accept."""
         return datetime.fromtimestamp(self._clock.now_ns() / 1e9, UTC).date().isoformat()
 
     def app(self) -> FastAPI:
-        """The application."""
         app = FastAPI(openapi_url=None, redirect_slashes=False)
         app.mount("/static", self._files)
         app.middleware("http")(self._guard)
@@ -135,7 +134,7 @@ class Console:
     async def _guard(
         self, request: Request, answer: Callable[[Request], Awaitable[Response]]
     ) -> Response:
-        """Other sites can neither frame a page nor send a form; nothing is kept by browsers."""
+        """Select the request's language, reject cross-site writes, and add the security headers."""
         accepted = request.headers.get("accept-language", "")
         speak(request.cookies.get(LANGUAGE_COOKIE, ""), accepted)
         if request.method not in ("GET", "HEAD") and not is_own(request):
@@ -166,7 +165,7 @@ class Console:
             except CredentialsOver:
                 return _to_login(request, say("login.credentials_invalid"))
             except ClientDisconnect:
-                return Response(status_code=400)  # that nobody reads
+                return Response(status_code=400)  # The client is no longer there to read it.
             finally:
                 store.close()
 
@@ -196,7 +195,10 @@ class Console:
 
 
 def _to_login(request: Request, note: str) -> Response:
-    """Whose session is over comes back to the same page."""
+    """Redirect to the login page, which returns to the current page after sign-in.
+
+    Requests from scripts get a 401 response instead.
+    """
     if is_scripted(request):
         return PlainTextResponse(note or say("login.again"), 401)
     response = RedirectResponse(f"/login?{urlencode({'back': page_of(request)})}", 303)
@@ -205,7 +207,7 @@ def _to_login(request: Request, note: str) -> Response:
 
 
 async def _choose_language(request: Request) -> Response:
-    """The browser remembers it, and sees the same page again."""
+    """Save the selected language in a cookie, and redirect back to the page."""
     form = await form_of(request)
     response = RedirectResponse(own_page(one(form, "back")), 303)
     response.set_cookie(
@@ -213,11 +215,11 @@ async def _choose_language(request: Request) -> Response:
         one(form, "language") if one(form, "language") in languages() else "",
         max_age=LANGUAGE_SECONDS,
         httponly=True,
-        samesite="lax",  # also where a provider leads people back
+        samesite="lax",  # The cookie must also be sent on return from an identity provider.
     )
     return response
 
 
 async def _live() -> Response:
-    """For who watches over the process; the store has its own."""
+    """Respond to a liveness probe of the console process. The store's health is not checked."""
     return PlainTextResponse("ok\n")

@@ -1,4 +1,4 @@
-"""Several objects as one ZIP file, written while it is sent. Memory: some MiB, whatever they hold."""
+"""Streams objects as one ZIP file, using a few MiB of memory regardless of their size."""
 
 import io
 import zipfile
@@ -10,15 +10,15 @@ from ops.console.bulk import Job
 from ops.console.store import Refused, Store, read
 
 PIECE_SIZE_BYTES: Final = 1 << 20
-"""Of an object that is read at once: as much as the client takes in one answer."""
+"""The number of bytes of an object that one range request fetches."""
 MISSING: Final = "MISSING FILES.txt"
 _FILE: Final = 0o100644 << 16
 _FOLDER: Final = 0o040755 << 16 | 0x10
-"""Who unpacks them gets these permissions. 0x10 is how Windows marks a folder."""
+"""The file mode of extracted folders. 0x10 is the Windows directory attribute."""
 
 
 class _Written(io.RawIOBase):
-    """What was written since it was last taken."""
+    """A write-only stream that buffers ZIP output until the caller takes it."""
 
     def __init__(self) -> None:
         self._bytes = bytearray()
@@ -36,7 +36,10 @@ class _Written(io.RawIOBase):
 
 
 async def archive(store: Store, job: Job) -> AsyncIterator[bytes]:
-    """The file. Objects that cannot be read are named in a text inside."""
+    """Yield a ZIP file of the job's objects in chunks.
+
+    Objects that cannot be read are listed in a text file inside the archive.
+    """
     written = _Written()
     missing: list[str] = []
     names: set[str] = set()
@@ -59,7 +62,8 @@ async def archive(store: Store, job: Job) -> AsyncIterator[bytes]:
                 inside.write(first)
                 yield written.take()
                 for begin in range(len(first), found.size_bytes, PIECE_SIZE_BYTES):
-                    # What fails now breaks the download off, so that nobody takes it for whole.
+                    # An error here aborts the download, so a truncated file is never taken as
+                    # complete.
                     inside.write(await _piece(store, job.bucket, found, begin))
                     yield written.take()
         if missing:
@@ -68,7 +72,7 @@ async def archive(store: Store, job: Job) -> AsyncIterator[bytes]:
 
 
 def name_inside(key: str) -> str:
-    """A path that stays in the folder where the file is unpacked, on every system."""
+    """Convert an object key to a ZIP entry name that cannot escape the extraction directory."""
     parts = key.replace("\\", "_").replace("\0", "_").split("/")
     kept = [part + "_" if part in (".", "..") else part.replace(":", "_") for part in parts]
     name = "/".join(part for part in kept if part)
@@ -76,7 +80,7 @@ def name_inside(key: str) -> str:
 
 
 def _free(name: str, names: set[str]) -> str:
-    """The name, or that with a number when it is taken."""
+    """Add `name` to `names` and return it, with a number inserted if it is already in use."""
     free, number = name, 1
     while free in names:
         number += 1
@@ -86,7 +90,7 @@ def _free(name: str, names: set[str]) -> str:
 
 
 def _date(modified: str) -> tuple[int, int, int, int, int, int]:
-    """Of 2026-01-31T10:20:30.000Z, not before the first that such files know."""
+    """Convert an ISO 8601 timestamp to a ZIP date tuple. ZIP cannot represent years before 1980."""
     year, month, day = (int(part) for part in modified[:10].split("-"))
     hour, minute, second = (int(part) for part in modified[11:19].split(":"))
     return max(year, 1980), month, day, hour, minute, second

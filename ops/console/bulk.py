@@ -1,7 +1,8 @@
-"""Deletes, restores, copies and moves many objects and whole folders, a step at a time.
+"""Deletes, restores, copies and moves many objects in short steps.
 
-A step is short, whatever a folder holds, and says where the next one begins. So progress can be shown,
-and work can be stopped."""
+Each step does a bounded amount of work and returns a cursor for the next step, so the browser can
+show progress and the user can stop the job.
+"""
 
 import asyncio
 import re
@@ -21,14 +22,17 @@ COPIED_A_STEP: Final = 64
 AT_ONCE: Final = 8
 FAILURES_SHOWN_MAX: Final = 20
 ACTIONS: Final = ("delete", "restore", "copy", "move", "empty")
-"""What jobs do to things."""
+"""The bulk actions that `Job.action` can name."""
 _NOT_FOR_XML: Final = re.compile("[\0-\x08\x0b\x0c\x0e-\x1f\ufffe\uffff]")
 
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """What is to be done, to these keys and to everything in these folders. Copies get the names that
-    they have below `base`, in `target`. `empty` deletes every version."""
+    """A bulk action on the given keys and on everything in the given folders.
+
+    Copies and moves replace the key prefix `base` with `target`. The action "empty" deletes every
+    version.
+    """
 
     action: str
     bucket: str
@@ -41,7 +45,7 @@ class Job:
 
 @dataclass(slots=True)
 class Step:
-    """What came of a step. `following`: where the next begins, or ""."""
+    """The outcome of one step of a bulk job. `next_cursor` is "" after the last step."""
 
     done: int = 0
     failed: int = 0
@@ -50,14 +54,14 @@ class Step:
     following: str = ""
 
     def fail(self, key: str, why: Refused) -> None:
-        """Count a key that was refused."""
+        """Count a key as failed, and keep its error for display."""
         self.failed += 1
         self.first = self.first or why
         if len(self.reasons) < FAILURES_SHOWN_MAX:
             self.reasons.append(f"{key}: {why}")
 
     def take(self, later: "Step") -> None:
-        """Add what came of the next step."""
+        """Add the counts of a later step to this result, and take over its cursor."""
         self.done += later.done
         self.failed += later.failed
         self.first = self.first or later.first
@@ -65,7 +69,7 @@ class Step:
 
 
 class _Place(NamedTuple):
-    """Where a step begins: in which folder, behind which key and version."""
+    """The position at which a step resumes: a folder index, and the last key and version done."""
 
     folder: int
     key: str = ""
@@ -84,7 +88,10 @@ class _Place(NamedTuple):
 
 
 async def step(store: Store, job: Job, begins: str) -> Step:
-    """Do some of it, from `begins` on ("": the keys). Raises Refused when a folder cannot be read."""
+    """Run one step of a bulk job from `cursor`. An empty cursor starts with the job's keys.
+
+    Raises Refused if a folder cannot be listed.
+    """
     done = Step()
     if not begins:
         if job.keys:
@@ -122,7 +129,7 @@ async def _on_keys(store: Store, job: Job, keys: Iterable[str], done: Step) -> N
 async def _on_folder(
     store: Store, job: Job, folder: str, place: _Place, done: Step
 ) -> _Place | None:
-    """Where it goes on, or None at the folder's end."""
+    """Process one page of a folder. Return the next cursor, or None at the end of the folder."""
     if job.action in ("restore", "empty"):
         return await _on_versions(store, job, folder, place, done)
     most = DELETED_A_STEP if job.action == "delete" else COPIED_A_STEP
@@ -147,7 +154,8 @@ async def _on_versions(
     answer = await store.ask("GET", job.bucket, query=query)
     found, (key, version) = read(answers.flat_versions_in, answer.body)
     if job.action == "restore" and key and len({each.key for each in found}) > 1:
-        # What the last key's markers hide may be on the next page: all of that key comes with it.
+        # The last key's versions may continue on the next page, so leave that key for the next
+        # step.
         found = tuple(each for each in found if each.key != found[-1].key)
         key, version = found[-1].key, ""
     wanted = found if job.action == "empty" else _hiding(found)
@@ -160,7 +168,7 @@ async def _on_versions(
 
 
 def _hiding(found: tuple[answers.Listed, ...]) -> list[answers.Listed]:
-    """The delete markers of a page that hide something."""
+    """Return the delete markers that hide an existing version, given one page of versions."""
     of_keys: dict[str, list[answers.Listed]] = {}
     for each in found:
         of_keys.setdefault(each.key, []).append(each)
@@ -173,7 +181,7 @@ def _hiding(found: tuple[answers.Listed, ...]) -> list[answers.Listed]:
 
 
 async def delete(store: Store, bucket: str, named: list[tuple[str, str]], done: Step) -> None:
-    """Keys, or their versions where these are not ""."""
+    """Delete (key, version ID) pairs in batches. An empty version ID deletes the current object."""
     odd = [each for each in named if _NOT_FOR_XML.search(each[0])]
     plain = [each for each in named if each not in odd] if odd else named
 
@@ -212,7 +220,10 @@ async def _each(
     act: Callable[..., Awaitable[None]],
     done: Step,
 ) -> None:
-    """Some at the same time. What is refused is counted, and hinders no other. Raises CredentialsOver."""
+    """Run `action` on the items with limited concurrency, counting successes and failures.
+
+    One item's Refused does not stop the others. CredentialsOver stops all of them and is raised.
+    """
     left = list(wanted)[::-1]
 
     async def act_on_some() -> None:
@@ -233,7 +244,7 @@ async def _each(
 
 
 async def _abort_uploads(store: Store, bucket: str, folder: str) -> None:
-    """Unfinished ones take space, and nobody sees them."""
+    """Abort the incomplete multipart uploads in a folder, which use space but are not listed."""
     query = (("uploads", ""), ("encoding-type", "url"), ("prefix", folder))
     while found := read(answers.uploads_in, (await store.ask("GET", bucket, query=query)).body):
         for key, upload in found:

@@ -1,4 +1,4 @@
-"""Copies, moves and restores objects. The store does it; no bytes pass the console."""
+"""Copies, moves and restores objects on the server side. No data passes through the console."""
 
 from base64 import b64encode
 from hashlib import md5
@@ -11,7 +11,7 @@ from ops.console.store import Query, Refused, Store, of_version, read
 from ops.text.language import say
 
 PART_SIZE_BYTES: Final = 512 << 20
-"""Larger objects are copied in parts of so much: a single copy takes 5 GiB at most."""
+"""Larger objects are copied in parts of this size, because one copy is limited to 5 GiB."""
 _KEPT: Final = (
     *("content-type", "cache-control", "content-disposition", "content-encoding"),
     *("content-language", "expires", "x-amz-storage-class", "x-amz-website-redirect-location"),
@@ -19,7 +19,7 @@ _KEPT: Final = (
 
 
 class Named(NamedTuple):
-    """An object, or one of its versions."""
+    """A reference to an object, or to a specific version of an object."""
 
     bucket: str
     key: str
@@ -27,7 +27,10 @@ class Named(NamedTuple):
 
 
 async def copy(store: Store, source: Named, target: Named, *, replace: bool = False) -> None:
-    """With its metadata and tags. Raises Refused, unless `replace` also for a key that is taken."""
+    """Copy an object with its metadata and tags.
+
+    Raises Refused if the target already exists, unless `replace` is set.
+    """
     only_new = {} if replace else {"if-none-match": "*"}
     told = await store.head(*source)
     size_bytes = int(told.get("content-length", "0"))
@@ -43,8 +46,8 @@ async def copy(store: Store, source: Named, target: Named, *, replace: bool = Fa
 
 
 async def move(store: Store, source: Named, target: Named) -> None:
-    """Raises Refused, also for a key that is taken."""
-    is_folder = source.key.endswith("/") or target.key.endswith("/")  # cannot be renamed
+    """Move an object, by renaming it if possible. Raises Refused if the target already exists."""
+    is_folder = source.key.endswith("/") or target.key.endswith("/")  # Folders cannot be renamed.
     if source.bucket == target.bucket and not is_folder:
         headers = {"x-amz-rename-source": "/" + quote(source.key), "if-none-match": "*"}
         query = (("renameObject", ""),)
@@ -60,13 +63,15 @@ async def move(store: Store, source: Named, target: Named) -> None:
     except Refused as refused:
         if refused.code != "PreconditionFailed":
             raise
-        # What was stored there since is not in the copy.
+        # The source was overwritten after the copy, so deleting it would lose data.
         raise Refused(409, "", say("object.replaced_during_move")) from refused
 
 
 async def restore(store: Store, bucket: str, key: str, version: str = "") -> None:
-    """Make a version the current one, by a copy; without one, what was there before the key was
-    deleted, by taking its delete markers away. Raises Refused."""
+    """Restore a version by copying it over the current object.
+
+    If `version` is empty, undelete the key by removing its delete markers instead.
+    """
     if version:
         await copy(store, Named(bucket, key, version), Named(bucket, key), replace=True)
         return
@@ -79,7 +84,9 @@ async def restore(store: Store, bucket: str, key: str, version: str = "") -> Non
 
 
 def leading_markers(versions: tuple[answers.Listed, ...]) -> list[answers.Listed]:
-    """The delete markers that hide a key, of its versions from the newest on."""
+    """Return the delete markers at the start of a key's versions, which are ordered newest
+    first.
+    """
     found = []
     for each in versions:
         if not each.is_marker:
@@ -138,7 +145,7 @@ async def complete(
     entity_tags: dict[int, str],
     headers: dict[str, str],
 ) -> None:
-    """Make an object of the parts of an upload, by their numbers. Raises Refused."""
+    """Complete a multipart upload, given the ETag of each part by part number."""
     parts = (
         f"<Part>{element('PartNumber', str(number))}{element('ETag', tag)}</Part>"
         for number, tag in sorted(entity_tags.items())
@@ -149,7 +156,7 @@ async def complete(
 
 
 def digest(body: bytes) -> dict[str, str]:
-    """The header that S3 demands with some documents."""
+    """Return the Content-MD5 header that S3 requires for some request bodies."""
     return {"content-md5": b64encode(md5(body, usedforsecurity=False).digest()).decode()}
 
 
@@ -159,7 +166,7 @@ def _source(named: Named) -> str:
 
 
 def _demand_success(body: bytes) -> None:
-    """Long work may fail after the status 200 was sent."""
+    """Raise Refused if a 200 response contains an error, as it can after a long operation."""
     code, message = answers.refusal_in(body)
     if code or message:
         raise Refused(409 if code == "PreconditionFailed" else 500, code, message)

@@ -1,6 +1,8 @@
-"""Translates between the XML documents of a bucket's settings and the fields of forms. Pure.
+"""Converts between the XML documents of bucket settings and form fields.
 
-A document that says more than its form can show is edited as text: `fields_of` answers None."""
+A document that its form cannot represent must be edited as text, and `fields_of` returns None for
+it.
+"""
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -11,15 +13,20 @@ from gateway.s3.errors import S3Error
 from gateway.s3.xml import DECLARATION, NAMESPACE, element
 
 Row = dict[str, list[str]]
-"""The values of fields by their names. Most have one."""
+"""Form values by field name. Most fields have a single value."""
 _FILTER_RULE: Final = "FilterRule"
 _SILENT: Final = ("check", "hidden")
 
 
 class Field(NamedTuple):
-    """`path` leads from a row's element to the value's. `kind`: text, number, positive, lines (several values), check
-    (`options` are the values when ticked and when not), choice, or many of `options`; hidden keeps what
-    is there, or `hint`. `always`: written also when empty. `fixed` is written always and not shown."""
+    """One form field, and the XML element that it edits.
+
+    `path` locates the element relative to its row. `kind` is text, number, positive, lines (one
+    value per line), check (`options` gives the checked and unchecked values), choice (one of
+    `options`), many (several of `options`) or hidden (keeps the current value, or uses `hint`).
+    With `always`, the element is written even if it is empty. A `fixed` value is always written and
+    never displayed.
+    """
 
     path: str
     label: str = ""
@@ -31,14 +38,17 @@ class Field(NamedTuple):
 
     @property
     def name(self) -> str:
-        """In forms."""
+        """The name of the field's HTML input."""
         return self.path.replace("/", ".")
 
 
 @dataclass(frozen=True, slots=True)
 class Shape:
-    """Of a document: its root, `head` fields that are there once, and `rows`, which are elements with
-    the name `row` ("": none). `noun`: what a row is called."""
+    """Describes how the XML document of a bucket setting maps to a form.
+
+    The `head` fields occur once. The `rows` fields repeat for each element at the path `row`, which
+    is "" if nothing repeats. `noun` selects the label for a row.
+    """
 
     root: str
     head: tuple[Field, ...] = ()
@@ -49,14 +59,14 @@ class Shape:
 
 
 class Fields(NamedTuple):
-    """What a document says."""
+    """The values of a settings form: the fields that occur once, and each repeated row."""
 
     head: Row
     rows: tuple[Row, ...]
 
 
 def fields_of(text: str, shape: Shape) -> Fields | None:
-    """None when the form cannot show all of it."""
+    """Parse a settings document into form values. Return None if the form cannot represent it."""
     if not text.strip():
         return Fields({}, ())
     try:
@@ -80,14 +90,17 @@ def fields_of(text: str, shape: Shape) -> Fields | None:
 
 
 def _leaves(node: Any, path: str) -> Iterator[tuple[str, str]]:
-    """Paths and texts of what holds no other elements; of a filter rule, its name is in the path."""
+    """Yield the path and text of each leaf element. A filter rule's name becomes part of its
+    path.
+    """
     if name_of(node) == _FILTER_RULE:
         texts = {name_of(child): child.text or "" for child in node}
         yield f"{path}[{texts.get('Name', '').lower()}]", texts.get("Value", "")
         return
     if not len(node):
         text = node.text or ""
-        yield path, "" if text.isspace() and "\n" in text else text  # else it is a name of blanks
+        # Drop indentation, but keep a value of spaces.
+        yield path, "" if text.isspace() and "\n" in text else text
     for child in node:
         yield from _leaves(child, f"{path}/{name_of(child)}".strip("/"))
 
@@ -98,7 +111,7 @@ def _row(leaves: Sequence[tuple[str, str]], fields: Sequence[Field]) -> Row | No
     for path, text in leaves:
         field = known.get(path)
         if field is None and not text:
-            continue  # an element without content, such as a filter for everything
+            continue  # An empty element, such as a filter that matches everything.
         if field is None or text != text.strip() or (field.fixed and text != field.fixed):
             return None
         values = row.setdefault(field.name, [])
@@ -111,7 +124,7 @@ def _row(leaves: Sequence[tuple[str, str]], fields: Sequence[Field]) -> Row | No
 
 
 def document_of(fields: Fields, shape: Shape) -> str:
-    """The document; "" when nothing is filled in."""
+    """Build the XML document for a form's values. Return "" if nothing is filled in."""
     parts = []
     if shape.head and (shape.stays or _is_filled(fields.head, shape.head)):
         parts = [_elements(fields.head, shape.head)]
@@ -130,13 +143,19 @@ def document_of(fields: Fields, shape: Shape) -> str:
 
 
 def _is_filled(row: Mapping[str, list[str]], fields: Sequence[Field]) -> bool:
-    """Checkboxes have a value always, and say nothing unless there is nothing else."""
+    """Return whether the user entered anything in a row.
+
+    Checkboxes and hidden fields always have a value, so they count only if the row has no other
+    fields.
+    """
     telling = [field for field in fields if not field.fixed and field.kind not in _SILENT]
     return not telling or any("".join(row.get(field.name, ())).strip() for field in telling)
 
 
 def _elements(row: Mapping[str, list[str]], fields: Sequence[Field]) -> str:
-    """As a tree: fields with the beginnings of their paths in common share these elements."""
+    """Serialize a row as XML. Fields whose paths have a common prefix share those parent
+    elements.
+    """
     tree: dict[str, Any] = {}
     for field in fields:
         values = [field.fixed] if field.fixed else row.get(field.name, [])

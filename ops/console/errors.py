@@ -1,4 +1,4 @@
-"""Says in the reader's language what an error of the store means. Pure."""
+"""Translates the store's errors and notices into the user's language."""
 
 import re
 from collections.abc import Iterable, Mapping
@@ -15,11 +15,17 @@ _PARTICULAR: Final = (
     ("LimitExceeded", re.compile("AccessKeysPerUser"), "too_many_keys"),
     ("LimitExceeded", re.compile("policy size .* exceeded for"), "inline_policies_too_large"),
 )
-"""What some messages of a code mean, and the key of the text."""
+"""Errors that need a more specific text than their code gives: code, message pattern, text key.
+
+IAM uses one code for several causes, so only its message, which follows AWS, distinguishes them.
+"""
 
 
 def explained(code: str, message: str) -> str:
-    """The store's own words are English, and stay where they say more."""
+    """Return a localized description of an error code.
+
+    Some descriptions include the store's English `message`, where it adds detail.
+    """
     for of_code, words, name in _PARTICULAR:
         if code == of_code and words.search(message):
             return say(f"errors.{name}")
@@ -28,7 +34,7 @@ def explained(code: str, message: str) -> str:
 
 
 def notice_text(notice: Notice) -> str:
-    """Translate a notice about drives by its code. Without a translation, return its English text."""
+    """Translate a drive notice by its code, falling back to its English message."""
     try:
         return say(f"drive_notices.{notice.code}", **notice.values)
     except KeyError:

@@ -1,4 +1,4 @@
-"""Reads forms, and judges where a request of a browser comes from."""
+"""Request helpers for the console's pages: form parsing, redirects and origin checks."""
 
 import asyncio
 import re
@@ -16,7 +16,7 @@ from ops.console.store import Refused
 from ops.text.language import say
 
 NOTE_COOKIE: Final = "ostraka-console-note"
-"""What the next page says, once. In an address it would be anybody's to write."""
+"""Carries a one-time message to the next page. In a URL, anyone could forge such a message."""
 FORM_SIZE_BYTES_MAX: Final = 1 << 20
 NOTE_LENGTH_MAX: Final = 600
 
@@ -24,7 +24,7 @@ Form = dict[str, list[str]]
 
 
 async def form_of(request: Request) -> Form:
-    """The fields of a form, each with all its values. Raises Refused."""
+    """Parse a URL-encoded request body into lists of values. Raises Refused if it is too large."""
     body = b""
     async for chunk in request.stream():
         body += chunk
@@ -37,38 +37,41 @@ async def form_of(request: Request) -> Form:
 
 
 def one(form: Form, name: str) -> str:
-    """The field's first value, or ""."""
+    """Return the first value of a form field, or "" if the field is absent."""
     return form.get(name, [""])[0]
 
 
 def mark_of(text: str) -> str:
-    """Another one for each text: forms have in `seen` that of what their page showed."""
+    """Return a short hash of a text. Forms send it as `seen` to detect concurrent edits."""
     return sha256(text.encode()).hexdigest()[:16]
 
 
 async def demand_seen(form: Form, now: Callable[[], Awaitable[str]]) -> None:
-    """Raises Refused where a form would replace what somebody has changed since its page was opened."""
+    """Raise Refused if the value that a form edits has changed since its page was rendered."""
     if "seen" in form and one(form, "seen") != mark_of(await now()):
         raise Refused(409, "", say("setting.conflict"))
 
 
 def to(page: str, note: str, **asked: str) -> Response:
-    """Leads to a page, which shows the note."""
+    """Redirect to a page with the given query parameters, and show `note` on that page."""
     response = RedirectResponse(f"{page}?{urlencode(asked)}" if asked else page, 303)
     return with_note(response, note)
 
 
 def with_note(response: Response, note: str) -> Response:
-    """The response; the next page shows the note."""
-    if len(note) > NOTE_LENGTH_MAX:  # browsers drop cookies that are too long
+    """Set the cookie that makes the next page show `note`, and return the response."""
+    if len(note) > NOTE_LENGTH_MAX:  # Browsers drop oversized cookies.
         note = note[:NOTE_LENGTH_MAX] + "…"
     response.set_cookie(NOTE_COOKIE, quote(note), max_age=60, httponly=True, samesite="strict")
     return response
 
 
 async def parts(*asked: Awaitable[Any]) -> list[Any]:
-    """What a page is made of; in place of a part that is refused, its Refused. That is raised when all
-    are, or when the store cannot answer."""
+    """Run requests concurrently, returning a Refused in place of each result that is denied.
+
+    This lets a page omit the sections that the user cannot see. The error is raised instead if all
+    requests fail, or if one fails with a server error.
+    """
     found = await asyncio.gather(*asked, return_exceptions=True)
     refusals = [part for part in found if isinstance(part, BaseException)]
     for error in refusals:
@@ -78,14 +81,14 @@ async def parts(*asked: Awaitable[Any]) -> list[Any]:
 
 
 def page_of(request: Request) -> str:
-    """The address that shows this page again. For one that a form made, that of the form."""
+    """Return the URL that reloads the current page. After a POST, that is the form's page."""
     return _path_of(request.url) if request.method == "GET" else page_before(request)
 
 
 def page_before(request: Request) -> str:
-    """The address of our page that led here; "/" for none."""
+    """Return the URL of the console page that the request came from, or "/" if there is none."""
     form = URL(request.headers.get("referer", ""))
-    for route in request.app.routes:  # a page that a form made has no address of its own
+    for route in request.app.routes:  # A page rendered by a POST cannot be linked to.
         if isinstance(route, Route) and route.path == form.path and "GET" in (route.methods or ()):
             return _path_of(form)
     return "/"
@@ -96,28 +99,33 @@ def _path_of(address: URL) -> str:
 
 
 def own_page(wanted: str) -> str:
-    """A page of ours to lead to: two slashes at the beginning would lead to another site, also with blanks
-    between them, which browsers pass over."""
+    """Turn an untrusted redirect target into a path on this site.
+
+    Two leading slashes would name another host, even with whitespace between them, which browsers
+    ignore.
+    """
     return "/" + re.sub(r"[\0-\x20]", "", wanted).lstrip("/\\")
 
 
 def is_own(request: Request) -> bool:
-    """Whether a request that changes something was made by a page of ours."""
+    """Return whether a request came from one of the console's own pages, to prevent CSRF."""
     site = request.headers.get("sec-fetch-site")
     if site is not None:
         return site == "same-origin"
     origin, host = request.headers.get("origin"), request.headers.get("host", "")
-    # No page can make a browser send the header of proxies to another site.
+    # X-Forwarded-Host is safe to trust here: a page cannot make a browser send it to another site.
     hosts = host, request.headers.get("x-forwarded-host", host)
     return origin is None or origin.partition("://")[2] in hosts
 
 
 def is_encrypted(request: Request) -> bool:
-    """Whether the browser speaks TLS, to us or to a proxy in front."""
+    """Return whether the browser connected with TLS, either directly or to a reverse proxy."""
     told = request.headers.get("x-forwarded-proto", "").partition(",")[0]
     return "https" in (request.url.scheme, told.strip())
 
 
 def is_scripted(request: Request) -> bool:
-    """Whether a script of ours asks, which shows texts and no pages."""
+    """Return whether a request came from a console script, which expects text or JSON, not a
+    page.
+    """
     return request.method in ("PUT", "DELETE") or "json" in request.headers.get("accept", "")

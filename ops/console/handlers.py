@@ -1,4 +1,4 @@
-"""What the modules with pages share: the type of a handler, and how texts are shown."""
+"""Types and helpers that the console's page handlers share."""
 
 from collections.abc import Awaitable, Callable
 from typing import Any, Protocol
@@ -10,21 +10,19 @@ from ops.console.store import Store
 
 Handler = Callable[[Request, Store], Awaitable[Response]]
 Routes = tuple[tuple[str, str, Handler], ...]
-"""Method, path and handler."""
+"""A table of routes, each given as HTTP method, path and handler."""
 
 
 class Show(Protocol):
-    """Renders a template for the signed-in user."""
+    """A function that renders a template as an HTML response."""
 
     def __call__(
         self, request: Request, template: str, status: int = 200, **told: Any
-    ) -> HTMLResponse:
-        """The page."""
-        ...
+    ) -> HTMLResponse: ...
 
 
 def path_of(prefix: str) -> list[tuple[str, str]]:
-    """The folders that lead to a prefix: the name and the prefix of each."""
+    """Return the name and prefix of each folder on the path to `prefix`, outermost first."""
     found, whole = [], ""
     for name in prefix.split("/")[:-1]:
         whole += f"{name}/"
@@ -33,5 +31,5 @@ def path_of(prefix: str) -> list[tuple[str, str]]:
 
 
 def folder_of(key: str) -> str:
-    """The prefix of the folder that holds the key, or the folder, of that name."""
+    """Return the prefix of the folder that contains an object or another folder."""
     return key[: key.rstrip("/").rfind("/") + 1]

@@ -1,7 +1,8 @@
-"""Finds out what the signed-in user may do, so that pages offer nothing that would only be refused.
+"""Probes the signed-in user's permissions, so that pages offer only actions that will work.
 
-The store is asked with conditions that nothing meets: it refuses before it does anything, and says
-AccessDenied only to those who may not."""
+Each write probe carries a precondition that cannot hold, so it changes nothing. The store responds
+with AccessDenied only if the user lacks the permission.
+"""
 
 import asyncio
 from typing import Final, NamedTuple
@@ -10,13 +11,13 @@ from ops.console.handlers import path_of
 from ops.console.store import Refused, Store
 
 IMPOSSIBLE: Final = {"if-match": '"0"'}
-"""No object has such an entity tag."""
+"""A precondition that always fails, because no object has this ETag."""
 PROBE: Final = ".ostraka-console"
-"""Stands for the files of a folder."""
+"""The object name that is used to probe the permissions of a folder."""
 
 
 class Rights(NamedTuple):
-    """`configure`: the settings can be seen."""
+    """Whether the user may upload, delete, and view the bucket's settings."""
 
     store: bool = True
     delete: bool = True
@@ -24,7 +25,7 @@ class Rights(NamedTuple):
 
 
 async def rights_in(store: Store, bucket: str, key: str) -> Rights:
-    """What may be done with a key, or with those of a folder when it ends in a slash or is ""."""
+    """Probe the user's permissions on a key, or on a folder if `key` is "" or ends in a slash."""
     if store.is_root:
         return Rights()
     if not key or key.endswith("/"):
@@ -39,7 +40,9 @@ async def rights_in(store: Store, bucket: str, key: str) -> Rights:
 
 
 async def shut_above(store: Store, bucket: str, prefix: str) -> frozenset[str]:
-    """Of the folders that lead to one, the prefixes of those that the user may not see; "" is the bucket."""
+    """Return the parent prefixes of a folder that the user cannot list. "" stands for the
+    bucket.
+    """
     if store.is_root:
         return frozenset()
     above = ["", *(each for _, each in path_of(prefix)[:-1])] if prefix else []
@@ -48,7 +51,7 @@ async def shut_above(store: Store, bucket: str, prefix: str) -> frozenset[str]:
 
 
 async def may_see(store: Store, bucket: str, prefix: str, *, deleted: bool = False) -> bool:
-    """Whether the user may see what lies in a folder; `deleted`: also what was deleted there."""
+    """Return whether the user can list a folder, including its versions if `deleted` is set."""
     if store.is_root:
         return True
     try:

@@ -1,4 +1,4 @@
-"""Parses S3 responses for the console's pages. Pure."""
+"""Parses S3 and IAM responses for the console's pages."""
 
 import json
 import re
@@ -15,21 +15,21 @@ SETTINGS: Final = (
     *("policy", "publicAccessBlock", "lifecycle", "cors", "encryption", "notification"),
     *("replication", "logging", "website", "tagging", "object-lock"),
 )
-"""Documents of a bucket that are edited as text, by the argument that names them."""
+"""The bucket subresources that the settings page edits, by their S3 query parameter."""
 
 
 EMPTY: Final = {
     "notification": "<NotificationConfiguration/>",
     "logging": "<BucketLoggingStatus/>",
 }
-"""What is put where S3 knows no way to delete a document."""
+"""The documents that clear the settings for which S3 has no DELETE operation."""
 _TAG: Final = re.compile(r"<[^>]+>[^<]*")
 _HOLDS_NOTHING: Final = re.compile(r"(<\?[^>]*>\s*)?<[^>]+>(\s*</[^>]+>)?\s*")
 
 
 @dataclass(frozen=True, slots=True)
 class Bucket:
-    """A line of the list of buckets."""
+    """One entry of a ListBuckets response."""
 
     name: str
     created: str
@@ -37,7 +37,7 @@ class Bucket:
 
 @dataclass(frozen=True, slots=True)
 class Listed:
-    """An object in a folder, or a version of one. `is_marker`: a delete marker."""
+    """An object or object version in a listing. `is_marker` is true for a delete marker."""
 
     key: str
     size_bytes: int
@@ -51,7 +51,7 @@ class Listed:
 
 @dataclass(frozen=True, slots=True)
 class Folder:
-    """A page of what lies under a prefix. `following` is the token of the next page, or ""."""
+    """One page of a folder listing. `next_token` is "" on the last page."""
 
     prefixes: tuple[str, ...]
     objects: tuple[Listed, ...]
@@ -60,14 +60,14 @@ class Folder:
 
 @dataclass(frozen=True, slots=True)
 class Versions:
-    """Some of a key. `following` is the last of them when there are more, or ""."""
+    """One page of a key's versions. `next_token` is the last version ID, or "" on the last page."""
 
     found: tuple[Listed, ...]
     following: str
 
 
 def buckets_in(body: bytes) -> tuple[tuple[Bucket, ...], str]:
-    """Of ListBuckets, with the token of the next page, or ""."""
+    """Parse a ListBuckets response into buckets and the next page's token ("" on the last page)."""
     root = parse_document(body, "ListAllMyBucketsResult")
     buckets = tuple(
         Bucket(found["Name"], found["CreationDate"])
@@ -78,7 +78,7 @@ def buckets_in(body: bytes) -> tuple[tuple[Bucket, ...], str]:
 
 
 def folder_in(body: bytes) -> Folder:
-    """Of ListObjectsV2 with `encoding-type=url`."""
+    """Parse a ListObjectsV2 response that was requested with `encoding-type=url`."""
     root = parse_document(body, "ListBucketResult")
     return Folder(
         tuple(unquote_plus(_texts(node)["Prefix"]) for node in _all(root, "CommonPrefixes")),
@@ -88,7 +88,10 @@ def folder_in(body: bytes) -> Folder:
 
 
 def flat_versions_in(body: bytes) -> tuple[tuple[Listed, ...], tuple[str, str]]:
-    """Of ListObjectVersions: all of them, and the markers of the next page, or two ""."""
+    """Parse a ListObjectVersions response into all its versions and the next page's markers.
+
+    The key marker and version marker are both "" on the last page.
+    """
     root = parse_document(body, "ListVersionsResult")
     texts = _texts(root)
     following = (
@@ -99,8 +102,10 @@ def flat_versions_in(body: bytes) -> tuple[tuple[Listed, ...], tuple[str, str]]:
 
 
 def latest_in(body: bytes) -> Folder:
-    """Of ListObjectVersions with a delimiter: the latest of each key, delete markers too. The next
-    page begins after a key, so that its older versions are passed over."""
+    """Parse a ListObjectVersions response, keeping each key's latest version or delete marker.
+
+    The next page starts after a key, which skips that key's older versions.
+    """
     root = parse_document(body, "ListVersionsResult")
     return Folder(
         tuple(unquote_plus(_texts(node)["Prefix"]) for node in _all(root, "CommonPrefixes")),
@@ -110,13 +115,13 @@ def latest_in(body: bytes) -> Folder:
 
 
 def undeleted_in(body: bytes) -> tuple[tuple[str, str, str], ...]:
-    """Of DeleteObjects: what is not deleted, with the code and message of its error."""
+    """Parse a DeleteObjects response into the key, error code and message of each failure."""
     found = (_texts(node) for node in _all(parse_document(body, "DeleteResult"), "Error"))
     return tuple((each["Key"], each.get("Code", ""), each.get("Message", "")) for each in found)
 
 
 def part_sizes_in(body: bytes) -> tuple[dict[int, tuple[str, int]], str]:
-    """Of ListParts: entity tag and size by number, and the marker of the next page, or ""."""
+    """Parse a ListParts response into (ETag, size) by part number, and the next page's marker."""
     root = parse_document(body, "ListPartsResult")
     texts = _texts(root)
     found = (_texts(node) for node in _all(root, "Part"))
@@ -126,7 +131,7 @@ def part_sizes_in(body: bytes) -> tuple[dict[int, tuple[str, int]], str]:
 
 
 def uploads_in(body: bytes) -> tuple[tuple[str, str], ...]:
-    """Of ListMultipartUploads: key and id of each."""
+    """Parse a ListMultipartUploads response into (key, upload ID) pairs."""
     found = (
         _texts(node) for node in _all(parse_document(body, "ListMultipartUploadsResult"), "Upload")
     )
@@ -134,12 +139,12 @@ def uploads_in(body: bytes) -> tuple[tuple[str, str], ...]:
 
 
 def text_in(body: bytes, name: str, *roots: str) -> str:
-    """The text of one element below the root, or ""."""
+    """Return the text of the named child of an XML document's root, or "" if there is none."""
     return _texts(parse_document(body, *roots)).get(name, "")
 
 
 def versions_in(body: bytes, key: str) -> Versions:
-    """Of ListObjectVersions: those of this very key."""
+    """Parse a ListObjectVersions response, keeping only the versions of exactly this key."""
     root = parse_document(body, "ListVersionsResult")
     texts = _texts(root)
     is_more = unquote_plus(texts.get("NextKeyMarker", "")) == key
@@ -150,7 +155,7 @@ def versions_in(body: bytes, key: str) -> Versions:
 
 
 def tags_in(body: bytes) -> tuple[tuple[str, str], ...]:
-    """Of GetObjectTagging."""
+    """Parse a GetObjectTagging response into (key, value) pairs."""
     return tuple(
         (found["Key"], found["Value"])
         for node in _all(parse_document(body, "Tagging"), "TagSet")
@@ -159,12 +164,12 @@ def tags_in(body: bytes) -> tuple[tuple[str, str], ...]:
 
 
 def versioning_in(body: bytes) -> str:
-    """Of GetBucketVersioning: Enabled, Suspended, or "" when it never was."""
+    """Parse a GetBucketVersioning response: "Enabled", "Suspended", or "" if never enabled."""
     return _texts(parse_document(body, "VersioningConfiguration")).get("Status", "")
 
 
 def setting_in(body: bytes) -> str:
-    """A document of a bucket, a line for each part of it; "" for one that says nothing."""
+    """Indent a bucket's JSON or XML configuration for editing. Return "" if it has no content."""
     text = body.decode(errors="replace")
     if text.startswith("{"):
         return json.dumps(json.loads(text), indent=2, ensure_ascii=False)
@@ -187,7 +192,7 @@ def setting_in(body: bytes) -> str:
 
 
 def result_in(body: bytes, action: str) -> dict[str, Any]:
-    """Of an action of IAM: structures as dictionaries, lists of members as lists."""
+    """Parse the result of an IAM action into nested dicts, lists and strings."""
     result = next(_all(parse_document(body, f"{action}Response"), f"{action}Result"), ())
     return {name_of(child): _structure(child) for child in result}
 
@@ -201,7 +206,7 @@ def _structure(node: Any) -> Any:
 
 
 def refusal_in(body: bytes) -> tuple[str, str]:
-    """The code and message of an error of S3 or IAM; both "" when it is none."""
+    """Return the code and message of an S3 or IAM error body, or ("", "") for any other body."""
     try:
         root = parse_document(body, "Error", "ErrorResponse")
     except S3Error:
@@ -229,7 +234,7 @@ def _listed(node: Any) -> Listed:
 
 
 def headed(key: str, headers: dict[str, str]) -> Listed:
-    """An object as listings show it, from the headers that HEAD answers."""
+    """Build a listing entry from the headers of a HeadObject response."""
     modified = parsedate_to_datetime(headers["last-modified"]).isoformat()
     size_bytes = int(headers.get("content-length", "0"))
     return Listed(key, size_bytes, modified, etag=headers.get("etag", ""))

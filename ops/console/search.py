@@ -1,7 +1,8 @@
-"""Looks through the files of a folder for a text in their names, or for the largest, smallest, newest or oldest.
+"""Searches a folder by name, and sorts it by size or modification time.
 
-A store lists files by their names alone. So every name is read, a few thousand for each page: the page
-says how far that went, and its script goes on."""
+S3 lists objects only in key order, so both require reading every key. Each request reads a few
+thousand keys and reports how far it got, and search.js requests the rest.
+"""
 
 from collections.abc import AsyncIterator
 from typing import Final, NamedTuple
@@ -13,15 +14,18 @@ from placement.runtime.clock import Clock
 
 READ_AT_ONCE: Final = 500
 LOOK_SECONDS: Final = 0.05
-"""After so long a page reads no more names: it is there to be shown."""
+"""The time after which a request stops reading keys and returns its partial result."""
 ORDERS: Final = ("size", "changed")
-"""Beside that of the names."""
+"""The sort orders that are available in addition to the default order by name."""
 
 
 class View(NamedTuple):
-    """What a page shows of a bucket: what begins with `prefix` and has `text` in the rest of its name;
-    `order`: "" or one of ORDERS, the largest or newest first, or last when `rising`; `deep`: then with the
-    files in the folders below."""
+    """The filter and sort options of a folder listing.
+
+    The listing shows keys that start with `prefix` and contain `text` after it. `order` is "" (by
+    name) or one of ORDERS, with the largest or newest first unless `rising` is set. With `deep`, a
+    sorted listing includes subfolders.
+    """
 
     bucket: str
     prefix: str = ""
@@ -32,16 +36,20 @@ class View(NamedTuple):
     deep: bool = False
 
     def but(self, **changes: str | bool) -> "View":
-        """The same with something else."""
+        """Return a copy of the view with the given fields changed."""
         return self._replace(**changes)  # type: ignore[arg-type]
 
     def ordered(self, order: str) -> "View":
-        """In that order; once more the other way round, but for names."""
+        """Return the view sorted by `order`. Repeating the size or date order reverses its
+        direction.
+        """
         is_again = bool(order) and order == self.order
         return self._replace(order=order, rising=is_again and not self.rising)
 
     def address(self, token: str = "", seen: int = 0) -> str:
-        """Of the page; `token` is where it begins, after `seen` names."""
+        """Return the view's URL, for the page that starts at `token` after `seen` keys were
+        searched.
+        """
         asked = {
             "bucket": self.bucket,
             "prefix": self.prefix,
@@ -57,13 +65,16 @@ class View(NamedTuple):
 
     @property
     def is_plain(self) -> bool:
-        """Whether the store lists it like this."""
+        """Whether a plain S3 listing produces this view, without searching or sorting."""
         return not self.text and not self.order
 
 
 class Looked(NamedTuple):
-    """What was found among so many names. `is_cut`: some of it is left out; `is_full`: the next page goes
-    on behind it."""
+    """The matches that one request found after examining `names` keys.
+
+    `is_cut` means that some matches were dropped. `is_full` means that the page is full and more
+    matches belong on the next page.
+    """
 
     folder: Folder
     names: int
@@ -72,15 +83,18 @@ class Looked(NamedTuple):
 
 
 async def look(store: Store, clock: Clock, view: View, token: str) -> Looked:
-    """From `token` on ("": the beginning), as far as a page has time for."""
+    """Search or sort a folder, starting at `token`, until the time limit for one request."""
     if view.order:
         return await _first_of_all(store, clock, view, token)
     return await _next_with_text(store, clock, view, token)
 
 
 async def _next_with_text(store: Store, clock: Clock, view: View, token: str) -> Looked:
-    """In the order of names, until the page is full. What begins with the text comes before: the store
-    finds it at once, however many names there are. A token is a slash and the last key."""
+    """Return the next page of keys that contain the search text, in key order.
+
+    Keys that start with the text come first, because S3 finds those immediately in a folder of any
+    size. A token is a slash followed by the last key examined.
+    """
     found: dict[str, Listed] = {}
     if not token:
         begun = view.but(prefix=view.prefix + view.text)
@@ -98,7 +112,7 @@ async def _next_with_text(store: Store, clock: Clock, view: View, token: str) ->
 
 
 async def _first_of_all(store: Store, clock: Clock, view: View, token: str) -> Looked:
-    """The first ones of all that were looked at, in the wanted order."""
+    """Read keys until the time limit, and return the top ones in the view's sort order."""
     names = 0
     folders: list[str] = []
     files: list[Listed] = []
@@ -113,7 +127,9 @@ async def _first_of_all(store: Store, clock: Clock, view: View, token: str) -> L
 
 
 async def _pages(store: Store, clock: Clock, view: View, token: str) -> AsyncIterator[Folder]:
-    """At least one."""
+    """Yield listing pages until the listing ends or the time limit passes, but at least one
+    page.
+    """
     ends = clock.monotonic() + LOOK_SECONDS
     while True:
         page = await _read(store, view, token, READ_AT_ONCE)
@@ -124,7 +140,7 @@ async def _pages(store: Store, clock: Clock, view: View, token: str) -> AsyncIte
 
 
 async def _read(store: Store, view: View, token: str, limit: int) -> Folder:
-    """With a text, what lies in the folders below counts, too."""
+    """Fetch one listing page, including subfolders if the view is a search or is `deep`."""
     is_flat = bool(view.text) or view.deep
     asked = view.bucket, view.prefix, token
     return await store.folder(*asked, deleted=view.deleted, is_flat=is_flat, limit=limit)
@@ -135,5 +151,7 @@ def _has(view: View, file: Listed) -> bool:
 
 
 def rank(order: str, file: Listed) -> str:
-    """Texts that are ordered like the files, also for looking.js."""
+    """Return an object's sort key as a string, so that search.js can merge pages in the same
+    order.
+    """
     return f"{file.size_bytes:016}" if order == "size" else file.modified

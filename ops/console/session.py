@@ -1,4 +1,4 @@
-"""Console sessions and sign-ins under way, sealed into cookies. No process stores them."""
+"""Encrypts console sessions and pending sign-ins into cookies, so that no process stores them."""
 
 import binascii
 from base64 import urlsafe_b64decode, urlsafe_b64encode
@@ -13,16 +13,21 @@ from placement.runtime.clock import Clock, Randomness
 
 SESSION_SECONDS: Final = 12 * 3600
 SIGN_IN_SECONDS: Final = 600
-"""How long people may take at their provider's page."""
+"""The time that a user has to sign in at the identity provider."""
 _SESSION: Final = b"console session"
 _SIGN_IN: Final = b"console sign-in"
 T = TypeVar("T")
 
 
 class Session(msgspec.Struct, frozen=True, array_like=True):
-    """`expires_ms` counts since 1970; `token` belongs to temporary credentials; `operates`: the admin
-    port takes them (None: version 0.1.0 began the session, and did not ask); `manages`: IAM lets them see users; `is_root`: they are
-    the account's. `person` signed in with a provider. `name` is the user's."""
+    """A signed-in user's credentials and permissions, as stored in the session cookie.
+
+    `expires_ms` is Unix time. `token` is the session token of temporary credentials. `operates` is
+    whether the admin API accepts the credentials, or None in a cookie from version 0.1.0. `manages`
+    is whether they can list IAM users, and `is_root` whether they are the account's root
+    credentials. `person` is the name given by an identity provider, and `name` is the IAM user
+    name.
+    """
 
     access_key: str
     secret_key: str
@@ -39,12 +44,12 @@ class Session(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def ends(self) -> str:
-        """When it is over, in ISO 8601."""
+        """The session's expiration time in ISO 8601 format."""
         return datetime.fromtimestamp(self.expires_ms / 1000, UTC).isoformat(timespec="seconds")
 
 
 class Begun(msgspec.Struct, frozen=True, array_like=True):
-    """A sign-in whose answer the provider has still to give; `back` is the page that was wanted."""
+    """An OpenID Connect sign-in that awaits the provider's response. `back` is the page to open."""
 
     state: str
     nonce: str
@@ -57,35 +62,38 @@ class Begun(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Sessions:
-    """Seals and opens cookies. Processes with the same key take each other's."""
+    """Encrypts and decrypts console cookies. Processes that share a key accept the same cookies."""
 
     def __init__(self, key: bytes, clock: Clock, randomness: Randomness) -> None:
-        """`key` has 32 bytes."""
+        """Use `key`, which must be 32 bytes long, to encrypt cookies."""
         self._sealing = SealingKey(key, name="console")
         self._clock = clock
         self._randomness = randomness
 
     def begin(self, session: Session) -> str:
-        """The cookie's value. The session ends with its credentials, at the latest after its time."""
+        """Return the cookie value for a session.
+
+        The session expires with its credentials, or after SESSION_SECONDS if that is sooner.
+        """
         latest = self._clock.now_ms() + SESSION_SECONDS * 1000
         ends = min(session.expires_ms or latest, latest)
         told = msgspec.structs.replace(session, expires_ms=ends, operates=bool(session.operates))
         return self._seal(told, _SESSION)
 
     def find(self, cookie: str) -> Session | None:
-        """None when it is none of ours, or over."""
+        """Decrypt a session cookie. Return None if it is invalid or has expired."""
         session = self._open(cookie, Session, _SESSION)
         return (
             session if session is not None and session.expires_ms > self._clock.now_ms() else None
         )
 
     def begin_sign_in(self, begun: Begun) -> str:
-        """The cookie's value."""
+        """Return the cookie value for a pending sign-in, valid for SIGN_IN_SECONDS."""
         expires_ms = self._clock.now_ms() + SIGN_IN_SECONDS * 1000
         return self._seal(msgspec.structs.replace(begun, expires_ms=expires_ms), _SIGN_IN)
 
     def find_sign_in(self, cookie: str) -> Begun | None:
-        """None when it is none of ours, or took too long."""
+        """Decrypt a pending sign-in cookie. Return None if it is invalid or has expired."""
         begun = self._open(cookie, Begun, _SIGN_IN)
         return begun if begun is not None and begun.expires_ms > self._clock.now_ms() else None
 

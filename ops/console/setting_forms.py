@@ -1,4 +1,4 @@
-"""What the forms for a bucket's settings ask, and how they are read. Pure."""
+"""Defines the forms for bucket settings, and parses their submissions."""
 
 import contextlib
 import json
@@ -159,15 +159,18 @@ SHAPES: Final = {
         ),
     ),
 }
-"""By the argument that names the document."""
+"""The form for each bucket setting, by its S3 query parameter."""
 
 AUDIENCES: Final = ("nobody", "read", "list")
-"""Who may read a bucket, beside those whom policies of users allow."""
+"""The preset levels of public access to a bucket: none, read, or list and read."""
 OWN_POLICY: Final = "own"
 
 
 def typed(form: Form, shape: Shape) -> Fields:
-    """What was filled in. Fields are called ROW:NAME; those of the head 0:NAME, rows begin with 1."""
+    """Extract a setting's values from a submitted form.
+
+    Inputs are named ROW:NAME, where row 0 holds the fields that occur only once.
+    """
     rows: dict[int, Form] = {}
     for name, values in form.items():
         number, _, field = name.partition(":")
@@ -194,7 +197,7 @@ def _values(row: Form, fields: tuple[Field, ...]) -> Row:
 
 
 def field_blamed(message: str, fields: tuple[Field, ...], row: Row) -> str:
-    """The name of the field that an error speaks of, by its name in the document or its value; or ""."""
+    """Return the field whose XML name or value appears in an error message, or "" if none does."""
     for field in fields:
         if field.path and re.search(rf"\b{re.escape(field.path.rpartition('/')[2])}\b", message):
             return field.name
@@ -205,7 +208,7 @@ def field_blamed(message: str, fields: tuple[Field, ...], row: Row) -> str:
 
 
 def policy_for(bucket: str, audience: str) -> str:
-    """The policy that lets everybody in so far; "" for nobody."""
+    """Return the bucket policy for a preset level of public access, or "" for a private bucket."""
     if audience not in ("read", "list"):
         return ""
     resource = f"arn:aws:s3:::{bucket}"
@@ -220,7 +223,7 @@ def _allowed(action: str, resource: str) -> dict[str, Any]:
 
 
 def audience_of(bucket: str, policy: str) -> str:
-    """The choice that the policy is, or that it is one of its own."""
+    """Return the access preset that a bucket policy equals, or OWN_POLICY for any other policy."""
     if not policy:
         return "nobody"
     with contextlib.suppress(ValueError):

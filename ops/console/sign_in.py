@@ -1,9 +1,9 @@
-"""Sign-in by an OpenID Connect provider: the authorization code flow with PKCE, which ends in a session of
-a role that trusts the provider.
+"""OpenID Connect sign-in: the authorization code flow with PKCE, ending in a role session.
 
-The store verifies the token's signature, audience and time before it gives out the role's credentials;
-the console verifies that the token is the answer to its own question. Sources: OpenID Connect Core 1.0,
-3.1; RFC 7636 (PKCE); RFC 9207 (issuer in the answer)."""
+The store verifies the token's signature, audience and expiry before it issues the role's
+credentials. The console verifies that the token belongs to its own authorization request. See
+OpenID Connect Core 1.0, section 3.1; RFC 7636 (PKCE); and RFC 9207 (the `iss` parameter).
+"""
 
 import asyncio
 import json
@@ -45,7 +45,10 @@ log = logging.getLogger("ostraka.console")
 
 
 class Provider(NamedTuple):
-    """What its discovery document says. `takes_basic`: the secret goes into a header."""
+    """The endpoints from a provider's discovery document.
+
+    `takes_basic` is true if the client secret is sent with HTTP Basic authentication.
+    """
 
     authorization: str
     token: str
@@ -53,7 +56,7 @@ class Provider(NamedTuple):
 
 
 class SignIn:
-    """For people of one provider. Every call raises Refused, which says what to do."""
+    """Signs users in with one OpenID Connect provider. Failures raise Refused with advice."""
 
     def __init__(self, settings: SignInSettings, place: Place, randomness: Randomness) -> None:
         self.settings = settings
@@ -61,7 +64,7 @@ class SignIn:
         self._randomness = randomness
 
     async def begin(self, back: str) -> tuple[str, Begun]:
-        """The provider's page for this sign-in, and what must be known when people return from it."""
+        """Return the provider's authorization URL, and the state needed to verify its response."""
         provider = await self._discover()
         state, nonce, verifier = (_unguessable(self._randomness) for _ in range(3))
         challenge = urlsafe_b64encode(sha256(verifier.encode()).digest()).rstrip(b"=").decode()
@@ -80,7 +83,9 @@ class SignIn:
         return url, Begun(state, nonce, verifier, back)
 
     async def finish(self, begun: Begun | None, told: Mapping[str, str]) -> Session:
-        """The session, from what the provider's answer says. It ends with the role's credentials."""
+        """Verify the provider's callback parameters, and return a session with a role's
+        credentials.
+        """
         name = self.settings.name
         if begun is None or not compare_digest(
             begun.state.encode(), told.get("state", "").encode()
@@ -89,14 +94,14 @@ class SignIn:
         if not is_issuer(told.get("iss", self.settings.issuer), self.settings):
             raise Refused(400, "", say("sign_in.expired"))
         if "code" not in told:
-            log.warning("%s refused a sign-in: %.200r", name, told.get("error", ""))
+            log.warning("%s rejected a sign-in: %.200r", name, told.get("error", ""))
             raise Refused(403, "", say("sign_in.rejected", name=name))
         text = await self._exchange(told["code"], begun.verifier)
         try:
             token = read_token(text)
             check_answer(token, self.settings, begun.nonce)
         except TokenInvalid as error:
-            raise self._odd(f"its token is not for this sign-in: {error}") from error
+            raise self._odd(f"the ID token is not valid for this sign-in: {error}") from error
         return await self._assume(text, person_in(token))
 
     async def _discover(self) -> Provider:
@@ -104,14 +109,18 @@ class SignIn:
         found = await self._json(issuer.rstrip("/") + _DISCOVERY)
         urls = [found.get(f"{name}_endpoint") for name in ("authorization", "token")]
         if not is_issuer(str(found.get("issuer")), self.settings):
-            raise self._odd("its discovery document is another issuer's")
+            raise self._odd(
+                "the issuer in the discovery document differs from the configured issuer"
+            )
         if not all(isinstance(url, str) and is_protected(url) for url in urls):
-            raise self._odd("its endpoints are not served over https")
+            raise self._odd(
+                "the discovery document must give HTTPS authorization and token endpoints"
+            )
         methods = found.get("token_endpoint_auth_methods_supported", ["client_secret_basic"])
         return Provider(str(urls[0]), str(urls[1]), "client_secret_basic" in methods)
 
     async def _exchange(self, code: str, verifier: str) -> str:
-        """The identity token for a code, which is good once."""
+        """Exchange a single-use authorization code for an ID token."""
         provider, settings = await self._discover(), self.settings
         form = {
             "grant_type": "authorization_code",
@@ -132,17 +141,21 @@ class SignIn:
             form["client_id"] = settings.client_id
         token = (await self._json(provider.token, form, headers)).get("id_token")
         if not isinstance(token, str):
-            raise self._odd("it sent no identity token")
+            raise self._odd("the token response contains no ID token")
         return token
 
     def _secret(self) -> str:
         try:
             return Path(self.settings.client_secret_file).read_text().strip()
         except (OSError, UnicodeDecodeError) as error:
-            raise self._odd(f"{self.settings.client_secret_file} cannot be read") from error
+            raise self._odd(
+                f"cannot read the client secret file {self.settings.client_secret_file}"
+            ) from error
 
     async def _assume(self, token: str, person: str) -> Session:
-        """Of the first role that trusts the token, for as many hours as it allows."""
+        """Assume the first configured role that trusts the token, for the longest duration
+        allowed.
+        """
         for role in self.settings.roles:
             for hours in range(HOURS_MAX, 0, -1):
                 told = {
@@ -160,9 +173,16 @@ class SignIn:
                     found = read(lambda text: answers.result_in(text, _ASSUME), body)
                     return _session(found["Credentials"], person)
                 code, message = answers.refusal_in(body)
-                if code != "ValidationError":  # the session would be too long
+                # ValidationError means that the duration is too long.
+                if code != "ValidationError":
                     break
-            log.warning("%s does not take %s: %s %s", role, self.settings.name, code, message)
+            log.warning(
+                "cannot assume role %s with a token from %s: %s %s",
+                role,
+                self.settings.name,
+                code,
+                message,
+            )
         raise Refused(403, "", say("sign_in.no_role", name=self.settings.name))
 
     async def _json(
@@ -174,25 +194,27 @@ class SignIn:
         try:
             status, body = await _ask(url, form, headers or {})
         except REQUEST_ERRORS as error:
-            log.warning("%s cannot be reached: %s: %s", url, type(error).__name__, error)
+            log.warning("cannot reach %s: %s: %s", url, type(error).__name__, error)
             raise Refused(502, "", say("sign_in.unreachable", name=self.settings.name)) from error
         try:
             found = json.loads(body)
         except (ValueError, RecursionError):
             found = None
         if status != 200 or not isinstance(found, dict):
-            why = found.get("error") if isinstance(found, dict) else "no JSON"
+            why = found.get("error") if isinstance(found, dict) else "not a JSON object"
             raise self._odd(f"{url} answered {status}, {str(why)[:200]!r}")
         return found
 
     def _odd(self, why: str) -> Refused:
-        """For what only who runs the console can mend: the log tells."""
-        log.error("sign-in with %s does not work: %s", self.settings.name, why)
+        """Log a configuration problem, and return an error that refers the user to an
+        administrator.
+        """
+        log.error("sign-in with %s failed: %s", self.settings.name, why)
         return Refused(502, "", say("sign_in.misconfigured", name=self.settings.name))
 
 
 def is_protected(url: str) -> bool:
-    """Whether nobody on the way can read what is sent there."""
+    """Return whether a URL is safe for secrets, because it uses HTTPS or a loopback address."""
     try:
         parts = urlsplit(url)
         return bool(parts.hostname) and (parts.scheme == "https" or is_loopback_http(parts))
@@ -201,30 +223,30 @@ def is_protected(url: str) -> bool:
 
 
 def is_issuer(name: str, settings: SignInSettings) -> bool:
-    """Whether it names our provider. The slash at the end of some is often forgotten."""
+    """Return whether `name` is the configured issuer, ignoring a trailing slash."""
     return name.rstrip("/") == settings.issuer.rstrip("/")
 
 
 def check_answer(token: WebToken, settings: SignInSettings, nonce: str) -> None:
-    """Raises TokenInvalid unless the provider made it for this sign-in at this console."""
+    """Raise TokenInvalid unless an ID token's issuer, audience and nonce match this sign-in."""
     if not is_issuer(token.issuer, settings):
-        raise TokenInvalid("another issuer")
+        raise TokenInvalid("the iss claim names a different issuer")
     if settings.client_id not in token.audiences:
-        raise TokenInvalid("another client")
+        raise TokenInvalid("the aud claim does not include the console's client ID")
     if token.claims.get("azp", settings.client_id) != settings.client_id:
-        raise TokenInvalid("another party")
+        raise TokenInvalid("the azp claim names a different client")
     if not compare_digest(str(token.claims.get("nonce")).encode(), nonce.encode()):
-        raise TokenInvalid("another nonce")
+        raise TokenInvalid("the nonce does not match the authorization request")
 
 
 def person_in(token: WebToken) -> str:
-    """How the provider calls who signed in."""
+    """Return the user's display name from an ID token's claims, truncated to 64 characters."""
     named = (token.claims.get(name) for name in _NAMES)
     return next((name[:64] for name in named if isinstance(name, str) and name), "")
 
 
 def session_name(person: str) -> str:
-    """Stands in logs and in the session's ARN, which have fewer characters."""
+    """Convert a display name to a valid RoleSessionName, which appears in logs and in the ARN."""
     return re.sub(r"[^A-Za-z0-9_+=,.@-]", "-", person).ljust(2, "-")
 
 
@@ -246,8 +268,10 @@ def _unguessable(randomness: Randomness) -> str:
 async def _ask(
     url: str, form: Mapping[str, str] | None, headers: Mapping[str, str], trusted: str = ""
 ) -> tuple[int, bytes]:
-    """Status and body of an answer; a GET without a form. Redirects are not followed. Raises one of
-    FAILURES."""
+    """POST a form, or GET if `form` is None, and return the response's status and body.
+
+    Redirects are not followed. Raises one of REQUEST_ERRORS.
+    """
     parts = urlsplit(url)
     body = b"" if form is None else urlencode(form).encode()
     sent = {

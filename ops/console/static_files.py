@@ -1,5 +1,4 @@
-"""Scripts, styles and pictures of the console. Their addresses change with their content, so that browsers
-keep them."""
+"""Serves scripts, styles and images under content-hashed URLs, so that browsers can cache them."""
 
 import hashlib
 from pathlib import Path
@@ -14,8 +13,11 @@ _KEPT: Final = "public, max-age=31536000, immutable"
 
 
 class ConsoleFiles(StaticFiles):
-    """Serves them at /static/VERSION/NAME. For the version of a console that is older or newer, what there is
-    now: pages of both are open while consoles are replaced."""
+    """Serves the console's static files at /static/VERSION/NAME.
+
+    A request for any other version gets the current file, uncached, because pages of two versions
+    are open during a rolling upgrade.
+    """
 
     def __init__(self) -> None:
         super().__init__(directory=FOLDER)
@@ -24,11 +26,13 @@ class ConsoleFiles(StaticFiles):
 
     @property
     def address(self) -> str:
-        """Where pages find them."""
+        """The URL prefix under which pages refer to the static files."""
         return f"/static/{self.version}"
 
     async def get_response(self, path: str, scope: Scope) -> Response:
-        """A file, without the version in its path."""
+        """Serve the file at VERSION/NAME, and allow caching only if the version is the current
+        one.
+        """
         version, _, name = path.partition("/")
         response = await super().get_response(name, scope)
         if version == self.version:

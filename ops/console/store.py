@@ -1,4 +1,4 @@
-"""The console's client of the store: S3 and admin requests, signed by the signed-in user."""
+"""The console's client for the S3, IAM and admin APIs. It signs requests as the signed-in user."""
 
 import contextlib
 import json
@@ -27,24 +27,26 @@ from placement.runtime.clock import Clock
 
 PAGE_KEYS: Final = 200
 ANSWER_SIZE_BYTES_MAX: Final = 64 << 20
-"""Of 1,000 versions with long names there are 4 MB, and of the requests of two busy seconds some more."""
+"""The response size limit. A listing of 1,000 versions with long keys takes 4 MB, and two seconds
+of live requests from a busy store take more.
+"""
 Query = tuple[tuple[str, str], ...]
 T = TypeVar("T")
 _UNSAID: Final = {403: "AccessDenied", 404: "NoSuchKey", 405: "MethodNotAllowed"}
-"""The codes of answers to HEAD, which have no body."""
+"""The error code to assume for each status of a HEAD response, which has no body."""
 
 
 class Refused(Exception):
-    """The store refuses, in its own words, or cannot be reached (status 502)."""
+    """An error to show the user: invalid input, a store error, or an unreachable store (502)."""
 
     def __init__(self, status: int, code: str, message: str, told: str = "") -> None:
-        """`told` is what the store said, where `message` explains it."""
-        super().__init__(message or code or f"the store answered {status}")
+        """`message` is the text for the user, and `store_message` is the store's original text."""
+        super().__init__(message or code or f"the store responded with status {status}")
         self.status, self.code, self.told = status, code, told
 
 
 class CredentialsOver(Exception):
-    """The store no longer takes the credentials, in its own words: sign in again."""
+    """The store no longer accepts the session's credentials, so the user must sign in again."""
 
     def __init__(self, refused: Refused) -> None:
         super().__init__(str(refused))
@@ -58,8 +60,11 @@ _OVER: Final = (
 
 
 class Place:
-    """Where the store is: its S3 port, and its admin port ("": none). `public_endpoint` is the S3 port as
-    browsers reach it, and `trusted` the file of the store's certificate, if no authority vouches for it."""
+    """The URLs of the store's S3 and admin ports. `admin_url` is "" if it is not configured.
+
+    `public_endpoint` is the S3 URL that browsers use. `pinned_certificate` is the path of the
+    store's certificate, for a certificate that no trusted CA has signed.
+    """
 
     def __init__(
         self,
@@ -77,7 +82,11 @@ class Place:
         self._public_endpoint = public_endpoint.rstrip("/")
 
     def public_endpoint(self, host: str) -> str:
-        """For a browser that reached the console at that host: a store on our machine is there, too."""
+        """Return the S3 URL for a browser that reached the console at `host`.
+
+        A loopback endpoint means that the store runs on the console's machine, so `host` replaces
+        it.
+        """
         if self._public_endpoint:
             return self._public_endpoint
         parts = urlsplit(self.endpoint)
@@ -88,11 +97,13 @@ class Place:
 
 
 class Store:
-    """For one request of a browser; `close` it then. Every call raises Refused and, but for those of the
-    admin port, CredentialsOver."""
+    """A client for the store that serves one browser request and must be closed afterward.
+
+    Every call can raise Refused. All except admin requests can also raise CredentialsOver.
+    """
 
     def __init__(self, place: Place, session: Session, clock: Clock, host: str = "") -> None:
-        """`host` is where the browser reached us."""
+        """`host` is the host name at which the browser reached the console."""
         self._place = place
         self._host = host
         self._session = session
@@ -103,7 +114,6 @@ class Store:
         self._s3 = self._client(place.endpoint, self._signatory)
 
     def close(self) -> None:
-        """After the last call."""
         self._s3.close()
 
     def _client(self, url: str, signatory: SigningCredentials) -> S3Client:
@@ -120,7 +130,9 @@ class Store:
     async def buckets(
         self, prefix: str = "", token: str = "", limit: int = 1
     ) -> tuple[tuple[Bucket, ...], str]:
-        """Some of the account's, and the token of the next page, or ""."""
+        """Return one page of the account's buckets, and the next page's token ("" on the last
+        page).
+        """
         query = (
             ("max-buckets", str(limit)),
             *((("prefix", prefix),) if prefix else ()),
@@ -129,26 +141,25 @@ class Store:
         return read(answers.buckets_in, (await self.ask("GET", query=query)).body)
 
     async def create_bucket(self, name: str, *, locked: bool) -> None:
-        """A new one. Object lock brings versioning."""
+        """Create a bucket, failing if it exists. `locked` enables object lock and versioning."""
         same: tuple[Bucket, ...] = ()
-        with contextlib.suppress(Refused):  # who may not list them may still make one
+        with contextlib.suppress(Refused):  # Creating may be allowed even if listing is not.
             same, _ = await self.buckets(name)
-        if [bucket.name for bucket in same] == [name]:  # S3 would say yes
+        if [bucket.name for bucket in same] == [name]:  # S3 would report success.
             raise _refusal(409, "BucketAlreadyOwnedByYou", "")
         headers = {"x-amz-bucket-object-lock-enabled": "true"} if locked else {}
         await self.ask("PUT", name, headers=headers)
 
     async def delete_bucket(self, name: str) -> None:
-        """Only an empty one."""
         await self.ask("DELETE", name)
 
     async def versioning(self, bucket: str) -> str:
-        """Enabled, Suspended, or ""."""
+        """Return a bucket's versioning state: "Enabled", "Suspended", or "" if never enabled."""
         found = await self.ask("GET", bucket, query=(("versioning", ""),))
         return read(answers.versioning_in, found.body)
 
     async def is_public(self, bucket: str) -> bool:
-        """Whether its policy or access list lets everybody in."""
+        """Return whether a bucket's policy or ACL grants access to everyone."""
         found = await self.ask("GET", bucket, query=(("policyStatus", ""),))
         return (
             read(lambda body: answers.text_in(body, "IsPublic", "PolicyStatus"), found.body)
@@ -156,13 +167,13 @@ class Store:
         )
 
     async def set_versioning(self, bucket: str, *, enabled: bool) -> None:
-        """Once enabled it can only be suspended."""
+        """Enable or suspend versioning. Once enabled, it cannot be turned off completely."""
         status = element("Status", "Enabled" if enabled else "Suspended")
         body = document("VersioningConfiguration", (status,))
         await self.ask("PUT", bucket, query=(("versioning", ""),), body=body)
 
     async def setting(self, bucket: str, name: str) -> str:
-        """A document of the bucket as text; "" when it has none."""
+        """Return a bucket configuration as indented text, or "" if it is not set."""
         try:
             found = await self.ask("GET", bucket, query=((name, ""),))
         except Refused as refused:
@@ -172,7 +183,7 @@ class Store:
         return read(answers.setting_in, found.body)
 
     async def set_setting(self, bucket: str, name: str, text: str) -> None:
-        """An empty text deletes it."""
+        """Save a bucket configuration, or delete it if `text` is empty."""
         text = text.strip() or answers.EMPTY.get(name, "")
         method = "PUT" if text else "DELETE"
         await self.ask(method, bucket, query=((name, ""),), body=text.encode())
@@ -189,8 +200,11 @@ class Store:
         is_flat: bool = False,
         limit: int = PAGE_KEYS,
     ) -> Folder:
-        """A page of what lies there; `deleted`: with what was deleted and has versions; `is_flat`: with all
-        that is in the folders below, and then a token is the last key."""
+        """List one page of the objects and subfolders under a prefix.
+
+        `deleted` includes deleted objects that still have versions. `is_flat` lists subfolders
+        recursively, and makes the page token the last key.
+        """
         query: Query = (("encoding-type", "url"), ("max-keys", str(limit)), ("prefix", prefix))
         query += () if is_flat else (("delimiter", "/"),)
         if deleted:
@@ -204,7 +218,9 @@ class Store:
         return found
 
     async def versions(self, bucket: str, key: str, after: str) -> Versions:
-        """Of one key, the newest first; those older than the version `after`, if any."""
+        """List one page of a key's versions, newest first, starting after the version `after` if
+        set.
+        """
         query = (
             *(("versions", ""), ("encoding-type", "url")),
             *(("max-keys", str(PAGE_KEYS)), ("prefix", key)),
@@ -214,7 +230,7 @@ class Store:
         return read(lambda body: answers.versions_in(body, key), found.body)
 
     async def head(self, bucket: str, key: str, version: str) -> dict[str, str]:
-        """The headers that describe an object."""
+        """Return the response headers of HeadObject, including checksums."""
         headers = {"x-amz-checksum-mode": "ENABLED"}
         answer = await self.ask("HEAD", bucket, key, of_version(version), headers=headers)
         if "last-modified" not in answer.headers:
@@ -222,7 +238,6 @@ class Store:
         return answer.headers
 
     async def tags(self, bucket: str, key: str, version: str) -> tuple[tuple[str, str], ...]:
-        """An object's."""
         found = await self.ask("GET", bucket, key, (("tagging", ""), *of_version(version)))
         return read(answers.tags_in, found.body)
 
@@ -235,13 +250,15 @@ class Store:
         size_bytes: int,
         query: Query = (),
     ) -> str:
-        """A new object, or a part of one, streamed. Its entity tag."""
+        """Stream an object, or one part of a multipart upload, to the store and return its ETag."""
         answer = await self.ask("PUT", bucket, key, query, body, size_bytes, headers)
         return answer.headers.get("etag", "")
 
     async def delete(self, bucket: str, key: str, version: str = "", *, etag: str = "") -> bool:
-        """An object, or one of its versions; with `etag` only while it has that entity tag. Whether a
-        delete marker was made, or deleted."""
+        """Delete an object or version, and return whether a delete marker was created or removed.
+
+        If `etag` is set, the deletion succeeds only while the object has that ETag.
+        """
         headers = {"if-match": etag} if etag else None
         answer = await self.ask("DELETE", bucket, key, of_version(version), headers=headers)
         return answer.headers.get("x-amz-delete-marker") == "true"
@@ -249,8 +266,10 @@ class Store:
     def link(
         self, bucket: str, key: str, version: str, seconds: int, *, served_as: str = ""
     ) -> str:
-        """An address with which anybody can read the object for so long; `served_as`: a media type that
-        browsers show it as, or "attachment" for a download."""
+        """Return a presigned GET URL for an object that is valid for `seconds`.
+
+        `served_as` is a media type for inline display, or "attachment" for a download.
+        """
         _demand_names(bucket, key)
         if {".", ".."} & set(key.split("/")):
             raise Refused(400, "", say("object.dot_segments"))
@@ -268,38 +287,39 @@ class Store:
 
     @property
     def access_key(self) -> str:
-        """That of the session."""
         return self._session.access_key
 
     @property
     def operates(self) -> bool:
-        """Whether the admin port takes the credentials."""
+        """Whether the admin API accepts the session's credentials."""
         return bool(self._session.operates)
 
     @property
     def manages(self) -> bool:
-        """Whether IAM lets them see users."""
+        """Whether the session is allowed to list IAM users."""
         return self._session.manages
 
     @property
     def is_root(self) -> bool:
-        """Whether they are the account's own, which may do everything in it."""
+        """Whether the session has the account's root credentials, which allow everything."""
         return self._session.is_root
 
     @property
     def is_temporary(self) -> bool:
-        """Whether the credentials end, and all links with them."""
+        """Whether the credentials are temporary, in which case presigned URLs expire with them."""
         return bool(self._session.token)
 
     @property
     def public_endpoint(self) -> str:
-        """Where this browser finds the S3 port."""
+        """The URL at which the current browser can reach the S3 port."""
         return self._place.public_endpoint(self._host)
 
     # IAM
 
     async def iam(self, action: str, **parameters: str) -> dict[str, Any]:
-        """What an action of IAM answers, or GetCallerIdentity. Lists that are empty are ""."""
+        """Call an IAM action, or STS GetCallerIdentity, and return its result. Empty lists are
+        "".
+        """
         service, version = ("iam", "2010-05-08")
         if action == "GetCallerIdentity":
             service, version = ("sts", "2011-06-15")
@@ -317,12 +337,12 @@ class Store:
             raise _refusal(answer.status, *answers.refusal_in(answer.body))
         return read(lambda body: answers.result_in(body, action), answer.body)
 
-    # The admin port, for root
+    # Admin API (root only)
 
     async def administer(
         self, method: str, path: str, told: dict[str, Any] | None = None, query: Query = ()
     ) -> Any:
-        """One request there, `path` without "/api/"; the decoded answer."""
+        """Send a request to the admin API and return its decoded JSON. `path` omits "/api/"."""
         if not self._place.admin_url:
             raise Refused(404, "", say("admin_not_configured"))
         signatory = self._signatory._replace(region=ADMIN_REGION)
@@ -338,7 +358,7 @@ class Store:
             client.close()
         if answer.status >= 300:
             found: Any = None
-            with contextlib.suppress(ValueError):  # a proxy's page
+            with contextlib.suppress(ValueError):  # A proxy may send an HTML error page.
                 found = json.loads(answer.body)
             found = found if isinstance(found, dict) else {}
             code, message = found.get("code", ""), found.get("message", "")
@@ -361,7 +381,10 @@ class Store:
         size_bytes: int = 0,
         headers: Mapping[str, str] | None = None,
     ) -> RemoteResponse:
-        """One request to S3. `bucket` and `key` are None where there is none, and never ""."""
+        """Send one S3 request, raising an error for any status of 300 or more.
+
+        Pass None, not "", for an absent `bucket` or `key`.
+        """
         _demand_names(bucket, key)
         try:
             answer = await self._s3.request(
@@ -381,18 +404,18 @@ def _refusal(status: int, code: str, message: str) -> Refused | CredentialsOver:
 
 
 def of_version(version: str) -> Query:
-    """The argument that names a version; "" for none."""
+    """Return the versionId query parameter, or no parameters if `version` is empty."""
     return (("versionId", version),) if version else ()
 
 
 def _demand_names(*names: str | None) -> None:
-    """Who deletes an object without a key deletes its bucket."""
+    """Reject empty names, because a request with an empty key would address the bucket itself."""
     if "" in names:
         raise Refused(400, "", say("name_missing"))
 
 
 def read(reader: Callable[[bytes], T], body: bytes) -> T:
-    """What the reader makes of an answer. Raises Refused for one that is not S3's."""
+    """Apply a parser to a response body, raising Refused (502) if the body is malformed."""
     try:
         return reader(body)
     except (S3Error, KeyError, ValueError) as error:

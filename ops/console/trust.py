@@ -1,4 +1,4 @@
-"""Trust policies of roles, and what the form for the usual ones says. Pure."""
+"""Converts between role trust policies and the form that edits their common cases."""
 
 import json
 from typing import Any, Final, NamedTuple
@@ -7,9 +7,12 @@ _PROVIDER: Final = ":oidc-provider/"
 
 
 class Trust(NamedTuple):
-    """Who may take a role on. `kind` account: whoever the account with the id `who` lets; person: the user or
-    role with that ARN; provider: who signs in to the program `client` at the provider with that
-    ARN, or of them those in whose token `claim` is `value`."""
+    """Describes who may assume a role.
+
+    If `kind` is "account", `who` is the ID of an account whose users may do so. If it is "person",
+    `who` is the ARN of a user or role. If it is "provider", `who` is the ARN of an OpenID Connect
+    provider and `client` its client ID, and an optional `claim` in the token must match `value`.
+    """
 
     kind: str
     who: str
@@ -19,7 +22,7 @@ class Trust(NamedTuple):
 
 
 def trust_policy(trust: Trust) -> str:
-    """The document that says so."""
+    """Build the JSON trust policy that lets the given principal assume a role."""
     statement: dict[str, Any] = {"Effect": "Allow"}
     if trust.kind == "provider":
         name = trust.who.partition(_PROVIDER)[2]
@@ -31,7 +34,7 @@ def trust_policy(trust: Trust) -> str:
         }
         if trust.claim == "sub":
             equal[f"{name}:sub"] = trust.value
-        elif trust.claim:  # often a list, such as groups
+        elif trust.claim:  # Claims such as groups are often lists.
             wanted = {f"{name}:{trust.claim}": trust.value}
             statement["Condition"]["ForAnyValue:StringEquals"] = wanted
     else:
@@ -41,7 +44,7 @@ def trust_policy(trust: Trust) -> str:
 
 
 def trust_in(text: str) -> Trust | None:
-    """What a document says; None when that is more than the form can show."""
+    """Parse a trust policy. Return None if the trust form cannot represent it exactly."""
     try:
         document = json.loads(text)
         found = _guess(document["Statement"][0])

@@ -1,6 +1,7 @@
-"""The texts of the console, from a file for each language in languages/.
+"""Translations of user-facing texts, loaded from one TOML file per language in languages/.
 
-`say` finds a text by its key, in the language of the request that is being answered."""
+`say` looks up a text by its key in the current request's language.
+"""
 
 import re
 import tomllib
@@ -12,20 +13,20 @@ from typing import Final
 
 FOLDER: Final = Path(__file__).parent / "languages"
 FIRST: Final = "en"
-"""For browsers that ask for none that there is."""
+"""The language to use when a browser accepts none of the available ones."""
 LANGUAGE_COOKIE: Final = "ostraka-language"
 FOR_SCRIPTS: Final = "scripts."
-"""Keys of texts that pages hand to their scripts begin with this."""
+"""Texts whose keys have this prefix are embedded in each page for its scripts."""
 _PLACEHOLDER: Final = re.compile(r"\{(\w+)\}")
 _spoken: ContextVar[str] = ContextVar("language", default=FIRST)
 
 Text = str | list[str]
-"""Two for what is counted: of one, and of any other number."""
+"""A single text, or a pair of singular and plural forms."""
 
 
 @cache
 def languages() -> dict[str, dict[str, Text]]:
-    """The texts of each language by their keys: "save", or "login.title" for one in [login]."""
+    """Load the texts of all languages, by language code and dotted key (such as "login.title")."""
     return {
         path.stem: dict(_flat(tomllib.loads(path.read_text(encoding="utf-8")), ""))
         for path in sorted(FOLDER.glob("*.toml"))
@@ -38,13 +39,13 @@ def _flat(table: Mapping[str, object], prefix: str) -> list[tuple[str, Text]]:
         if isinstance(value, dict):
             found += _flat(value, f"{prefix}{name}.")
         else:
-            assert isinstance(value, str | list), f"{prefix}{name} is no text"
+            assert isinstance(value, str | list), f"{prefix}{name} must be a string or a list"
             found.append((prefix + name, value))
     return found
 
 
 def preferred(accepted: str) -> str:
-    """The first language of ours that a browser names in Accept-Language."""
+    """Return the best available language for an Accept-Language header."""
     wanted = []
     for part in accepted.split(","):
         tag, _, weight = part.partition(";")
@@ -55,22 +56,25 @@ def preferred(accepted: str) -> str:
 
 
 def speak(chosen: str, accepted: str) -> None:
-    """Answer this request in the language that was chosen, or in one that the browser accepts."""
+    """Set the current request's language to `chosen` if it is available, or else negotiate one."""
     _spoken.set(chosen if chosen in languages() else preferred(accepted))
 
 
 def spoken() -> str:
-    """The language of this request."""
+    """Return the code of the current request's language."""
     return _spoken.get()
 
 
 def has_text(key: str) -> bool:
-    """Whether there is such a text."""
+    """Return whether the current language has a text for `key`."""
     return key in languages()[spoken()]
 
 
 def say(key: str, **values: object) -> str:
-    """The text, with a value in place of each {name}. `count` decides between one and many."""
+    """Return the text for `key` in the current language, with each {placeholder} filled in.
+
+    The value `count` selects the singular or plural form.
+    """
     text = languages()[spoken()][key]
     if not isinstance(text, str):
         text = text[values["count"] != 1]
@@ -82,13 +86,13 @@ def _shown(value: object) -> str:
 
 
 def number_text(number: float, form: str = ",") -> str:
-    """As the language writes it; `form` as Python's `format` knows it."""
+    """Format a number with the current language's separators. `form` is a Python format spec."""
     texts = languages()[spoken()]
     signs = {",": texts["language.thousands"], ".": texts["language.decimal"]}
     return "".join(str(signs.get(sign, sign)) for sign in format(number, form))
 
 
 def texts_for_scripts() -> dict[str, Text]:
-    """What a page hands to its scripts."""
+    """Return the texts that the console's scripts need, in the current language."""
     texts = languages()[spoken()]
     return {key: text for key, text in texts.items() if key.startswith(FOR_SCRIPTS)}

@@ -1,1 +1,1 @@
-"""The request handlers of the console, one module for each group of pages."""
+"""The console's request handlers, with one module for each group of pages."""

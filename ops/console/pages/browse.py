@@ -1,4 +1,4 @@
-"""Pages that show what lies in a bucket, and do things to many objects."""
+"""Pages that list the contents of a bucket and run bulk actions on selected objects."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -21,20 +21,19 @@ from ops.text.language import say
 from placement.runtime.clock import Clock
 
 UPLOAD_PART_SIZE_BYTES: Final = 64 << 20
-"""Browsers send larger files in parts of so much, and more when there would be too many."""
+"""Browsers upload larger files in parts of this size, or in larger parts if there are too many."""
 STEPS_WITHOUT_SCRIPT: Final = 20
-"""Browsers that run no script wait for so many steps, and send the form again for more."""
+"""The number of bulk steps that one request runs when the browser has JavaScript disabled."""
 
 
 class BrowsePages:
-    """Folders, and the work on what is ticked there."""
+    """Handlers for folder listings, and for bulk actions on the selected items."""
 
     def __init__(self, show: Show, clock: Clock) -> None:
         self._show = show
         self._clock = clock
 
     def routes(self) -> Routes:
-        """See Routes."""
         return (
             ("GET", "/objects", self._folder),
             ("POST", "/folders", self._make_folder),
@@ -43,7 +42,11 @@ class BrowsePages:
         )
 
     async def _folder(self, request: Request, store: Store) -> Response:
-        """With `part` only the list, for looking.js. With `folder`, somebody typed it."""
+        """Render a folder listing.
+
+        The `part` parameter requests only the table, for search.js. The `folder` parameter is a
+        name that the user typed, and redirects to the normalized prefix.
+        """
         if typed := request.query_params.get("folder"):
             asked = {"bucket": request.query_params.get("bucket", ""), "prefix": as_folder(typed)}
             return RedirectResponse(f"/objects?{urlencode(asked)}", 303)
@@ -97,7 +100,7 @@ class BrowsePages:
     async def _listed(
         self, store: Store, view: View, token: str
     ) -> tuple[Folder, Looked | None] | Refused:
-        """As the store lists it, or what was found by looking through it. Refused for who may not see it."""
+        """List or search a folder. If access is denied, return the error instead of raising it."""
         try:
             if view.is_plain:
                 asked = view.bucket, view.prefix, token
@@ -110,7 +113,7 @@ class BrowsePages:
         return looked.folder, looked
 
     async def _make_folder(self, request: Request, store: Store) -> Response:
-        """An empty object whose key ends in a slash, as other S3 browsers make them."""
+        """Create a folder as other S3 browsers do: as an empty object whose key ends in a slash."""
         form = await form_of(request)
         bucket, prefix = one(form, "bucket"), unquote(one(form, "prefix"))
         name = one(form, "name").strip().strip("/")
@@ -125,11 +128,11 @@ class BrowsePages:
         return to("/objects", say("created_name", name=name), bucket=bucket, prefix=folder)
 
     async def _download(self, request: Request, store: Store) -> Response:
-        """What is ticked, as one file."""
+        """Stream the selected objects and folders as a ZIP file."""
         job = _job("download", await form_of(request))
         if not job.keys and not job.folders:
             raise Refused(400, "", say("objects.none_selected"))
-        await store.folder(job.bucket, job.base, "")  # who may not list is told so on a page
+        await store.folder(job.bucket, job.base, "")  # Show an error page if listing is denied.
         name = (path_of(job.base) or [(job.bucket, "")])[-1][0]
         plain = "".join(char if char.isascii() and char.isalnum() else "_" for char in name)
 
@@ -138,14 +141,16 @@ class BrowsePages:
                 async for piece in archive(store, job):
                     yield piece
             finally:
-                store.close()  # again: connections were opened since
+                store.close()  # Streaming reopened connections after the handler returned.
 
         names = f"filename=\"{plain}.zip\"; filename*=UTF-8''{quote(name, safe='')}.zip"
         headers = {"content-disposition": f"attachment; {names}"}
         return StreamingResponse(sent(), media_type="application/zip", headers=headers)
 
     async def _act(self, request: Request, store: Store) -> Response:
-        """A step of the work for scripts; for others all of it, within bounds."""
+        """Run a bulk action: one step for a script, or a limited number of steps for a plain
+        form.
+        """
         form = await form_of(request)
         action = request.path_params["action"]
         version, etag = one(form, "version"), one(form, "etag")
@@ -170,7 +175,7 @@ class BrowsePages:
         return _back(form, job, note(job, done.done, is_more=bool(done.following)))
 
     async def _delete_shown(self, store: Store, job: Job, version: str, etag: str) -> Response:
-        """A version; or the object with that entity tag, and not what was stored in its place since."""
+        """Delete a specific version, or the current object only if it still has the given ETag."""
         key = job.keys[0] if job.keys else ""
         try:
             is_marker = await store.delete(
@@ -185,7 +190,7 @@ class BrowsePages:
 
 
 def note(job: Job, done: int, *, is_more: bool = False) -> str:
-    """What became of the work, in a sentence."""
+    """Return the message that reports how many objects a finished bulk job processed."""
     if done == 1 and len(job.keys) == 1:
         return say(f"bulk.{job.action}_one", name=job.keys[0])
     said = say(f"bulk.{job.action}", count=done)
@@ -194,7 +199,7 @@ def note(job: Job, done: int, *, is_more: bool = False) -> str:
 
 def _job(action: str, form: Form) -> Job:
     folders = [unquote(folder) for folder in form.get("folder", [])]
-    if "" in folders and action != "empty":  # would be the whole bucket
+    if "" in folders and action != "empty":  # An empty prefix would select the whole bucket.
         raise Refused(400, "", say("name_missing"))
     target = one(form, "target").strip().strip("/")
     job = Job(
@@ -217,8 +222,10 @@ def _job(action: str, form: Form) -> Job:
 
 
 def _told(form: Form, job: Job, done: Step) -> Response:
-    """For steps.js, which sends the form with `begins` again as long as there is something following.
-    The note counts what former steps have `done`."""
+    """Return a step's result as JSON for bulk.js, which resubmits the form until no cursor is left.
+
+    The final message includes the count of earlier steps, from the form field `done`.
+    """
     response = JSONResponse(
         {
             "done": done.done,
@@ -234,7 +241,7 @@ def _told(form: Form, job: Job, done: Step) -> Response:
 
 
 def _back(form: Form, job: Job, said: str) -> Response:
-    """To where the form was."""
+    """Redirect to the page from which a bulk action was submitted."""
     if one(form, "page") == "settings":
         return to("/settings", said, bucket=job.bucket)
     shown = {"deleted": "on"} if one(form, "deleted") else {}
@@ -256,7 +263,7 @@ def _view(request: Request) -> View:
 
 
 async def _people(store: Store, *, wanted: bool) -> list[str]:
-    """Users whom access can be given to; none for who does not manage them."""
+    """Return user names to suggest in the grant form, or none if the session cannot list users."""
     if not store.manages or not wanted:
         return []
     try:
@@ -267,7 +274,7 @@ async def _people(store: Store, *, wanted: bool) -> list[str]:
 
 
 async def _keeps_versions(store: Store, bucket: str, *, wanted: bool) -> bool:
-    """Whether what is deleted there can come back, as far as the user may know."""
+    """Return whether a bucket has versioning. Assume that it does if the setting cannot be read."""
     try:
         return not wanted or bool(await store.versioning(bucket))
     except Refused:
@@ -275,7 +282,7 @@ async def _keeps_versions(store: Store, bucket: str, *, wanted: bool) -> bool:
 
 
 async def _has_versions(store: Store, bucket: str, prefix: str) -> bool:
-    """Whether a folder that looks empty holds what was deleted."""
+    """Return whether a folder contains anything when deleted objects are included."""
     try:
         found = await store.folder(bucket, prefix, "", deleted=True)
     except Refused:

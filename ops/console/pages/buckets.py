@@ -1,4 +1,4 @@
-"""The pages with the buckets, and that for a new one."""
+"""The bucket list and the form that creates a bucket."""
 
 import asyncio
 from collections.abc import Awaitable
@@ -21,7 +21,7 @@ PAGE_BUCKETS: Final = 50
 NAMES_MAX: Final = 100
 READ_AT_ONCE: Final = 250
 ELSEWHERE: Final = "~"
-"""A token begins with it where names are looked through that have a text elsewhere than in front."""
+"""Marks a page token from the second phase of a search, which scans all names for a substring."""
 ASKED_AT_ONCE: Final = 8
 ENCRYPTED: Final = (
     b"<ServerSideEncryptionConfiguration><Rule><ApplyServerSideEncryptionByDefault>"
@@ -29,18 +29,17 @@ ENCRYPTED: Final = (
     b"</ServerSideEncryptionConfiguration>"
 )
 _FIELDS: Final = {"Quota": "quota", "SchemeRefused": "scheme", "InvalidInput": "scheme"}
-"""Of the form for a new bucket, by the code of what is refused; else it is the name."""
+"""The field of the new-bucket form to highlight for each error code. The default is the name."""
 
 
 class BucketPages:
-    """Lists, makes and deletes buckets."""
+    """Handlers that list, create and delete buckets."""
 
     def __init__(self, show: Show, clock: Clock) -> None:
         self._show = show
         self._clock = clock
 
     def routes(self) -> Routes:
-        """See Routes."""
         return (
             ("GET", "/", self._buckets),
             ("GET", "/buckets/facts", self._facts),
@@ -51,7 +50,7 @@ class BucketPages:
         )
 
     async def _buckets(self, request: Request, store: Store) -> Response:
-        """A page of them; what they are like comes with `_facts`."""
+        """Render one page of bucket names. A script fills in the other columns afterward."""
         asked = request.query_params
         prefix, token = asked.get("prefix", ""), asked.get("token", "")
         by_size = asked.get("sort") == "size" and store.operates
@@ -68,7 +67,7 @@ class BucketPages:
             else:
                 buckets, following = await _found(store, self._clock, prefix, token)
         except Refused as error:
-            refused = error  # it may still open one whose name it knows
+            refused = error  # The user may still be able to open a bucket by name.
         return self._show(
             request,
             "buckets",
@@ -83,7 +82,9 @@ class BucketPages:
         )
 
     async def _facts(self, request: Request, store: Store) -> Response:
-        """For buckets.js: what fills the columns of some buckets."""
+        """Return the size, quota, versioning and access columns of some buckets as JSON for
+        buckets.js.
+        """
         names = request.query_params.getlist("bucket")[:NAMES_MAX]
         sizes: dict[str, Any] = {"buckets": [], "all_followed": True, "looks": {}}
         if store.operates and names:
@@ -93,7 +94,9 @@ class BucketPages:
         turns = asyncio.Semaphore(ASKED_AT_ONCE)
 
         async def look(name: str) -> tuple[str | None, bool | None]:
-            """The admin port tells of all at once; others ask for each bucket."""
+            """Return a bucket's versioning state and public flag, from the admin API or else from
+            S3.
+            """
             if told := sizes.get("looks", {}).get(name):
                 return told["versioning"], told["is_public"]
             async with turns:
@@ -126,7 +129,7 @@ class BucketPages:
         )
 
     async def _count(self, request: Request, store: Store) -> Response:
-        """Let the keeper follow what all buckets hold."""
+        """Enable bucket metrics, so that the keeper tracks the size of every bucket."""
         await store.administer("PUT", "v1/settings", {"bucket_metrics": 20})
         return to("/", say("buckets.counting"))
 
@@ -134,7 +137,7 @@ class BucketPages:
         return self._show(request, "new_bucket", form={}, error="", field="")
 
     async def _create(self, request: Request, store: Store) -> Response:
-        """Make it, then give it what was asked for. What is typed stays when something is refused."""
+        """Create a bucket and apply its initial settings. If creation fails, redisplay the form."""
         form = await form_of(request)
         name = one(form, "name").strip()
         try:
@@ -166,8 +169,11 @@ class BucketPages:
 async def _found(
     store: Store, clock: Clock, text: str, token: str
 ) -> tuple[tuple[Bucket, ...], str]:
-    """A page of those whose names begin with the text, and then of those that have it elsewhere: for these
-    all names are looked through, as far as there is time."""
+    """Return one page of matching buckets, and the token of the next page.
+
+    Names that start with `text` come first. Names that contain it elsewhere follow, and require a
+    scan of all names, which stops at a time limit.
+    """
     found: tuple[Bucket, ...] = ()
     if not token.startswith(ELSEWHERE):
         found, following = await store.buckets(text, token, PAGE_BUCKETS)
@@ -195,14 +201,14 @@ async def _furnish(store: Store, name: str, form: Form, quota: int | None) -> No
 
 
 def growth_text(grown_bytes: int | None) -> str:
-    """With its sign; "–" where it is not known."""
+    """Format a change in size with its sign, or as a dash if it is unknown."""
     if grown_bytes is None:
         return "–"
     return f"{'+' if grown_bytes > 0 else '−' if grown_bytes else ''}{size_text(abs(grown_bytes))}"
 
 
 async def _or_none(asked: Awaitable[Any]) -> Any:
-    """None for what the user may not know."""
+    """Await a request, and return None if it fails with Refused."""
     try:
         return await asked
     except Refused:

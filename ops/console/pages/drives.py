@@ -1,4 +1,4 @@
-"""The pages with machines and drives, and those that say what a change would do before it is done."""
+"""The drives page, and the pages that preview and apply a change to drives."""
 
 import asyncio
 from typing import Any, Final
@@ -18,17 +18,16 @@ from ops.text.language import say
 from ops.text.units import duration_text
 
 DONE: Final = ("add", "drain", "remove", "out", "replace", "adopt")
-"""What can be done. Of the others a page only says what would be."""
+"""The drive changes that can be applied. All others can only be previewed."""
 
 
 class DrivePages:
-    """What the admin port tells of drives, and does with them."""
+    """Handlers that show and change drives through the admin API."""
 
     def __init__(self, show: Show) -> None:
         self._show = show
 
     def routes(self) -> Routes:
-        """See Routes."""
         return (
             ("GET", "/drives", self._drives),
             ("GET", "/drives/plan", self._plan),
@@ -47,7 +46,9 @@ class DrivePages:
         folder: str = "",
         refused: Refused | None = None,
     ) -> Response:
-        """`refused`: why the folder that was typed is none for a new drive."""
+        """Render the drives page. `refused` explains why the path entered for a new drive was
+        rejected.
+        """
         machines = machines_of(told, status["drives"])
         return self._show(
             request,
@@ -63,7 +64,7 @@ class DrivePages:
         )
 
     async def _plan(self, request: Request, store: Store) -> Response:
-        """What the change would do, with a button that does it."""
+        """Render a preview of a drive change, with a button that applies it."""
         asked = request.query_params
         change = asked.get("change", "")
         wanted = {"change": change, "drives": asked.getlist("drive"), "new": asked.get("new", "")}
@@ -119,7 +120,7 @@ async def _seen(store: Store) -> tuple[dict[str, Any], dict[str, Any]]:
 
 
 def _then(machines: list[Machine], shares: dict[str, float]) -> list[Machine]:
-    """The machines with other shares; drives that are none of theirs are a machine of their own."""
+    """Return the machines with the planned shares. Unknown drives form one additional machine."""
     after = [
         machine._replace(
             drives=tuple(

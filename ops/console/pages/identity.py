@@ -1,4 +1,4 @@
-"""Pages for lists of users, groups, roles and policies, for policies and for access keys."""
+"""Pages for IAM listings, managed policies, access keys and the policy simulator."""
 
 import contextlib
 from typing import Any, Final
@@ -24,9 +24,9 @@ from ops.console.views.policy_summary import policy_words
 from ops.text.language import say
 
 PLURALS: Final = {"user": "Users", "group": "Groups", "role": "Roles", "policy": "Policies"}
-"""Whom and what there is, as IAM calls them."""
+"""The plural that IAM action names use for each kind of entity."""
 TRIED: Final = ("s3:GetObject", "s3:PutObject", "s3:DeleteObject", "s3:ListBucket")
-"""Offered first, and explained."""
+"""The actions that the policy simulator lists first, with a plain-language label."""
 _CHANGES: Final = (
     *("CreateUser", "CreateGroup", "AddUserToGroup", "RemoveUserFromGroup"),
     *("AttachUserPolicy", "AttachGroupPolicy", "AttachRolePolicy"),
@@ -34,17 +34,16 @@ _CHANGES: Final = (
     *("DeleteUserPolicy", "DeleteGroupPolicy", "DeleteRolePolicy"),
     *("UpdateAccessKey", "DeleteAccessKey", "UpdateRole"),
 )
-"""Actions of IAM that forms send as they are."""
+"""The IAM actions that a form may invoke directly, with its fields as parameters."""
 
 
 class IdentityPages:
-    """Who may do what."""
+    """Handlers for IAM listings, managed policies, access keys and the policy simulator."""
 
     def __init__(self, show: Show) -> None:
         self._show = show
 
     def routes(self) -> Routes:
-        """See Routes."""
         return (
             ("GET", "/identity", self._list),
             ("GET", "/identity/policy", self._policy),
@@ -98,13 +97,15 @@ class IdentityPages:
         )
 
     def _policy_page(self, request: Request, status: int = 200, **told: Any) -> Response:
-        """That of a new one, but for what is told."""
+        """Render the policy editor. Values missing from `context` default to those of a new
+        policy.
+        """
         new: dict[str, Any] = {"policy": None, "name": "", "text": "", "users": [], "error": ""}
         more = {"asked": {}, "buckets": [], "may": tuple(MAY), "policy_words": policy_words}
         return self._show(request, "policy", status, **{**new, **more, **told})
 
     async def _save_policy(self, request: Request, store: Store) -> Response:
-        """Make one, or its next version. What was typed stays after an error."""
+        """Create a managed policy or a new version of one. On error, redisplay the user's input."""
         form = await form_of(request)
         name, arn, text = one(form, "name").strip(), one(form, "arn"), one(form, "text")
         if "write" in form:
@@ -125,7 +126,7 @@ class IdentityPages:
     async def _written_policy(
         self, request: Request, store: Store, form: Form, name: str, text: str
     ) -> Response:
-        """The page again, with the document for a folder."""
+        """Render the policy editor with a document generated for the folder given in the form."""
         bucket, folder, may = (one(form, field).strip() for field in ("bucket", "folder", "may"))
         asked = {"bucket": bucket, "folder": folder, "may": may}
         try:
@@ -145,7 +146,7 @@ class IdentityPages:
         )
 
     async def _change(self, request: Request, store: Store) -> Response:
-        """An action of IAM as the form names it. IAM decides whether it is permitted."""
+        """Run the IAM action that a form names. The store checks whether the user may do it."""
         form = await form_of(request)
         action = one(form, "action")
         if action not in _CHANGES:
@@ -153,13 +154,13 @@ class IdentityPages:
         told = {name: values[0] for name, values in form.items() if name[:1].isupper()}
         await store.iam(action, **told)
         note = say(f"changes.{action}")
-        if action in ("CreateUser", "CreateGroup"):  # there is more to say of somebody new
+        if action in ("CreateUser", "CreateGroup"):  # Go to the new entity's page to set it up.
             kind = action.removeprefix("Create").lower()
             return to(f"/identity/{kind}", note, name=one(form, f"{HOLDERS[kind]}Name"))
         return _back(form, note)
 
     async def _delete(self, request: Request, store: Store) -> Response:
-        """A user, group, role or policy, with all that hangs on it."""
+        """Delete a user, group, role or policy, together with everything that depends on it."""
         form = await form_of(request)
         kind, name = one(form, "kind"), one(form, "name")
         if kind == "policy":
@@ -172,7 +173,7 @@ class IdentityPages:
     # Access keys
 
     async def _own_keys(self, request: Request, store: Store) -> Response:
-        """Those of who is signed in; a role has none."""
+        """Render the signed-in user's access keys, or the role of an assumed-role session."""
         arn = str((await store.iam("GetCallerIdentity"))["Arn"])
         if ":assumed-role/" in arn:
             return self._show(request, "role_session", role=arn.split("/")[1])
@@ -183,7 +184,7 @@ class IdentityPages:
         form = await form_of(request)
         return await new_key(self._show, request, store, one(form, "UserName"), one(form, "until"))
 
-    # May X do Y to Z?
+    # Policy simulator
 
     async def _try(self, request: Request, store: Store) -> Response:
         asked = request.query_params
@@ -215,7 +216,9 @@ class IdentityPages:
 
 
 async def _offered(store: Store) -> tuple[list[tuple[str, str]], list[str]]:
-    """Names to choose from instead of typing: of users, groups and roles, and of buckets."""
+    """Return the (name, kind) pairs of principals, and the bucket names, that the simulator
+    suggests.
+    """
     buckets, *lists = await parts(
         bucket_names(store),
         *(store.iam(f"List{PLURALS[kind]}", MaxItems=str(OFFERED_MAX)) for kind in HOLDERS),
@@ -240,9 +243,7 @@ async def _tried(
         entry = "ContextEntries.member.1"
         told |= {f"{entry}.ContextKeyName": "s3:prefix", f"{entry}.ContextKeyType": "string"}
         told[f"{entry}.ContextKeyValues.member.1"] = as_folder(key) or "/"
-    with contextlib.suppress(
-        Refused
-    ):  # who may not read it learns what the user's own policies say
+    with contextlib.suppress(Refused):  # If the bucket policy is unreadable, simulate without it.
         if policy := await store.setting(bucket, "policy"):
             told["ResourcePolicy"] = policy
     answer = await store.iam("SimulatePrincipalPolicy", PolicySourceArn=source, **told)
@@ -251,8 +252,10 @@ async def _tried(
 
 
 async def _release(store: Store, kind: str, name: str) -> None:
-    """Take away what keeps a user, group or role from being deleted. Policies go last: where something
-    before is refused, what they forbid stays forbidden."""
+    """Remove the keys, memberships and policies that prevent a principal from being deleted.
+
+    Policies are removed last, so that their Deny statements still apply if an earlier step fails.
+    """
     title = HOLDERS[kind]
     named = {f"{title}Name": name}
     if kind == "user":
@@ -277,8 +280,11 @@ async def _default_version(store: Store, arn: str) -> str:
 
 
 async def _save_version(store: Store, arn: str, text: str) -> None:
-    """What the policy says from now on. It has so many versions at most: the oldest that does not count
-    makes room, once the store takes the document."""
+    """Save a document as a policy's new default version.
+
+    At the version limit, delete the oldest non-default version. That happens only after the store
+    has validated the document.
+    """
     told = {"PolicyArn": arn, "PolicyDocument": text, "SetAsDefault": "true"}
     try:
         await store.iam("CreatePolicyVersion", **told)
@@ -291,7 +297,7 @@ async def _save_version(store: Store, arn: str, text: str) -> None:
 
 
 async def _delete_policy(store: Store, arn: str) -> None:
-    """With all its versions. While somebody has it, it stays with them."""
+    """Delete a managed policy and all its versions. An attached policy is left untouched."""
     if (await store.iam("GetPolicy", PolicyArn=arn))["Policy"]["AttachmentCount"] != "0":
         raise Refused(409, "DeleteConflict", say("errors.DeleteConflict"))
     for version in await _other_versions(store, arn):
@@ -300,13 +306,13 @@ async def _delete_policy(store: Store, arn: str) -> None:
 
 
 async def _other_versions(store: Store, arn: str) -> list[str]:
-    """Those that do not count, the newest first."""
+    """Return the IDs of a policy's non-default versions, newest first."""
     found = (await store.iam("ListPolicyVersions", PolicyArn=arn))["Versions"] or []
     return [each["VersionId"] for each in found if each["IsDefaultVersion"] != "true"]
 
 
 def _back(form: Form, note: str) -> Response:
-    """To the page of who was changed."""
+    """Redirect to the page of the principal that a form changed."""
     kind, name = one(form, "kind"), one(form, "name")
     if kind in HOLDERS and name:
         return to(f"/identity/{kind}", note, name=name)

@@ -1,4 +1,4 @@
-"""The page with requests as they finish, for operators."""
+"""The page that shows operators S3 requests as they finish."""
 
 from typing import Final
 
@@ -12,13 +12,12 @@ FILTERS: Final = ("bucket", "prefix", "status", "slower_ms")
 
 
 class LivePages:
-    """Shows them. Each page in a browser is a watcher of its own."""
+    """Handlers for the live request list. Each browser tab is a separate watcher."""
 
     def __init__(self, show: Show) -> None:
         self._show = show
 
     def routes(self) -> Routes:
-        """See Routes."""
         return (("GET", "/requests", self._page), ("GET", "/requests/new", self._new))
 
     async def _page(self, request: Request, store: Store) -> Response:
@@ -26,7 +25,7 @@ class LivePages:
         return self._show(request, "requests", asked=asked)
 
     async def _new(self, request: Request, store: Store) -> Response:
-        """For live.js: those since it asked last."""
+        """Return the requests that finished since this watcher last polled, as JSON for live.js."""
         asked = request.query_params
         query = tuple((name, asked[name]) for name in ("watcher", *FILTERS) if asked.get(name))
         return JSONResponse(await store.administer("GET", "v1/requests", query=query))

@@ -1,4 +1,4 @@
-"""The pages before a session and after it: signing in with an access key or with a provider, signing out."""
+"""Pages for signing in with an access key or an identity provider, and for signing out."""
 
 import asyncio
 from collections.abc import Awaitable
@@ -18,10 +18,10 @@ from placement.runtime.clock import Clock
 
 COOKIE: Final = "ostraka-console"
 COOKIE_SIZE_BYTES_MAX: Final = 3900
-"""Browsers drop one of more than 4,096 bytes, with its name and attributes, without a word."""
+"""Browsers silently drop a cookie that exceeds 4,096 bytes, including its name and attributes."""
 SIGN_IN_COOKIE: Final = "ostraka-console-sign-in"
 _KEPT_SECONDS: Final = SESSION_SECONDS + 7 * 86_400
-"""Browsers keep the cookie longer than the session, so that its end can be told from a first visit."""
+"""The cookie outlives the session, so that an expired session differs from a first visit."""
 
 
 class ShowLogin(Protocol):
@@ -35,7 +35,7 @@ class ShowLogin(Protocol):
 
 
 class LoginPages:
-    """`sign_in`: the provider, if there is one."""
+    """Handlers for signing in and out. `sign_in` is None if no identity provider is configured."""
 
     def __init__(
         self,
@@ -52,7 +52,7 @@ class LoginPages:
         self._sign_in = sign_in
 
     def add_to(self, app: FastAPI) -> None:
-        """Their routes."""
+        """Register the routes that do not require a session."""
         app.add_api_route("/login", self._login_page, methods=["GET"])
         app.add_api_route("/login", self._login, methods=["POST"])
         app.add_api_route("/logout", self._logout, methods=["POST"])
@@ -66,7 +66,7 @@ class LoginPages:
     def _form(
         self, request: Request, wanted: str, refused: Refused | None = None, access_key: str = ""
     ) -> Response:
-        """`wanted` is the page to show afterwards."""
+        """Render the login form. `wanted` is the page to open after sign-in."""
         return self._show(
             request,
             "login",
@@ -91,7 +91,10 @@ class LoginPages:
         return self._signed_in(request, RedirectResponse(self._first(wanted, cookie), 303), cookie)
 
     async def _session(self, session: Session) -> str:
-        """The cookie of a session whose credentials are good, with what they may do. Raises Refused."""
+        """Verify credentials, detect their permissions, and return the session cookie's value.
+
+        Raises Refused if the credentials are invalid.
+        """
         store = Store(self._place, session, self._clock)
         try:
             _, operates, manages, who = await asyncio.gather(
@@ -116,7 +119,10 @@ class LoginPages:
         return cookie
 
     async def renewed(self, request: Request, session: Session) -> Response | None:
-        """The same page with a cookie that tells what the session may do; None where that cannot be found out."""
+        """Reload the page with a new cookie that records the session's permissions.
+
+        Return None if the permissions cannot be determined.
+        """
         try:
             cookie = await self._session(session)
         except Refused:
@@ -124,7 +130,7 @@ class LoginPages:
         return self._signed_in(request, RedirectResponse(page_of(request), 303), cookie)
 
     def _first(self, wanted: str, cookie: str) -> str:
-        """The page that was wanted. Who runs the store sees first how it is."""
+        """Return the page to open after sign-in. Operators start on the overview instead of "/"."""
         session = self._sessions.find(cookie)
         return "/store" if wanted == "/" and session is not None and session.operates else wanted
 
@@ -154,12 +160,16 @@ class LoginPages:
             path=RETURN_PATH,
             secure=is_encrypted(request),
             httponly=True,
-            samesite="lax",  # people come back from another site
+            samesite="lax",  # The browser returns from another site.
         )
         return response
 
     async def _from_provider(self, request: Request) -> Response:
-        """Shows a page that leads on: browsers do not send a strict cookie where another site led."""
+        """Complete sign-in when the browser returns from the identity provider.
+
+        The response is a page that refreshes, not a redirect, because browsers do not send a
+        SameSite=Strict cookie in a navigation that another site started.
+        """
         assert self._sign_in is not None
         begun = self._sessions.find_sign_in(request.cookies.get(SIGN_IN_COOKIE, ""))
         wanted = "/" if begun is None else begun.back
@@ -185,16 +195,16 @@ class LoginPages:
 
 
 async def _signs_in(store: Store) -> None:
-    """Raises Refused for credentials that are not good."""
+    """Raise an error if the store does not recognize the session's credentials."""
     try:
         await store.buckets()
     except Refused as refused:
-        if refused.code != "AccessDenied":  # whose key is good, and may do other things
+        if refused.code != "AccessDenied":  # AccessDenied means that the key itself is valid.
             raise
 
 
 async def _is_let(asked: Awaitable[Any]) -> bool:
-    """Whether a request is answered: menus show only what is."""
+    """Return whether a probe request succeeds, which decides whether its menu item is shown."""
     try:
         await asked
     except (Refused, CredentialsOver):
@@ -203,7 +213,10 @@ async def _is_let(asked: Awaitable[Any]) -> bool:
 
 
 async def _who(store: Store) -> str:
-    """The end of their ARN: root, user/PATH/NAME or assumed-role/ROLE/SESSION."""
+    """Return the resource part of the caller's ARN, or "" if it is unavailable.
+
+    The result is root, user/PATH/NAME or assumed-role/ROLE/SESSION.
+    """
     try:
         return str((await store.iam("GetCallerIdentity"))["Arn"]).split(":", 5)[5]
     except (Refused, CredentialsOver):

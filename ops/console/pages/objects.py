@@ -1,4 +1,4 @@
-"""The pages of one object: preview, details, tags, retention, versions, links."""
+"""Pages for a single object: preview, details, tags, retention, versions and share links."""
 
 import asyncio
 from collections.abc import Iterable, Mapping
@@ -21,7 +21,7 @@ from placement.runtime.clock import Clock
 
 LINK_SECONDS: Final = {"hour": 3600, "day": 86_400, "week": 604_800}
 PREVIEW_SECONDS: Final = 3 * 3600
-"""A film must be shown to its end."""
+"""The lifetime of a preview URL, which is long enough to play a video to the end."""
 LOCK_MODES: Final = ("GOVERNANCE", "COMPLIANCE")
 _LEFT_OUT: Final = (
     "date",
@@ -42,7 +42,7 @@ _NO_MORE: Final[Mapping[str, str]] = {}
 
 
 class Failed(NamedTuple):
-    """A form of the page that was refused, with what was typed, by the names of its fields."""
+    """A rejected form on the object page: its name, the error, and the values that were entered."""
 
     form: str
     error: str
@@ -50,14 +50,13 @@ class Failed(NamedTuple):
 
 
 class ObjectPages:
-    """What is shown of, and done to, one object."""
+    """Handlers that display and modify a single object."""
 
     def __init__(self, show: Show, clock: Clock) -> None:
         self._show = show
         self._clock = clock
 
     def routes(self) -> Routes:
-        """See Routes."""
         return (
             ("GET", "/object", self._object),
             ("GET", "/object/places", self._places),
@@ -83,7 +82,7 @@ class ObjectPages:
         failed: Failed | None = None,
         status: int = 200,
     ) -> Response:
-        """With the versions that are older than `after`, if any."""
+        """Render the object page. If `after` is set, list the versions older than that version."""
         (described, tags, versions, lock), rights, shut = await asyncio.gather(
             parts(
                 store.head(*named),
@@ -139,7 +138,10 @@ class ObjectPages:
     async def _previewed(
         self, store: Store, named: Named, preview: Preview
     ) -> tuple[Preview, str, str | None]:
-        """How it is shown: by an address at the S3 port, which is another origin, or as a text."""
+        """Return an object's preview type, with either a presigned URL or its text.
+
+        Media is loaded from the S3 port, so that it never runs in the console's origin.
+        """
         try:
             if preview.kind == "text":
                 headers = {"range": f"bytes=0-{TEXT_SIZE_BYTES_MAX - 1}"}
@@ -150,12 +152,12 @@ class ObjectPages:
             if preview.kind:
                 address = store.link(*named, PREVIEW_SECONDS, served_as=preview.media_type)
                 return preview, address, None
-        except Refused:  # an empty one, or one that may only be described
+        except Refused:  # The object is empty, or its content is not readable.
             pass
         return Preview(""), "", None
 
     async def _places(self, request: Request, store: Store) -> Response:
-        """For operators: where each shard lies, and what it would survive."""
+        """Render the drive and health of each of an object's shards, for operators."""
         asked = request.query_params
         named = Named(asked.get("bucket", ""), asked.get("key", ""), asked.get("version", ""))
         told = (("bucket", named.bucket), ("key", named.key), ("version_id", named.version))
@@ -174,10 +176,12 @@ class ObjectPages:
         )
 
     async def _download(self, request: Request, store: Store) -> Response:
-        """Straight from the store, which lets no browser take it for a page of ours."""
+        """Redirect to a presigned download URL, so that content is never served from this
+        origin.
+        """
         asked = request.query_params
         named = asked.get("bucket", ""), asked.get("key", ""), asked.get("version", "")
-        await store.head(*named)  # who may not have it is told so by us
+        await store.head(*named)  # Show our own error page if access is denied.
         return RedirectResponse(store.link(*named, 60, served_as="attachment"), 303)
 
     async def _link(self, request: Request, store: Store) -> Response:
@@ -200,7 +204,7 @@ class ObjectPages:
         )
 
     async def _transfer(self, request: Request, store: Store) -> Response:
-        """Rename, copy or move it."""
+        """Rename, copy or move an object."""
         form = await form_of(request)
         source = _named(form)
         target = Named(one(form, "target_bucket").strip() or source.bucket, one(form, "target_key"))
@@ -229,7 +233,7 @@ class ObjectPages:
         named = _named(form)
         pairs = zip(form.get("name", []), form.get("value", []), strict=False)
         tags = [(name.strip(), value.strip()) for name, value in pairs]
-        tags = [tag for tag in tags if any(tag)]  # the store refuses odd and double ones
+        tags = [tag for tag in tags if any(tag)]  # The store rejects invalid and duplicate tags.
 
         async def now() -> str:
             return version_in(await store.head(*named), await store.tags(*named))
@@ -242,8 +246,11 @@ class ObjectPages:
         return self._shown_again(named, say("object.tags_saved"))
 
     async def _set_lock(self, request: Request, store: Store) -> Response:
-        """Retention until the end of a day, and legal hold. Only what somebody changed is sent: of a
-        retention the page shows its day alone, and it may be over, or another one since."""
+        """Update an object's retention and legal hold, sending only what the user changed.
+
+        The form shows retention only to the day, so resending an unchanged one could alter it, or
+        fail because it has expired.
+        """
         form = await form_of(request)
         named = _named(form)
         mode, until, hold = (one(form, name) for name in ("mode", "until", "hold"))
@@ -265,7 +272,8 @@ class ObjectPages:
             if (mode, until) != (was_mode, was_until):
                 members = element("Mode", mode), element("RetainUntilDate", f"{until}T23:59:59Z")
                 body = document("Retention", members if until else ())
-                # Whoever saw such a retention and may end it does so.
+                # The user saw this governance retention and chose to change it, so request a
+                # bypass.
                 ending = _BYPASS if was_mode == "GOVERNANCE" else _NO_MORE
                 await _put(store, named, "retention", body, ending)
         except Refused as refused:
@@ -282,7 +290,7 @@ class ObjectPages:
         typed: dict[str, Any],
         refused: Refused,
     ) -> Response:
-        """The page again: the error stands in the form, and nothing typed is lost."""
+        """Render the object page with an error in one form, keeping the user's input."""
         if refused.status >= 500:
             raise refused
         failed = Failed(form, str(refused), typed)
@@ -294,14 +302,16 @@ class ObjectPages:
 
 
 def tagging(tags: Iterable[tuple[str, str]]) -> bytes:
-    """The document of S3."""
+    """Build the XML body of a PutObjectTagging request."""
     each = (f"<Tag>{element('Key', name)}{element('Value', value)}</Tag>" for name, value in tags)
     return document("Tagging", (f"<TagSet>{''.join(each)}</TagSet>",))
 
 
 def question_of(named: Named, headers: dict[str, str]) -> str:
-    """What to ask before it is deleted, and whether it can come back. Of the null version that is not
-    known: the bucket may have stopped to keep versions."""
+    """Return the confirmation prompt for a deletion, which says whether it can be undone.
+
+    For the null version that is unknown, because versioning may be suspended.
+    """
     if named.version:
         return say("object.delete_version_confirm", name=named.key)
     version = headers.get("x-amz-version-id", "")
@@ -314,13 +324,13 @@ def question_of(named: Named, headers: dict[str, str]) -> str:
 
 
 def details_of(headers: dict[str, str]) -> list[tuple[str, str]]:
-    """What else to show of an object, from its headers."""
+    """Return the object's headers that the page does not display elsewhere."""
     left_out = (*_LEFT_OUT, *_SHOWN_ELSEWHERE)
     return [(name, value) for name, value in sorted(headers.items()) if name not in left_out]
 
 
 def policy_with(origin: str) -> str:
-    """The page may also show what that origin sends, as data."""
+    """Return a Content-Security-Policy that also allows images, media and frames from `origin`."""
     return (
         "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self';"
         f" img-src 'self' {origin}; media-src {origin}; frame-src {origin};"
@@ -329,13 +339,16 @@ def policy_with(origin: str) -> str:
 
 
 def version_in(headers: Mapping[str, str], more: object) -> str:
-    """Which version of an object the headers describe, also where a bucket keeps none, with `more` of it."""
+    """Return a string that changes whenever the object is overwritten or `more` changes.
+
+    It also works in unversioned buckets.
+    """
     names = ("x-amz-version-id", "etag", "last-modified")
     return repr(([headers.get(name) for name in names], more))
 
 
 def lock_in(headers: Mapping[str, str]) -> dict[str, str]:
-    """What protects an object, by the names of the fields of the form; of a retention its last day."""
+    """Extract the lock form's values (retention mode, last day, legal hold) from object headers."""
     return {
         "mode": headers.get("x-amz-object-lock-mode", ""),
         "until": headers.get("x-amz-object-lock-retain-until-date", "")[:10],
@@ -346,7 +359,7 @@ def lock_in(headers: Mapping[str, str]) -> dict[str, str]:
 async def _put(
     store: Store, named: Named, name: str, body: bytes, more: Mapping[str, str] = _NO_MORE
 ) -> None:
-    """A document of the object; `more` are headers."""
+    """PUT an XML subresource of an object, such as its tagging or retention."""
     query = ((name, ""), *of_version(named.version))
     headers = {**digest(body), **more}
     await store.ask("PUT", named.bucket, named.key, query, body, headers=headers)

@@ -1,4 +1,4 @@
-"""The pages of users, groups and roles: their policies, keys and groups, and whom a role trusts."""
+"""Pages for a single user, group or role: policies, access keys, members and trust policy."""
 
 import asyncio
 import contextlib
@@ -28,16 +28,18 @@ from ops.text.language import say
 from placement.runtime.clock import Clock
 
 HOLDERS: Final = {"user": "User", "group": "Group", "role": "Role"}
-"""As IAM calls them."""
+"""The word that IAM action names use for each kind of principal."""
 
 
 FOLDERS_TOLD_MAX: Final = 10
 OFFERED_MAX: Final = 200
-"""Names that can be chosen."""
+"""The maximum number of names that a form suggests."""
 
 
 class Failed(NamedTuple):
-    """A document that was refused, as it was typed. `policy` is its name, "" what a role trusts."""
+    """A rejected policy document as it was entered. `policy` is its name, or "" for a trust
+    policy.
+    """
 
     policy: str
     text: str
@@ -45,14 +47,13 @@ class Failed(NamedTuple):
 
 
 class HolderPages:
-    """Who holds policies."""
+    """Handlers for the page of a user, group or role."""
 
     def __init__(self, show: Show, clock: Clock) -> None:
         self._show = show
         self._clock = clock
 
     def routes(self) -> Routes:
-        """See Routes."""
         return (
             ("GET", "/identity/user", self._user),
             ("GET", "/identity/group", self._group),
@@ -106,7 +107,7 @@ class HolderPages:
             if not isinstance(each, Refused)
         ]
         if failed is not None and failed.policy not in ("", *(policy for policy, _, _ in own)):
-            own.append((failed.policy, "", None))  # somebody deleted it: what was typed stays
+            own.append((failed.policy, "", None))  # Keep the input even if the policy was deleted.
         return self._show(
             request,
             "holder",
@@ -127,15 +128,18 @@ class HolderPages:
         )
 
     async def _grant(self, request: Request, store: Store) -> Response:
-        """Access to a folder, as a policy of the holder. With `new`, the page of a folder asks: there the
-        user may be new, and gets an access key."""
+        """Grant access to a folder by adding an inline policy to a principal.
+
+        The form on a folder's page sends the field `new`. In that case, a user who does not exist
+        is created and given an access key.
+        """
         form = await form_of(request)
         kind, name = one(form, "kind"), one(form, "name")
         bucket, may, folder = one(form, "bucket").strip(), one(form, "may"), one(form, "folder")
         if may not in MAY or kind not in HOLDERS or not bucket:
             raise Refused(400, "", say("grants.incomplete"))
         await demand_bucket(store, bucket)
-        if "new" not in form:  # somebody typed it
+        if "new" not in form:  # The folder was typed, not taken from a listing.
             folder = as_folder(folder)
         grant = Grant(bucket, folder, may, self._until(form))
         told = {
@@ -157,7 +161,10 @@ class HolderPages:
         return to(f"/identity/{kind}", note, name=name)
 
     def _until(self, form: Form) -> str:
-        """The last day of the access; "" for no end. Raises Refused where it was to have one."""
+        """Return the last valid day of a grant, or "" for no expiry.
+
+        Raises Refused if the user chose a custom date that is missing or in the past.
+        """
         days = one(form, "days")
         if days.isdecimal():
             return self._day(min(int(days), 3650))
@@ -167,13 +174,15 @@ class HolderPages:
         return until
 
     def _day(self, later: int = 0) -> str:
-        """Today, or so many days later."""
+        """Return the UTC date `later` days from today, in ISO 8601 format."""
         now = datetime.fromtimestamp(self._clock.now_ns() / 1e9, UTC)
         return (now + timedelta(days=later)).date().isoformat()
 
     async def _save_document(self, request: Request, store: Store) -> Response:
-        """A policy, or whom a role trusts: as a document (`text`), or by its form. What was typed stays
-        after an error."""
+        """Save an inline policy or a trust policy. On error, redisplay the user's input.
+
+        The document comes from the field `text`, or is built from the trust form.
+        """
         form = await form_of(request)
         kind, name, policy = one(form, "kind"), one(form, "name"), one(form, "policy")
         if kind not in HOLDERS:
@@ -196,13 +205,16 @@ class HolderPages:
 
 
 async def _name_for(store: Store, kind: str, name: str, grant: Grant) -> str:
-    """Of the policy that the grant becomes. It replaces one for the same, also of earlier versions, and
-    nothing else."""
+    """Choose the name of the inline policy for a grant.
+
+    The name replaces an existing policy only if that policy grants the same access, including one
+    that an earlier release created.
+    """
     about = (grant.bucket, grant.folder, grant.may)
     former = former_name(*about)
     if grant.is_again(granted(await _document(store, kind, name, former))):
         return former
-    for number in itertools.count():  # as many as have room
+    for number in itertools.count():  # The size limit on inline policies bounds this loop.
         own = grant_name(*about, number)
         document = await _document(store, kind, name, own)
         if not document or grant.is_again(granted(document)):
@@ -211,7 +223,7 @@ async def _name_for(store: Store, kind: str, name: str, grant: Grant) -> str:
 
 
 async def _document(store: Store, kind: str, name: str, policy: str) -> str:
-    """Of a policy of the holder; "" when there is none that the user may read."""
+    """Return the document of an inline policy, or "" if it is missing or not readable."""
     title = HOLDERS[kind]
     named = {f"{title}Name": name, "PolicyName": policy}
     try:
@@ -223,7 +235,7 @@ async def _document(store: Store, kind: str, name: str, policy: str) -> str:
 
 
 async def _shown_text(store: Store, kind: str, name: str, policy: str) -> str:
-    """As the page shows it: a policy of the holder, or ("") whom the role trusts."""
+    """Return an inline policy as the page displays it, or the trust policy if `policy` is ""."""
     if not policy:
         role = (await store.iam("GetRole", RoleName=name))["Role"]
         return policy_text(role["AssumeRolePolicyDocument"])
@@ -276,21 +288,23 @@ async def _of_role(
 
 
 _FURTHER: Final = {"user": _of_user, "group": _of_group, "role": _of_role}
-"""What a page of that kind has beside policies."""
+"""For each kind of principal, the function that loads its page's additional template values."""
 
 
 async def new_key(
     show: Show, request: Request, store: Store, user: str, until: str = ""
 ) -> Response:
-    """Makes an access key and shows all that its owner must be told. `user` "": for who is signed in;
-    `until`: the last day on which it can be used, "" for no end."""
+    """Create an access key and render the page that shows its secret and the user's folder URLs.
+
+    An empty `user` means the signed-in user. `until` is the last valid day, or "" for no expiry.
+    """
     named = {"UserName": user} if user else {}
     if until:
         named["ExpirationDate"] = f"{until}T23:59:59Z"
     made = (await store.iam("CreateAccessKey", **named))["AccessKey"]
     grants: list[Grant] = []
     if user:
-        with contextlib.suppress(Refused):  # the secret is shown all the same
+        with contextlib.suppress(Refused):  # The secret must be shown even if this fails.
             grants = await _grants_of(store, user)
     console = request.headers.get("origin") or f"{request.url.scheme}://{request.url.netloc}"
     addresses = [
@@ -304,7 +318,7 @@ async def new_key(
 
 
 async def _grants_of(store: Store, user: str) -> list[Grant]:
-    """Those of the user and its groups."""
+    """Return the folder grants in the inline policies of a user and of the user's groups."""
     (groups,) = await parts(store.iam("ListGroupsForUser", UserName=user))
     holders = [("User", user), *(("Group", each["GroupName"]) for each in listed(groups, "Groups"))]
     lists = await parts(
@@ -322,7 +336,7 @@ async def _grants_of(store: Store, user: str) -> list[Grant]:
 
 
 async def demand_bucket(store: Store, name: str) -> None:
-    """Raises Refused when there is none of that name. One that the user may not look at is one."""
+    """Raise Refused if a bucket does not exist. A bucket that denies access counts as existing."""
     try:
         await store.versioning(name)
     except Refused as refused:
@@ -333,7 +347,7 @@ async def demand_bucket(store: Store, name: str) -> None:
 
 
 async def bucket_names(store: Store) -> list[str]:
-    """Some, to choose from instead of typing; none for who may not list them."""
+    """Return bucket names to suggest in a form, or an empty list if listing is denied."""
     try:
         found, _ = await store.buckets(limit=OFFERED_MAX)
     except Refused:
@@ -342,7 +356,7 @@ async def bucket_names(store: Store) -> list[str]:
 
 
 def policy_text(encoded: str) -> str:
-    """A document of an answer, a line for each part."""
+    """Decode a URL-encoded policy document from an IAM response, and indent it."""
     return _in_lines(unquote(encoded))
 
 
@@ -351,5 +365,5 @@ def _in_lines(document: str) -> str:
 
 
 def listed(found: dict[str, Any] | Refused, name: str) -> list[Any]:
-    """A list of an answer; empty when it was refused."""
+    """Return the named list from an IAM response, or an empty list if the request failed."""
     return [] if isinstance(found, Refused) else found[name] or []

@@ -1,4 +1,4 @@
-"""Makes roles, and registers the programs whose users can take them on."""
+"""Pages that create roles and register OpenID Connect clients."""
 
 from typing import Final, NamedTuple
 
@@ -11,11 +11,11 @@ from ops.console.trust import Trust, trust_policy
 from ops.text.language import say
 
 HOURS: Final = tuple(range(1, 13))
-"""How long a session of a role may last."""
+"""The choices for a role's maximum session duration, in hours."""
 
 
 class Program(NamedTuple):
-    """One that people sign in to by an OpenID Connect provider: `arn` is the provider's."""
+    """One client ID of a registered OpenID Connect provider. `arn` identifies the provider."""
 
     arn: str
     url: str
@@ -23,12 +23,12 @@ class Program(NamedTuple):
 
     @property
     def value(self) -> str:
-        """In forms."""
+        """The value that identifies this client in an HTML select element."""
         return f"{self.arn} {self.client}"
 
 
 class ToTrust(NamedTuple):
-    """What the form for a trust policy offers: this account's id, ARNs by the names of users, programs."""
+    """The choices in the trust policy form: the account ID, user ARNs by name, and OIDC clients."""
 
     account: str
     people: dict[str, str]
@@ -36,13 +36,12 @@ class ToTrust(NamedTuple):
 
 
 class RolePages:
-    """Roles and programs."""
+    """Handlers that create roles and add or remove OpenID Connect clients."""
 
     def __init__(self, show: Show) -> None:
         self._show = show
 
     def routes(self) -> Routes:
-        """See Routes."""
         return (
             ("GET", "/identity/role/new", self._new),
             ("POST", "/identity/role", self._create),
@@ -70,7 +69,7 @@ class RolePages:
         )
 
     async def _create(self, request: Request, store: Store) -> Response:
-        """What was typed stays after an error."""
+        """Create a role. On error, redisplay the form with the user's input."""
         form = await form_of(request)
         name, trust = one(form, "name").strip(), typed_trust(form)
         try:
@@ -86,7 +85,7 @@ class RolePages:
         return to("/identity/role", say("changes.CreateRole"), name=name)
 
     async def _add_program(self, request: Request, store: Store) -> Response:
-        """With its provider, or to one that is registered."""
+        """Add a client ID to a provider, registering the provider first if necessary."""
         form = await form_of(request)
         url, client = one(form, "url").strip(), one(form, "client").strip()
         try:
@@ -103,7 +102,7 @@ class RolePages:
         return to("/identity", say("providers.added"), kind="role")
 
     async def _remove_program(self, request: Request, store: Store) -> Response:
-        """With its provider, if that has no other."""
+        """Remove a client ID, and delete its provider if it has no other clients."""
         form = await form_of(request)
         named = {"OpenIDConnectProviderArn": one(form, "arn")}
         found = await store.iam("GetOpenIDConnectProvider", **named)
@@ -116,7 +115,7 @@ class RolePages:
 
 
 async def programs(store: Store) -> list[Program]:
-    """Those that are registered; none for who may not see them."""
+    """Return the clients of all OpenID Connect providers, or an empty list if access is denied."""
     try:
         found = (await store.iam("ListOpenIDConnectProviders"))["OpenIDConnectProviderList"] or []
         arns = [each["Arn"] for each in found]
@@ -136,14 +135,14 @@ async def programs(store: Store) -> list[Program]:
 
 
 async def whom_to_trust(store: Store, account: str) -> ToTrust:
-    """Users and programs of the account."""
+    """Load the users and OpenID Connect clients that a role can be set to trust."""
     (users,) = await parts(store.iam("ListUsers", MaxItems="1000"))
     people = {each["UserName"]: each["Arn"] for each in users["Users"] or []}
     return ToTrust(account, people, await programs(store))
 
 
 def typed_trust(form: Form) -> Trust:
-    """What the fields for a trust policy say."""
+    """Read the trust policy fields of a submitted form."""
     kind = one(form, "trust")
     if kind == "provider":
         arn, _, client = one(form, "program").partition(" ")
@@ -155,7 +154,10 @@ def typed_trust(form: Form) -> Trust:
 
 
 def demand_somebody(trust: Trust) -> None:
-    """Raises Refused when nobody was chosen; or everybody, by half of what would choose some."""
+    """Raise Refused unless the form names a principal, and has either a complete claim or none.
+
+    An incomplete claim could otherwise admit all of a provider's users.
+    """
     if not trust.who:
         raise Refused(400, "", say("roles.principal_required"))
     if bool(trust.claim) != bool(trust.value):

@@ -1,4 +1,4 @@
-"""The settings of a bucket: a form for each, with its document beside it."""
+"""The bucket settings page, which shows each setting both as a form and as a document."""
 
 import asyncio
 from dataclasses import dataclass
@@ -28,8 +28,12 @@ _NOTHING: Final = Fields({}, ())
 
 @dataclass(slots=True)
 class Setting:
-    """A setting as the page shows it. `fields` None: the form cannot show what the document says. `error`
-    stands at the field `blamed`, or at the form (""). `seen` marks the document that the store has."""
+    """One bucket setting, prepared for display.
+
+    `fields` is None if the form cannot represent the document. `error` appears at the field that
+    `error_field` names, or above the form if that is "". `seen` is the fingerprint of the stored
+    document.
+    """
 
     name: str
     text: str
@@ -42,7 +46,7 @@ class Setting:
 
     @property
     def summary(self) -> str:
-        """What is set, in some words."""
+        """A few words that describe the setting's current value."""
         if self.name == "policy":
             return say(f"audience.{self.audience}")
         if not self.text:
@@ -53,18 +57,16 @@ class Setting:
 
     @property
     def title(self) -> str:
-        """What it is called."""
         return say(f"setting.{self.name}")
 
 
 class SettingPages:
-    """Shows and changes them."""
+    """Handlers that display and change bucket settings."""
 
     def __init__(self, show: Show) -> None:
         self._show = show
 
     def routes(self) -> Routes:
-        """See Routes."""
         return (
             ("GET", "/settings", self._settings),
             ("POST", "/settings", self._set),
@@ -84,7 +86,9 @@ class SettingPages:
         status: int = 200,
         quota: Typed | None = None,
     ) -> Response:
-        """With what was typed in place of the setting that was refused."""
+        """Render the settings page, with the user's input in place of a setting that failed to
+        save.
+        """
         (versioning, *texts), limits = await asyncio.gather(
             parts(store.versioning(bucket), *(store.setting(bucket, name) for name in SETTINGS)),
             _limits_of(store, bucket),
@@ -112,7 +116,7 @@ class SettingPages:
         )
 
     async def _set(self, request: Request, store: Store) -> Response:
-        """By its document (`text`), or by its form."""
+        """Save one setting, either from its raw document (the field `text`) or from its form."""
         form = await form_of(request)
         bucket, name = one(form, "bucket"), one(form, "name")
         if name not in SETTINGS:
@@ -159,7 +163,7 @@ class SettingPages:
 
 
 async def _limits_of(store: Store, bucket: str) -> dict[str, Any] | None:
-    """None for who may not know them."""
+    """Return a bucket's quota limits, or None if the session has no access to the admin API."""
     if not store.operates:
         return None
     found = await store.administer("GET", f"v1/buckets/{bucket}/quota")
@@ -176,11 +180,11 @@ def _setting(bucket: str, name: str, text: str) -> Setting:
 
 
 def _blame(setting: Setting, told: str) -> None:
-    """Find the field that the store's words are about."""
+    """Set `setting.error_field` to the field that the store's error message refers to, if any."""
     if setting.shape is None or setting.fields is None:
         return
     setting.blamed = field_blamed(told, setting.shape.head, setting.fields.head)
     rows = list(enumerate(setting.fields.rows, 1))
-    for number, row in reversed(rows):  # the newest is the least tried
+    for number, row in reversed(rows):  # The newest row is the most likely to be wrong.
         if not setting.blamed and (name := field_blamed(told, setting.shape.rows, row)):
             setting.blamed = f"{number}:{name}"

@@ -1,4 +1,4 @@
-"""The pages for operators: the store's state, and its accounts."""
+"""Operator pages: the store overview, runbooks and accounts."""
 
 import asyncio
 from typing import Any, Final
@@ -23,13 +23,12 @@ SPANS: Final = ("hour", "day", "month")
 
 
 class StorePages:
-    """What the admin port tells and does."""
+    """Handlers for the overview, runbook and account pages, which use the admin API."""
 
     def __init__(self, show: Show) -> None:
         self._show = show
 
     def routes(self) -> Routes:
-        """See Routes."""
         return (
             ("GET", "/store", self._home),
             ("GET", "/runbook", self._runbook),
@@ -39,7 +38,9 @@ class StorePages:
         )
 
     async def _home(self, request: Request, store: Store) -> Response:
-        """With `part` only what changes, for home.js."""
+        """Render the overview. The `part` parameter requests only the section that home.js
+        refreshes.
+        """
         asked = request.query_params.get("span")
         span = asked if asked in SPANS else SPANS[0]
         status, history = await asyncio.gather(
@@ -90,7 +91,7 @@ class StorePages:
 
 
 async def _history_of(store: Store, span: str) -> dict[str, Any]:
-    """Empty of a store that keeps none yet."""
+    """Return the store's traffic and capacity history, or an empty dict if it is unavailable."""
     try:
         found = await store.administer("GET", "v1/history", query=(("span", span),))
     except Refused:

@@ -1,5 +1,4 @@
-"""Takes files from browsers: small ones in one request, large ones in parts. An upload in parts goes on
-where a connection broke off."""
+"""Receives uploads from browsers: small files in one request, large files in resumable parts."""
 
 from typing import Final
 
@@ -17,10 +16,9 @@ _PASSED_ON: Final = ("content-type", "if-none-match")
 
 
 class UploadPages:
-    """Requests of uploads.js."""
+    """Handlers for the requests that uploads.js sends."""
 
     def routes(self) -> Routes:
-        """See Routes."""
         return (
             ("PUT", "/objects", self._put),
             ("POST", "/uploads", self._begin),
@@ -31,14 +29,16 @@ class UploadPages:
         )
 
     async def _put(self, request: Request, store: Store) -> Response:
-        """The body is the object."""
+        """Stream the request body to the store as one object."""
         bucket, key, _ = _named(request)
         headers = _passed_on(request)
         await store.upload(bucket, key, headers, request.stream(), _size(request))
         return Response(status_code=204)
 
     async def _begin(self, request: Request, store: Store) -> Response:
-        """Answers with the upload's id. With If-None-Match the key must be free."""
+        """Start a multipart upload and return its ID. With If-None-Match, fail if the key
+        exists.
+        """
         bucket, key, _ = _named(request)
         headers = _passed_on(request)
         if headers.pop("if-none-match", None) and await _is_there(store, bucket, key):
@@ -51,7 +51,7 @@ class UploadPages:
         return JSONResponse({"upload": upload})
 
     async def _show(self, request: Request, store: Store) -> Response:
-        """The parts that are stored: their sizes and entity tags by number."""
+        """Return the size and ETag of each uploaded part, so that the browser can resume."""
         stored = await _stored(store, *_named(request))
         return JSONResponse(
             {
@@ -68,9 +68,12 @@ class UploadPages:
         return JSONResponse({"tag": tag})
 
     async def _complete(self, request: Request, store: Store) -> Response:
-        """When the parts hold as much as the file (`size`). The form names the entity tag of each. It counts
-        where they cannot be listed: for who may only store, and when this is asked again because the answer
-        was lost; then the store knows by them that it is done."""
+        """Complete a multipart upload, after checking that its parts add up to the file's `size`.
+
+        The ETags in the form are used when the parts cannot be listed. That happens for upload-only
+        users, and when the browser retries after a lost response, in which case the ETags let the
+        store recognize the completed upload.
+        """
         named = _named(request)
         form = await form_of(request)
         tags = {int(number): one(form, number) for number in form if number.isdecimal()}
@@ -117,14 +120,14 @@ async def _is_there(store: Store, bucket: str, key: str) -> bool:
     except Refused as refused:
         if refused.status == 404:
             return False
-        if refused.status != 403:  # who may only write learns it in the end
+        if refused.status != 403:  # Upload-only users get the conflict at completion.
             raise
         return False
     return True
 
 
 async def _stored(store: Store, bucket: str, key: str, upload: str) -> dict[int, tuple[str, int]]:
-    """Entity tag and size of each part, by number."""
+    """Return the ETag and size of every part of an upload, by part number."""
     stored: dict[int, tuple[str, int]] = {}
     marker = ""
     while True:

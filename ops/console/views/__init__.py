@@ -1,1 +1,1 @@
-"""Pure functions that prepare data for the templates of the console."""
+"""Pure functions that prepare data for the console's templates."""

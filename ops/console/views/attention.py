@@ -1,4 +1,4 @@
-"""Says in sentences how a store is, and what needs attention. Pure."""
+"""Summarizes the store's health, problems and background jobs in the user's language."""
 
 import shlex
 from collections.abc import Mapping
@@ -17,7 +17,7 @@ WORK: Final = (
     *("repair", "re-encoding", "moves", "garbage", "sweep", "lifecycle", "replication"),
     *("notifications", "inventories", "scrub"),
 )
-"""Duties that are shown, in this order."""
+"""The background jobs that the overview shows, in display order."""
 _DRIVE_CHANGES: Final[dict[str, str]] = {
     Code.DRIVE_OFFLINE: "adopt",
     Code.DRIVE_EMPTY: "adopt",
@@ -29,7 +29,7 @@ _DRIVE_CHANGES: Final[dict[str, str]] = {
 
 
 class Finding(NamedTuple):
-    """A problem in the reader's language. `change` is a drive change that the console can make for `drives`."""
+    """A localized health problem. `change` names a drive change on `drives` that would fix it."""
 
     sentence: str
     runbook: str = ""
@@ -39,7 +39,7 @@ class Finding(NamedTuple):
 
 
 class Summary(NamedTuple):
-    """The health of the store for the top of a page. `notes` are problems that need no attention."""
+    """The store's health, for the top of a page. `notes` are problems that need no action."""
 
     state: str
     headline: str
@@ -49,7 +49,10 @@ class Summary(NamedTuple):
 
 
 class Job(NamedTuple):
-    """Background work. `left` and `until` are texts, or ""; `part` is done, None: nobody knows."""
+    """The progress of a background job, as display texts that are "" if unknown.
+
+    `part` is the completed fraction, or None if it is unknown.
+    """
 
     title: str
     pace: str
@@ -59,7 +62,7 @@ class Job(NamedTuple):
 
 
 def summary_of(status: Mapping[str, Any]) -> Summary:
-    """Translate the health in a status document."""
+    """Build a localized health summary from the admin API's status document."""
     health = StatusResponse.from_json(status).known_health()
     findings = [_finding(one) for one in health.problems if one.severity is not Severity.INFO]
     free, capacity = space_of(StatusResponse.from_json(status))
@@ -86,7 +89,7 @@ def _state_of(health: Health) -> str:
 
 
 def jobs_of(status: Mapping[str, Any]) -> list[Job]:
-    """The background work that goes on or waits."""
+    """Return the background jobs that are running or have work waiting."""
     jobs = []
     for name in WORK:
         duty = status["duties"].get(name, {})
@@ -106,5 +109,5 @@ def _amount(count: float, unit: str) -> str:
 
 
 def full_text(seconds: float | None) -> str:
-    """When the drives will be full; "" where that cannot be said."""
+    """Format the forecast of when the drives will be full, or return "" if there is none."""
     return "" if seconds is None else say("home.full_in", time=duration_text(seconds))

@@ -1,4 +1,4 @@
-"""Machines and drives as pages show them, and what can be done with them. Pure."""
+"""Prepares machines and drives for display, with the actions that each one allows."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
@@ -8,25 +8,30 @@ from ops.console.errors import notice_text, notices_in
 THERE: Final = ("up", "recovering", "full")
 _GONE: Final = ("missing", "failed", "away")
 COLOURS: Final = 8
-"""Machines that follow one another in the ring look different."""
+"""The number of colors that machines cycle through in the ring chart."""
 NEW: Final = 9
-"""The colour of what is not there yet."""
+"""The color index for drives that a planned change would add."""
 
 
 class Action(NamedTuple):
-    """Leads to a page that says what it would do. `change` as the admin port knows it."""
+    """A menu item that opens the preview of a drive change. `change` is the admin API's name for
+    it.
+    """
 
     change: str
     drives: tuple[str, ...]
     new: str = ""
     name: str = ""
-    """Of the other drive, where there is one."""
+    """The display name of the drive to be replaced, if any."""
 
 
 class Drive(NamedTuple):
-    """`state`: what counts most of what the map and its node say; "emptied": it can be taken out. `mended`:
-    what was wrong there and is not any more. `share`: the part of all shards. `busy`: reads under way at a
-    time."""
+    """One row of the drives table.
+
+    `state` combines the drive's state in the cluster map with the condition that its node reports;
+    "emptied" means that it can be removed. `mended` describes problems that have been repaired.
+    `share` is its fraction of all shards, and `busy` is its number of concurrent reads.
+    """
 
     id: str
     path: str
@@ -42,17 +47,16 @@ class Drive(NamedTuple):
 
     @property
     def used(self) -> int:
-        """What is not free."""
         return self.capacity - self.free
 
     @property
     def is_gone(self) -> bool:
-        """Whether nobody can read there now."""
+        """Whether the drive is currently unreadable."""
         return self.state in (*_GONE, "silent", "out")
 
 
 class Machine(NamedTuple):
-    """`name` is "" on one machine."""
+    """A machine and its drives on the drives page. `name` is "" for a single-machine store."""
 
     name: str
     colour: int
@@ -61,20 +65,23 @@ class Machine(NamedTuple):
 
     @property
     def serving(self) -> int:
-        """How many drives serve."""
+        """The number of this machine's drives that are online."""
         return sum(drive.state in (*THERE, "draining") for drive in self.drives)
 
     @property
     def share(self) -> float:
-        """The part of all shards that lies here."""
+        """The fraction of all shards that this machine stores."""
         return sum(drive.share for drive in self.drives)
 
 
 def machines_of(
     told: Mapping[str, Any], remembered: Iterable[Mapping[str, Any]] = ()
 ) -> list[Machine]:
-    """In order of name, each with its drives. `remembered`: what the store's status says of them, also of
-    those that are away."""
+    """Group the admin API's drive list by machine, sorted by zone and host.
+
+    `remembered` is the drive list of the status document, which has the last known values of
+    offline drives.
+    """
     known = {drive["id"]: drive for drive in remembered}
     by_host: dict[tuple[str, str], list[dict[str, Any]]] = {}
     for drive in told["drives"]:
@@ -82,7 +89,7 @@ def machines_of(
         path = drive["path"] or str(seen.get("path", "")).rpartition(":")[2] or drive["id"][:12]
         shown = {**drive, "path": path, "made_here": seen.get("made_here", False)}
         shown["busy"] = seen.get("busy", 0.0)
-        if drive["condition"] in _GONE:  # what is free there now is another disk's
+        if drive["condition"] in _GONE:  # Any free space at that path belongs to another disk.
             shown |= {"capacity_bytes": 0, "shards": seen.get("shards", drive["shards"])}
         by_host.setdefault((drive["zone"], drive["host"]), []).append(shown)
     gone = [
@@ -136,8 +143,8 @@ def _of_drive(drive: Mapping[str, Any], gone: Sequence[tuple[str, str]]) -> list
     if is_there:
         return [Action("drain", this), Action("lose", this)]
     if drive["made_here"]:
-        return []  # folders that `--drives` made are filled again by themselves
-    # Only its node can look whether a new drive lies there.
+        return []  # The store refills directories created by `--drives` automatically.
+    # Adopting needs the drive's node to be online, to check for a new drive.
     adopted = [Action("adopt", this)] if drive["condition"] in ("missing", "failed") else []
     return [*adopted, Action("out", this)]
 
@@ -150,7 +157,9 @@ def _of_machine(drives: Sequence[Mapping[str, Any]], is_cluster: bool) -> tuple[
 
 
 def names_of(machines: Iterable[Machine], wanted: Sequence[str]) -> str:
-    """Of these drives: the machine's, where they are all that it has."""
+    """Join the display names of some drives, using a machine's name if all its drives are
+    included.
+    """
     names = []
     for machine in machines:
         some = [drive for drive in machine.drives if drive.id in wanted]

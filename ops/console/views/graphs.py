@@ -1,4 +1,4 @@
-"""Graphs of a store's requests as paths of SVG. Pure."""
+"""Draws the store's traffic history as SVG paths."""
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
@@ -11,8 +11,10 @@ Text = Callable[[float], str]
 
 
 class Graph(NamedTuple):
-    """`path` is the line through the `values`, each a step of 1 further to the right, and what is below it.
-    They are texts, as are the newest and the largest of them."""
+    """An area chart. `path` is SVG path data, with one unit of width for each value.
+
+    `values`, `now` and `most` are formatted for display.
+    """
 
     title: str
     now: str
@@ -22,18 +24,18 @@ class Graph(NamedTuple):
 
 
 def graph_of(title: str, values: Sequence[float], text: Text) -> Graph:
-    """The largest value fills the height. There is one, at least."""
+    """Draw a non-empty series as an area chart, scaled so that its peak fills the height."""
     most = max(values)
     heights = [HEIGHT - round(value / most * HEIGHT) if most else HEIGHT for value in values]
     line = " ".join(f"{place} {height}" for place, height in enumerate(heights))
     texts = tuple(map(text, values))
-    # Its ends are out of sight.
+    # Extend both ends beyond the viewport to hide the outline there.
     path = f"M-1 {HEIGHT}V{heights[0]}L{line}H{len(values)}V{HEIGHT}Z"
     return Graph(title, texts[-1], text(most), path, texts)
 
 
 def graphs_of(history: Mapping[str, Any]) -> list[Graph]:
-    """Of what the admin port tells; none where it tells nothing."""
+    """Build the overview's charts from the admin API's history, or none if it has no rates."""
     rates = history.get("rates")
     if not rates:
         return []

@@ -1,4 +1,4 @@
-"""Says in words what a policy of a user, group or role allows and forbids. Pure."""
+"""Describes in plain language what an IAM policy allows and denies."""
 
 import json
 from collections.abc import Mapping
@@ -10,7 +10,7 @@ _EVERYTHING = ("*", "s3:*")
 
 
 def policy_words(document: str) -> list[str]:
-    """A sentence for each of its statements; none for what is no policy."""
+    """Return one sentence for each statement of a policy, or an empty list if it is malformed."""
     try:
         statements = json.loads(document)["Statement"]
         return [_sentence(each) for each in _listed(statements)]
@@ -21,7 +21,7 @@ def policy_words(document: str) -> list[str]:
 def _sentence(statement: Mapping[str, Any]) -> str:
     allows = statement["Effect"] == "Allow"
     is_turned = "NotAction" in statement or "NotResource" in statement
-    if is_turned:  # all but some
+    if is_turned:
         return say("policies.negated")
     actions = [_action(str(each)) for each in _listed(statement["Action"])]
     places = [_place(str(each)) for each in _listed(statement["Resource"])]

@@ -1,10 +1,10 @@
-"""Which objects a browser can show, and as what. Pure."""
+"""Decides whether and how a browser can preview an object."""
 
 from mimetypes import MimeTypes
 from typing import Final, NamedTuple
 
 TEXT_SIZE_BYTES_MAX: Final = 1 << 16
-"""So much of a text is shown."""
+"""The maximum number of bytes that a text preview shows."""
 _IMAGES: Final = ("png", "jpeg", "gif", "webp", "avif", "svg+xml", "bmp", "x-icon")
 _VIDEOS: Final = ("mp4", "webm", "ogg", "quicktime")
 _SOUNDS: Final = ("mpeg", "mp4", "ogg", "wav", "x-wav", "webm", "aac", "flac")
@@ -21,15 +21,19 @@ _TYPES: Final = MimeTypes()
 
 
 class Preview(NamedTuple):
-    """`kind`: image, video, audio, pdf, text, or "" for none. `media_type` is what the browser is to
-    take it for, whatever the object says of itself."""
+    """How to preview an object. `kind` is image, video, audio, pdf, text, or "" for no preview.
+
+    `media_type` overrides the object's own content type in the browser.
+    """
 
     kind: str
     media_type: str = ""
 
 
 def preview_of(key: str, content_type: str) -> Preview:
-    """By the type it was stored with; by its name where that says nothing."""
+    """Choose a preview from an object's content type, or from its extension if the type is
+    generic.
+    """
     media_type = content_type.partition(";")[0].strip().lower()
     if media_type in ("", "application/octet-stream", "binary/octet-stream"):
         media_type = _TYPES.guess_type(key.rpartition("/")[2], strict=True)[0] or ""
@@ -40,7 +44,10 @@ def preview_of(key: str, content_type: str) -> Preview:
 
 
 def text_in(body: bytes) -> str | None:
-    """The text, without a character that is cut off at the end; None when it is none."""
+    """Decode the start of an object as text, or return None if it is binary.
+
+    A character that is cut off at the end is dropped.
+    """
     if b"\0" in body:
         return None
     try:

@@ -1,4 +1,4 @@
-"""Reads and writes quotas as people do. Pure."""
+"""Parses and formats bucket quotas for forms and tables."""
 
 import re
 from collections.abc import Mapping
@@ -16,7 +16,7 @@ _SIZE: Final = re.compile(
 
 
 class Typed(NamedTuple):
-    """A quota as it stands in a form; `error` is that of the field `wrong`."""
+    """The values of the quota form. `error` belongs to the field that `error_field` names."""
 
     size: str = ""
     objects: str = ""
@@ -25,7 +25,7 @@ class Typed(NamedTuple):
 
 
 def typed_quota(form: Form) -> tuple[Typed, dict[str, int | None]]:
-    """What was typed, and what the admin port takes; that is empty when there is an error."""
+    """Return the quota form's raw values and the limits for the admin API (empty on error)."""
     typed = Typed(one(form, "size"), one(form, "objects"))
     try:
         wrong = "size"
@@ -37,7 +37,7 @@ def typed_quota(form: Form) -> tuple[Typed, dict[str, int | None]]:
 
 
 def shown_quota(limits: Mapping[str, Any]) -> Typed:
-    """As somebody would type it."""
+    """Format quota limits as form values, using exact bytes if a rounded size would differ."""
     size_bytes, objects = limits.get("max_bytes"), limits.get("max_objects")
     size = "" if size_bytes is None else size_text(size_bytes)
     if size and quota_of(size) != size_bytes:
@@ -46,7 +46,7 @@ def shown_quota(limits: Mapping[str, Any]) -> Typed:
 
 
 def quota_of(text: str) -> int | None:
-    """Bytes of a text like "500 GB" or "2 TiB"; None for no limit. Raises Refused."""
+    """Parse a size such as "500 GB" or "2 TiB" into bytes. Blank text gives None, for no limit."""
     if not text.strip():
         return None
     found = _SIZE.fullmatch(text.strip())
@@ -60,7 +60,7 @@ def quota_of(text: str) -> int | None:
 
 
 def count_of(text: str) -> int | None:
-    """Of objects; None for no limit. Raises Refused."""
+    """Parse a maximum number of objects. Blank text gives None, for no limit."""
     text = text.strip()
     if not text:
         return None
@@ -70,7 +70,7 @@ def count_of(text: str) -> int | None:
 
 
 def quota_text(size: Mapping[str, Any]) -> str:
-    """How much of its quota a bucket uses; "" without one."""
+    """Format the percentage of its quota that a bucket uses, or return "" if it has no quota."""
     if size["max_bytes"] is not None:
         part = 100 * size["size_bytes"] / max(size["max_bytes"], 1)
         return say("buckets.quota_used", part=round(part), all=size_text(size["max_bytes"]))

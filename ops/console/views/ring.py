@@ -1,4 +1,4 @@
-"""The drives of a store as a ring: each with an arc as long as its share of all shards. Pure."""
+"""Draws the drives as a ring chart, in which each arc's length is a drive's share of all shards."""
 
 from collections.abc import Mapping, Sequence
 from math import cos, pi, sin
@@ -9,14 +9,14 @@ from ops.text.language import number_text, say
 
 RADIUS: Final = 90
 INNER: Final = 74
-"""Where the lines to the shards of a file end."""
+"""The radius at which the lines to an example object's shards end."""
 _GAP_OF_MACHINES: Final = 0.006
 _GAP_OF_DRIVES: Final = 0.002
-"""Parts of the whole ring."""
+"""The gap between two drives' arcs, as a fraction of the full circle."""
 
 
 class Arc(NamedTuple):
-    """`path` of SVG; `title` is what it stands for."""
+    """One drive's segment of the ring chart, as SVG path data with a tooltip."""
 
     path: str
     colour: int
@@ -25,14 +25,16 @@ class Arc(NamedTuple):
 
 
 class Ring(NamedTuple):
-    """`files`: of some files the places of their shards, as paths from the middle."""
+    """A ring chart. `files` has an SVG path per example object, from the center to its drives."""
 
     arcs: tuple[Arc, ...]
     files: tuple[str, ...]
 
 
 def ring_of(machines: Sequence[Machine], files: Sequence[Sequence[str]]) -> Ring:
-    """`files`: the drives that hold the shards of each."""
+    """Build the ring chart. `files` lists, for each example object, the drives that hold its
+    shards.
+    """
     arcs: list[Arc] = []
     middles: dict[str, float] = {}
     at = 0.0
@@ -55,7 +57,9 @@ def ring_of(machines: Sequence[Machine], files: Sequence[Sequence[str]]) -> Ring
 
 
 def _arc(begin: float, end: float) -> str:
-    """One that goes all the way round would begin where it ends, and not be seen."""
+    """Return SVG path data for an arc. A full circle is shortened, because SVG would not draw
+    it.
+    """
     end = min(end, begin + 0.999)
     return f"M{_point(begin, RADIUS)}A{RADIUS} {RADIUS} 0 {int(end - begin > 0.5)} 1 {_point(end, RADIUS)}"
 
@@ -65,6 +69,6 @@ def _lines(middles: Mapping[str, float], drives: Sequence[str]) -> str:
 
 
 def _point(part: float, radius: int) -> str:
-    """From the top, clockwise."""
+    """Return the SVG coordinates at a fraction of the circle, measured clockwise from the top."""
     angle = 2 * pi * part - pi / 2
     return f"{radius * cos(angle):.1f} {radius * sin(angle):.1f}"
