@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from ops.admin.status import DriveStatus, StatusResponse
-from ops.text.language import say
+from ops.text.language import translate
 
 _GONE: Final = ("missing", "failed")
 _NAMED_MAX: Final = 4
@@ -27,13 +27,13 @@ def shared_disk_warning(status: StatusResponse) -> str:
     if not shared:
         return ""
     if len(shared[0]) == len(used):
-        return say("warnings.one_disk")
+        return translate("warnings.one_disk")
     worst = max(shared, key=len)
-    told = say("warnings.shared_disk", named=_named(worst))
+    told = translate("warnings.shared_disk", named=_named(worst))
     if len(shared) > 1:
-        told = say("warnings.shared_disks", number=len(shared), named=_named(worst))
+        told = translate("warnings.shared_disks", number=len(shared), named=_named(worst))
     if len(worst) > status.tolerance:
-        told = f"{told} {say('warnings.shared_disk_data_loss')}"
+        told = f"{told} {translate('warnings.shared_disk_data_loss')}"
     return told
 
 
@@ -47,4 +47,4 @@ def _used(status: StatusResponse) -> list[DriveStatus]:
 def _named(paths: Sequence[str]) -> str:
     named = ", ".join(paths[:_NAMED_MAX])
     more = len(paths) - _NAMED_MAX
-    return say("health.and_more", named=named, number=more) if more > 0 else named
+    return translate("health.and_more", named=named, number=more) if more > 0 else named

@@ -48,7 +48,7 @@ def console(
 ) -> None:
     """Run the web console, in the foreground."""
     from ops.config.sign_in_file import read_sign_in_file
-    from ops.console.store import Place
+    from ops.console.store import StoreEndpoints
     from ops.processes.console_command import ConsoleConfig, run_console_command  # slow to import
 
     configure_logging(logs, "console")
@@ -62,7 +62,7 @@ def console(
         provider = read_sign_in_file(sign_in)
     except ConfigError as error:
         raise exit_with_error(error) from None
-    place = Place(endpoint, admin_url, region, public_endpoint=public_endpoint)
+    place = StoreEndpoints(endpoint, admin_url, region, public_endpoint=public_endpoint)
     certificate = (str(tls_cert or ""), str(tls_key or ""))
     config = ConsoleConfig(place, bind, port, *certificate, session_key_file, provider)
     try:

@@ -14,14 +14,14 @@ from starlette.requests import ClientDisconnect
 from ops.config.sign_in_settings import RETURN_PATH
 from ops.console.forms import (
     NOTE_COOKIE,
-    form_of,
-    is_own,
-    is_scripted,
-    mark_of,
-    one,
-    own_page,
-    page_before,
-    page_of,
+    current_page_url,
+    fingerprint,
+    form_value,
+    is_same_origin,
+    is_script_request,
+    local_path,
+    previous_page_url,
+    read_form,
     with_note,
 )
 from ops.console.handlers import Handler, Routes
@@ -29,33 +29,33 @@ from ops.console.pages.browse import BrowsePages
 from ops.console.pages.buckets import BucketPages
 from ops.console.pages.drives import DrivePages
 from ops.console.pages.identity import IdentityPages
-from ops.console.pages.live import LivePages
-from ops.console.pages.login import COOKIE, LoginPages
+from ops.console.pages.live import LiveRequestPages
+from ops.console.pages.login import SESSION_COOKIE, LoginPages
 from ops.console.pages.objects import ObjectPages
-from ops.console.pages.principals import HolderPages
+from ops.console.pages.principals import PrincipalPages
 from ops.console.pages.roles import RolePages
 from ops.console.pages.settings import SettingPages
-from ops.console.pages.status import StorePages
+from ops.console.pages.status import OperatorPages
 from ops.console.pages.uploads import UploadPages
-from ops.console.session import Sessions
+from ops.console.session import SessionCookies
 from ops.console.sign_in import SignIn
 from ops.console.static_files import ConsoleFiles
-from ops.console.store import CredentialsOver, Place, Refused, Store
+from ops.console.store import ConsoleError, CredentialsInvalid, StoreClient, StoreEndpoints
 from ops.text.language import (
     LANGUAGE_COOKIE,
+    current_language,
     languages,
     number_text,
-    say,
-    speak,
-    spoken,
+    set_language,
     texts_for_scripts,
+    translate,
 )
 from ops.text.units import size_text
 from placement.runtime.clock import Clock
 
-LANGUAGE_SECONDS: Final = 365 * 86_400
-_HERE: Final = Path(__file__).parent
-_HEADERS: Final = {
+LANGUAGE_COOKIE_SECONDS: Final = 365 * 86_400
+_PACKAGE_DIRECTORY: Final = Path(__file__).parent
+_SECURITY_HEADERS: Final = {
     "content-security-policy": "default-src 'none'; style-src 'self'; script-src 'self';"
     " img-src 'self'; connect-src 'self'; form-action 'self'; frame-ancestors 'none';"
     " base-uri 'none'",
@@ -71,155 +71,161 @@ class Console:
 
     def __init__(
         self,
-        place: Place,
-        sessions: Sessions,
+        endpoints: StoreEndpoints,
+        sessions: SessionCookies,
         clock: Clock,
         sign_in: SignIn | None = None,
     ) -> None:
-        self._place = place
+        self._endpoints = endpoints
         self._sessions = sessions
         self._clock = clock
-        self._login = LoginPages(self._page, place, sessions, clock, sign_in)
+        self._login = LoginPages(self._render_page, endpoints, sessions, clock, sign_in)
         self._files = ConsoleFiles()
         self._templates = Environment(
-            loader=FileSystemLoader(_HERE / "templates"),
+            loader=FileSystemLoader(_PACKAGE_DIRECTORY / "templates"),
             autoescape=True,
             undefined=StrictUndefined,
             trim_blocks=True,
             lstrip_blocks=True,
         )
-        self._templates.filters |= {"size": size_text, "number": number_text, "mark": mark_of}
+        self._templates.filters |= {
+            "size": size_text,
+            "number": number_text,
+            "fingerprint": fingerprint,
+        }
         self._templates.globals |= {
-            "say": say,
-            "spoken": spoken,
+            "translate": translate,
+            "current_language": current_language,
             "languages": languages,
             "texts_for_scripts": texts_for_scripts,
             "static": self._files.address,
             "today": self._today,
         }
-        self._templates.tests["refused"] = lambda part: isinstance(part, Refused)
+        self._templates.tests["error"] = lambda part: isinstance(part, ConsoleError)
 
     def _today(self) -> str:
         """Return today's date in UTC, which is the earliest expiration date that forms accept."""
         return datetime.fromtimestamp(self._clock.now_ns() / 1e9, UTC).date().isoformat()
 
-    def app(self) -> FastAPI:
+    def create_app(self) -> FastAPI:
         app = FastAPI(openapi_url=None, redirect_slashes=False)
         app.mount("/static", self._files)
-        app.middleware("http")(self._guard)
+        app.middleware("http")(self._secure_request)
         for status in (404, 405):
-            app.add_exception_handler(status, self._no_page)
-        app.add_api_route("/health/live", _live, methods=["GET"])
+            app.add_exception_handler(status, self._not_found)
+        app.add_api_route("/health/live", _liveness, methods=["GET"])
         app.add_api_route("/language", _choose_language, methods=["POST"])
-        self._login.add_to(app)
-        for method, path, page in self._routes():
-            app.add_api_route(path, self._signed_in(page), methods=[method])
+        self._login.add_routes(app)
+        for method, path, handler in self._routes():
+            app.add_api_route(path, self._require_session(handler), methods=[method])
         return app
 
     def _routes(self) -> Routes:
         return (
-            *BucketPages(self._page, self._clock).routes(),
-            *BrowsePages(self._page, self._clock).routes(),
-            *ObjectPages(self._page, self._clock).routes(),
+            *BucketPages(self._render_page, self._clock).routes(),
+            *BrowsePages(self._render_page, self._clock).routes(),
+            *ObjectPages(self._render_page, self._clock).routes(),
             *UploadPages().routes(),
-            *SettingPages(self._page).routes(),
-            *IdentityPages(self._page).routes(),
-            *HolderPages(self._page, self._clock).routes(),
-            *RolePages(self._page).routes(),
-            *LivePages(self._page).routes(),
-            *StorePages(self._page).routes(),
-            *DrivePages(self._page).routes(),
+            *SettingPages(self._render_page).routes(),
+            *IdentityPages(self._render_page).routes(),
+            *PrincipalPages(self._render_page, self._clock).routes(),
+            *RolePages(self._render_page).routes(),
+            *LiveRequestPages(self._render_page).routes(),
+            *OperatorPages(self._render_page).routes(),
+            *DrivePages(self._render_page).routes(),
         )
 
-    async def _guard(
-        self, request: Request, answer: Callable[[Request], Awaitable[Response]]
+    async def _secure_request(
+        self, request: Request, call_next: Callable[[Request], Awaitable[Response]]
     ) -> Response:
         """Select the request's language, reject cross-site writes, and add the security headers."""
         accepted = request.headers.get("accept-language", "")
-        speak(request.cookies.get(LANGUAGE_COOKIE, ""), accepted)
-        if request.method not in ("GET", "HEAD") and not is_own(request):
-            response: Response = HTMLResponse(say("error_page.cross_site"), 403)
+        set_language(request.cookies.get(LANGUAGE_COOKIE, ""), accepted)
+        if request.method not in ("GET", "HEAD") and not is_same_origin(request):
+            response: Response = HTMLResponse(translate("error_page.cross_site"), 403)
         else:
-            response = await answer(request)
-        for name, value in _HEADERS.items():
+            response = await call_next(request)
+        for name, value in _SECURITY_HEADERS.items():
             response.headers.setdefault(name, value)
         return response
 
-    def _signed_in(self, page: Handler) -> Callable[[Request], Awaitable[Response]]:
-        async def answered(request: Request) -> Response:
-            cookie = request.cookies.get(COOKIE, "")
+    def _require_session(self, handler: Handler) -> Callable[[Request], Awaitable[Response]]:
+        async def handle(request: Request) -> Response:
+            cookie = request.cookies.get(SESSION_COOKIE, "")
             session = self._sessions.find(cookie)
             if session is None:
-                return _to_login(request, say("login.expired") if cookie else "")
-            if session.operates is None and request.method == "GET":
-                renewed = await self._login.renewed(request, session)
+                return _redirect_to_login(request, translate("login.expired") if cookie else "")
+            if session.is_operator is None and request.method == "GET":
+                renewed = await self._login.renew(request, session)
                 if renewed is not None:
                     return renewed
-            store = Store(self._place, session, self._clock, request.url.hostname or "")
+            store = StoreClient(self._endpoints, session, self._clock, request.url.hostname or "")
             try:
-                return await page(request, store)
-            except Refused as refused:
-                if is_scripted(request):
-                    return PlainTextResponse(str(refused), refused.status)
-                return self._page(request, "refused", refused.status, refused=refused)
-            except CredentialsOver:
-                return _to_login(request, say("login.credentials_invalid"))
+                return await handler(request, store)
+            except ConsoleError as error:
+                if is_script_request(request):
+                    return PlainTextResponse(str(error), error.status)
+                return self._render_page(request, "error", error.status, error=error)
+            except CredentialsInvalid:
+                return _redirect_to_login(request, translate("login.credentials_invalid"))
             except ClientDisconnect:
                 return Response(status_code=400)  # The client is no longer there to read it.
             finally:
                 store.close()
 
-        return answered
+        return handle
 
-    def _page(
-        self, request: Request, template: str, status: int = 200, **told: Any
+    def _render_page(
+        self, request: Request, template: str, status: int = 200, **context: Any
     ) -> HTMLResponse:
-        note, at = unquote(request.cookies.get(NOTE_COOKIE, "")), request.url.path
-        about = {
-            "session": self._sessions.find(request.cookies.get(COOKIE, "")),
+        note, path = unquote(request.cookies.get(NOTE_COOKIE, "")), request.url.path
+        defaults = {
+            "session": self._sessions.find(request.cookies.get(SESSION_COOKIE, "")),
             "note": note,
-            "at": at,
-            "back": "/" if at == RETURN_PATH else page_of(request),
-            "before": page_before(request),
-            "of_form": request.method == "POST",
+            "current_path": path,
+            "back": "/" if path == RETURN_PATH else current_page_url(request),
+            "previous_page": previous_page_url(request),
+            "is_post": request.method == "POST",
         }
-        text = self._templates.get_template(f"{template}.html").render({**about, **told})
+        text = self._templates.get_template(f"{template}.html").render({**defaults, **context})
         page = HTMLResponse(text, status)
         if note:
             page.delete_cookie(NOTE_COOKIE)
         return page
 
-    async def _no_page(self, request: Request, error: Exception) -> Response:
-        refused = Refused(getattr(error, "status_code", 404), "", say("error_page.not_found"))
-        return self._page(request, "refused", refused.status, refused=refused)
+    async def _not_found(self, request: Request, exception: Exception) -> Response:
+        error = ConsoleError(
+            getattr(exception, "status_code", 404), "", translate("error_page.not_found")
+        )
+        return self._render_page(request, "error", error.status, error=error)
 
 
-def _to_login(request: Request, note: str) -> Response:
+def _redirect_to_login(request: Request, note: str) -> Response:
     """Redirect to the login page, which returns to the current page after sign-in.
 
     Requests from scripts get a 401 response instead.
     """
-    if is_scripted(request):
-        return PlainTextResponse(note or say("login.again"), 401)
-    response = RedirectResponse(f"/login?{urlencode({'back': page_of(request)})}", 303)
-    response.delete_cookie(COOKIE)
+    if is_script_request(request):
+        return PlainTextResponse(note or translate("login.again"), 401)
+    response = RedirectResponse(f"/login?{urlencode({'back': current_page_url(request)})}", 303)
+    response.delete_cookie(SESSION_COOKIE)
     return with_note(response, note) if note else response
 
 
 async def _choose_language(request: Request) -> Response:
     """Save the selected language in a cookie, and redirect back to the page."""
-    form = await form_of(request)
-    response = RedirectResponse(own_page(one(form, "back")), 303)
+    form = await read_form(request)
+    response = RedirectResponse(local_path(form_value(form, "back")), 303)
     response.set_cookie(
         LANGUAGE_COOKIE,
-        one(form, "language") if one(form, "language") in languages() else "",
-        max_age=LANGUAGE_SECONDS,
+        form_value(form, "language") if form_value(form, "language") in languages() else "",
+        max_age=LANGUAGE_COOKIE_SECONDS,
         httponly=True,
         samesite="lax",  # The cookie must also be sent on return from an identity provider.
     )
     return response
 
 
-async def _live() -> Response:
+async def _liveness() -> Response:
     """Respond to a liveness probe of the console process. The store's health is not checked."""
     return PlainTextResponse("ok\n")

@@ -6,19 +6,19 @@ from typing import Final, NamedTuple
 from urllib.parse import quote, urlencode
 
 from gateway.s3.xml import document, element
-from ops.console import responses as answers
-from ops.console.store import Query, Refused, Store, of_version, read
-from ops.text.language import say
+from ops.console import responses
+from ops.console.store import ConsoleError, Query, StoreClient, parse_response, version_query
+from ops.text.language import translate
 
 PART_SIZE_BYTES: Final = 512 << 20
 """Larger objects are copied in parts of this size, because one copy is limited to 5 GiB."""
-_KEPT: Final = (
+_COPIED_HEADERS: Final = (
     *("content-type", "cache-control", "content-disposition", "content-encoding"),
     *("content-language", "expires", "x-amz-storage-class", "x-amz-website-redirect-location"),
 )
 
 
-class Named(NamedTuple):
+class ObjectRef(NamedTuple):
     """A reference to an object, or to a specific version of an object."""
 
     bucket: str
@@ -26,153 +26,164 @@ class Named(NamedTuple):
     version: str = ""
 
 
-async def copy(store: Store, source: Named, target: Named, *, replace: bool = False) -> None:
+async def copy_object(
+    store: StoreClient, source: ObjectRef, target: ObjectRef, *, replace: bool = False
+) -> None:
     """Copy an object with its metadata and tags.
 
     Raises Refused if the target already exists, unless `replace` is set.
     """
-    only_new = {} if replace else {"if-none-match": "*"}
-    told = await store.head(*source)
-    size_bytes = int(told.get("content-length", "0"))
-    headers = {"x-amz-copy-source": _source(source), **only_new}
+    precondition = {} if replace else {"if-none-match": "*"}
+    source_headers = await store.head_object(*source)
+    size_bytes = int(source_headers.get("content-length", "0"))
+    headers = {"x-amz-copy-source": _copy_source(source), **precondition}
     try:
         if size_bytes <= PART_SIZE_BYTES:
-            answer = await store.ask("PUT", target.bucket, target.key, headers=headers)
-            _demand_success(answer.body)
+            response = await store.request("PUT", target.bucket, target.key, headers=headers)
+            _require_success(response.body)
         else:
-            await _copy_in_parts(store, source, target, told, only_new)
-    except Refused as refused:
-        raise _taken(refused, target) from refused
+            await _copy_in_parts(store, source, target, source_headers, precondition)
+    except ConsoleError as error:
+        raise _explain_conflict(error, target) from error
 
 
-async def move(store: Store, source: Named, target: Named) -> None:
+async def move_object(store: StoreClient, source: ObjectRef, target: ObjectRef) -> None:
     """Move an object, by renaming it if possible. Raises Refused if the target already exists."""
     is_folder = source.key.endswith("/") or target.key.endswith("/")  # Folders cannot be renamed.
     if source.bucket == target.bucket and not is_folder:
         headers = {"x-amz-rename-source": "/" + quote(source.key), "if-none-match": "*"}
         query = (("renameObject", ""),)
         try:
-            await store.ask("PUT", target.bucket, target.key, query, headers=headers)
-        except Refused as refused:
-            raise _taken(refused, target) from refused
+            await store.request("PUT", target.bucket, target.key, query, headers=headers)
+        except ConsoleError as error:
+            raise _explain_conflict(error, target) from error
         return
-    told = await store.head(*source)
-    await copy(store, source, target)
+    source_headers = await store.head_object(*source)
+    await copy_object(store, source, target)
     try:
-        await store.delete(source.bucket, source.key, etag=told["etag"])
-    except Refused as refused:
-        if refused.code != "PreconditionFailed":
+        await store.delete(source.bucket, source.key, etag=source_headers["etag"])
+    except ConsoleError as error:
+        if error.code != "PreconditionFailed":
             raise
         # The source was overwritten after the copy, so deleting it would lose data.
-        raise Refused(409, "", say("object.replaced_during_move")) from refused
+        raise ConsoleError(409, "", translate("object.replaced_during_move")) from error
 
 
-async def restore(store: Store, bucket: str, key: str, version: str = "") -> None:
+async def restore_object(store: StoreClient, bucket: str, key: str, version: str = "") -> None:
     """Restore a version by copying it over the current object.
 
     If `version` is empty, undelete the key by removing its delete markers instead.
     """
     if version:
-        await copy(store, Named(bucket, key, version), Named(bucket, key), replace=True)
+        await copy_object(
+            store, ObjectRef(bucket, key, version), ObjectRef(bucket, key), replace=True
+        )
         return
-    found = (await store.versions(bucket, key, "")).found
-    markers = leading_markers(found)
-    if len(markers) == len(found):
-        raise Refused(404, "", say("object.no_previous_version"))
+    versions = (await store.list_versions(bucket, key, "")).versions
+    markers = leading_markers(versions)
+    if len(markers) == len(versions):
+        raise ConsoleError(404, "", translate("object.no_previous_version"))
     for marker in markers:
         await store.delete(bucket, key, marker.version)
 
 
-def leading_markers(versions: tuple[answers.Listed, ...]) -> list[answers.Listed]:
+def leading_markers(versions: tuple[responses.ListedObject, ...]) -> list[responses.ListedObject]:
     """Return the delete markers at the start of a key's versions, which are ordered newest
     first.
     """
-    found = []
+    markers = []
     for each in versions:
         if not each.is_marker:
             break
-        found.append(each)
-    return found
+        markers.append(each)
+    return markers
 
 
 async def _copy_in_parts(
-    store: Store, source: Named, target: Named, told: dict[str, str], only_new: dict[str, str]
+    store: StoreClient,
+    source: ObjectRef,
+    target: ObjectRef,
+    source_headers: dict[str, str],
+    precondition: dict[str, str],
 ) -> None:
     headers = {
         name: value
-        for name, value in told.items()
-        if name in _KEPT or name.startswith("x-amz-meta-")
+        for name, value in source_headers.items()
+        if name in _COPIED_HEADERS or name.startswith("x-amz-meta-")
     }
-    if tags := await store.tags(*source):
+    if tags := await store.get_tags(*source):
         headers["x-amz-tagging"] = urlencode(tags)
-    place = target.bucket, target.key
-    begun = await store.ask("POST", *place, (("uploads", ""),), headers=headers)
-    upload = read(
-        lambda body: answers.text_in(body, "UploadId", "InitiateMultipartUploadResult"), begun.body
+    destination = target.bucket, target.key
+    initiated = await store.request("POST", *destination, (("uploads", ""),), headers=headers)
+    upload = parse_response(
+        lambda body: responses.element_text(body, "UploadId", "InitiateMultipartUploadResult"),
+        initiated.body,
     )
     try:
-        tags_of_parts = {}
-        size_bytes = int(told["content-length"])
+        part_etags = {}
+        size_bytes = int(source_headers["content-length"])
         for number, begin in enumerate(range(0, size_bytes, PART_SIZE_BYTES), 1):
             end = min(begin + PART_SIZE_BYTES, size_bytes) - 1
             query: Query = (("partNumber", str(number)), ("uploadId", upload))
-            asked = {
-                "x-amz-copy-source": _source(source),
+            part_headers = {
+                "x-amz-copy-source": _copy_source(source),
                 "x-amz-copy-source-range": f"bytes={begin}-{end}",
-                "x-amz-copy-source-if-match": told["etag"],
+                "x-amz-copy-source-if-match": source_headers["etag"],
             }
             try:
-                answer = await store.ask("PUT", *place, query, headers=asked)
-            except Refused as refused:
-                if refused.code != "PreconditionFailed":
+                response = await store.request("PUT", *destination, query, headers=part_headers)
+            except ConsoleError as error:
+                if error.code != "PreconditionFailed":
                     raise
-                raise Refused(409, "", say("errors.OperationAborted")) from refused
-            _demand_success(answer.body)
-            tags_of_parts[number] = read(
-                lambda body: answers.text_in(body, "ETag", "CopyPartResult"), answer.body
+                raise ConsoleError(409, "", translate("errors.OperationAborted")) from error
+            _require_success(response.body)
+            part_etags[number] = parse_response(
+                lambda body: responses.element_text(body, "ETag", "CopyPartResult"), response.body
             )
-        await complete(store, *place, upload, tags_of_parts, only_new)
-    except Refused:
-        await store.ask("DELETE", *place, (("uploadId", upload),))
+        await complete_upload(store, *destination, upload, part_etags, precondition)
+    except ConsoleError:
+        await store.request("DELETE", *destination, (("uploadId", upload),))
         raise
 
 
-async def complete(
-    store: Store,
+async def complete_upload(
+    store: StoreClient,
     bucket: str,
     key: str,
     upload: str,
-    entity_tags: dict[int, str],
+    etags: dict[int, str],
     headers: dict[str, str],
 ) -> None:
     """Complete a multipart upload, given the ETag of each part by part number."""
     parts = (
         f"<Part>{element('PartNumber', str(number))}{element('ETag', tag)}</Part>"
-        for number, tag in sorted(entity_tags.items())
+        for number, tag in sorted(etags.items())
     )
     body = document("CompleteMultipartUpload", parts)
     query = (("uploadId", upload),)
-    _demand_success((await store.ask("POST", bucket, key, query, body, headers=headers)).body)
+    _require_success((await store.request("POST", bucket, key, query, body, headers=headers)).body)
 
 
-def digest(body: bytes) -> dict[str, str]:
+def md5_header(body: bytes) -> dict[str, str]:
     """Return the Content-MD5 header that S3 requires for some request bodies."""
     return {"content-md5": b64encode(md5(body, usedforsecurity=False).digest()).decode()}
 
 
-def _source(named: Named) -> str:
-    text = quote(f"{named.bucket}/{named.key}")
-    return text + "".join(f"?versionId={quote(value)}" for _, value in of_version(named.version))
+def _copy_source(source: ObjectRef) -> str:
+    text = quote(f"{source.bucket}/{source.key}")
+    return text + "".join(
+        f"?versionId={quote(value)}" for _, value in version_query(source.version)
+    )
 
 
-def _demand_success(body: bytes) -> None:
+def _require_success(body: bytes) -> None:
     """Raise Refused if a 200 response contains an error, as it can after a long operation."""
-    code, message = answers.refusal_in(body)
+    code, message = responses.parse_error(body)
     if code or message:
-        raise Refused(409 if code == "PreconditionFailed" else 500, code, message)
+        raise ConsoleError(409 if code == "PreconditionFailed" else 500, code, message)
 
 
-def _taken(refused: Refused, target: Named) -> Refused:
-    if refused.code != "PreconditionFailed":
-        return refused
-    return Refused(409, refused.code, say("object.already_exists", name=target.key))
+def _explain_conflict(error: ConsoleError, target: ObjectRef) -> ConsoleError:
+    if error.code != "PreconditionFailed":
+        return error
+    return ConsoleError(409, error.code, translate("object.already_exists", name=target.key))

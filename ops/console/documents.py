@@ -1,6 +1,6 @@
 """Converts between the XML documents of bucket settings and form fields.
 
-A document that its form cannot represent must be edited as text, and `fields_of` returns None for
+A document that its form cannot represent must be edited as text, and `document_to_values` returns None for
 it.
 """
 
@@ -15,7 +15,7 @@ from gateway.s3.xml import DECLARATION, NAMESPACE, element
 Row = dict[str, list[str]]
 """Form values by field name. Most fields have a single value."""
 _FILTER_RULE: Final = "FilterRule"
-_SILENT: Final = ("check", "hidden")
+_PREFILLED_KINDS: Final = ("check", "hidden")
 
 
 class Field(NamedTuple):
@@ -43,7 +43,7 @@ class Field(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Shape:
+class FormSchema:
     """Describes how the XML document of a bucket setting maps to a form.
 
     The `head` fields occur once. The `rows` fields repeat for each element at the path `row`, which
@@ -55,41 +55,41 @@ class Shape:
     row: str = ""
     rows: tuple[Field, ...] = ()
     noun: str = "rule"
-    stays: bool = False
+    keep_if_empty: bool = False
 
 
-class Fields(NamedTuple):
+class FormValues(NamedTuple):
     """The values of a settings form: the fields that occur once, and each repeated row."""
 
     head: Row
     rows: tuple[Row, ...]
 
 
-def fields_of(text: str, shape: Shape) -> Fields | None:
+def document_to_values(text: str, schema: FormSchema) -> FormValues | None:
     """Parse a settings document into form values. Return None if the form cannot represent it."""
     if not text.strip():
-        return Fields({}, ())
+        return FormValues({}, ())
     try:
-        root = parse_document(text.encode(), shape.root)
+        root = parse_document(text.encode(), schema.root)
     except S3Error:
         return None
     head: list[tuple[str, str]] = []
     rows: list[Row] = []
-    containers = shape.row.split("/")
+    containers = schema.row.split("/")
     for child in root:
-        if shape.row and name_of(child) == containers[0]:
-            inside = [child] if len(containers) == 1 else list(child)
-            for each in inside:
-                if (row := _row(list(_leaves(each, "")), shape.rows)) is None:
+        if schema.row and name_of(child) == containers[0]:
+            content = [child] if len(containers) == 1 else list(child)
+            for each in content:
+                if (row := _parse_row(list(_leaf_elements(each, "")), schema.rows)) is None:
                     return None
                 rows.append(row)
         else:
-            head += _leaves(child, name_of(child))
-    found = _row(head, shape.head)
-    return None if found is None else Fields(found, tuple(rows))
+            head += _leaf_elements(child, name_of(child))
+    head_values = _parse_row(head, schema.head)
+    return None if head_values is None else FormValues(head_values, tuple(rows))
 
 
-def _leaves(node: Any, path: str) -> Iterator[tuple[str, str]]:
+def _leaf_elements(node: Any, path: str) -> Iterator[tuple[str, str]]:
     """Yield the path and text of each leaf element. A filter rule's name becomes part of its
     path.
     """
@@ -102,14 +102,14 @@ def _leaves(node: Any, path: str) -> Iterator[tuple[str, str]]:
         # Drop indentation, but keep a value of spaces.
         yield path, "" if text.isspace() and "\n" in text else text
     for child in node:
-        yield from _leaves(child, f"{path}/{name_of(child)}".strip("/"))
+        yield from _leaf_elements(child, f"{path}/{name_of(child)}".strip("/"))
 
 
-def _row(leaves: Sequence[tuple[str, str]], fields: Sequence[Field]) -> Row | None:
-    known = {field.path: field for field in fields}
+def _parse_row(leaves: Sequence[tuple[str, str]], fields: Sequence[Field]) -> Row | None:
+    fields_by_path = {field.path: field for field in fields}
     row: Row = {}
     for path, text in leaves:
-        field = known.get(path)
+        field = fields_by_path.get(path)
         if field is None and not text:
             continue  # An empty element, such as a filter that matches everything.
         if field is None or text != text.strip() or (field.fixed and text != field.fixed):
@@ -123,23 +123,23 @@ def _row(leaves: Sequence[tuple[str, str]], fields: Sequence[Field]) -> Row | No
     return row
 
 
-def document_of(fields: Fields, shape: Shape) -> str:
+def values_to_document(fields: FormValues, schema: FormSchema) -> str:
     """Build the XML document for a form's values. Return "" if nothing is filled in."""
     parts = []
-    if shape.head and (shape.stays or _is_filled(fields.head, shape.head)):
-        parts = [_elements(fields.head, shape.head)]
-    rows = [_elements(row, shape.rows) for row in fields.rows if _is_filled(row, shape.rows)]
+    if schema.head and (schema.keep_if_empty or _is_filled(fields.head, schema.head)):
+        parts = [_serialize_row(fields.head, schema.head)]
+    rows = [_serialize_row(row, schema.rows) for row in fields.rows if _is_filled(row, schema.rows)]
     if rows:
-        outer, _, inner = shape.row.partition("/")
+        outer, _, inner = schema.row.partition("/")
         if inner:
             parts.append(
                 f"<{outer}>{''.join(f'<{inner}>{row}</{inner}>' for row in rows)}</{outer}>"
             )
         else:
             parts += [f"<{outer}>{row}</{outer}>" for row in rows]
-    if not parts or (shape.row and not rows):
+    if not parts or (schema.row and not rows):
         return ""
-    return f'{DECLARATION}<{shape.root} xmlns="{NAMESPACE}">{"".join(parts)}</{shape.root}>'
+    return f'{DECLARATION}<{schema.root} xmlns="{NAMESPACE}">{"".join(parts)}</{schema.root}>'
 
 
 def _is_filled(row: Mapping[str, list[str]], fields: Sequence[Field]) -> bool:
@@ -148,11 +148,13 @@ def _is_filled(row: Mapping[str, list[str]], fields: Sequence[Field]) -> bool:
     Checkboxes and hidden fields always have a value, so they count only if the row has no other
     fields.
     """
-    telling = [field for field in fields if not field.fixed and field.kind not in _SILENT]
-    return not telling or any("".join(row.get(field.name, ())).strip() for field in telling)
+    user_fields = [
+        field for field in fields if not field.fixed and field.kind not in _PREFILLED_KINDS
+    ]
+    return not user_fields or any("".join(row.get(field.name, ())).strip() for field in user_fields)
 
 
-def _elements(row: Mapping[str, list[str]], fields: Sequence[Field]) -> str:
+def _serialize_row(row: Mapping[str, list[str]], fields: Sequence[Field]) -> str:
     """Serialize a row as XML. Fields whose paths have a common prefix share those parent
     elements.
     """
@@ -162,22 +164,22 @@ def _elements(row: Mapping[str, list[str]], fields: Sequence[Field]) -> str:
         values = [value.strip() for value in values if value.strip()]
         if not values and not field.always:
             continue
-        *above, last = field.path.split("/")
-        place = tree
-        for name in above:
-            place = place.setdefault(name, {})
-        place[last] = values or [""]
-    return _written(tree)
+        *parents, last = field.path.split("/")
+        node = tree
+        for name in parents:
+            node = node.setdefault(name, {})
+        node[last] = values or [""]
+    return _serialize_tree(tree)
 
 
-def _written(tree: dict[str, Any]) -> str:
-    written = ""
-    for name, inside in tree.items():
-        if isinstance(inside, dict):
-            written += f"<{name}>{_written(inside)}</{name}>"
+def _serialize_tree(tree: dict[str, Any]) -> str:
+    xml = ""
+    for name, content in tree.items():
+        if isinstance(content, dict):
+            xml += f"<{name}>{_serialize_tree(content)}</{name}>"
         elif name.startswith(_FILTER_RULE):
-            rule = element("Name", name[len(_FILTER_RULE) + 1 : -1]) + element("Value", inside[0])
-            written += f"<{_FILTER_RULE}>{rule}</{_FILTER_RULE}>"
+            rule = element("Name", name[len(_FILTER_RULE) + 1 : -1]) + element("Value", content[0])
+            xml += f"<{_FILTER_RULE}>{rule}</{_FILTER_RULE}>"
         else:
-            written += "".join(element(name, value) for value in inside)
-    return written
+            xml += "".join(element(name, value) for value in content)
+    return xml

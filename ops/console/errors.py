@@ -7,9 +7,9 @@ from typing import Any, Final
 import msgspec
 
 from ops.admin.errors import Notice
-from ops.text.language import has_text, say
+from ops.text.language import has_text, translate
 
-_PARTICULAR: Final = (
+_SPECIFIC_ERRORS: Final = (
     ("ValidationError", re.compile(r"at '(user|group|role|policy)Name'"), "invalid_name"),
     ("ValidationError", re.compile("ExpirationDate"), "invalid_expiration"),
     ("LimitExceeded", re.compile("AccessKeysPerUser"), "too_many_keys"),
@@ -21,27 +21,27 @@ IAM uses one code for several causes, so only its message, which follows AWS, di
 """
 
 
-def explained(code: str, message: str) -> str:
+def describe_error(code: str, message: str) -> str:
     """Return a localized description of an error code.
 
     Some descriptions include the store's English `message`, where it adds detail.
     """
-    for of_code, words, name in _PARTICULAR:
-        if code == of_code and words.search(message):
-            return say(f"errors.{name}")
+    for error_code, pattern, name in _SPECIFIC_ERRORS:
+        if code == error_code and pattern.search(message):
+            return translate(f"errors.{name}")
     key = f"errors.{code}" if has_text(f"errors.{code}") else "errors.other"
-    return say(key, message=message or code)
+    return translate(key, message=message or code)
 
 
 def notice_text(notice: Notice) -> str:
     """Translate a drive notice by its code, falling back to its English message."""
     try:
-        return say(f"drive_notices.{notice.code}", **notice.values)
+        return translate(f"drive_notices.{notice.code}", **notice.values)
     except KeyError:
         return notice.message
 
 
-def notices_in(document: Mapping[str, Any], name: str, english: Iterable[str]) -> list[Notice]:
+def parse_notices(document: Mapping[str, Any], name: str, english: Iterable[str]) -> list[Notice]:
     """Return a response's notices. Gateways of earlier releases send only the `english` texts."""
     if (notices := document.get(name)) is None:
         return [Notice("", text) for text in english if text]

@@ -12,8 +12,8 @@ from fastapi.responses import RedirectResponse
 from starlette.datastructures import URL
 from starlette.routing import Route
 
-from ops.console.store import Refused
-from ops.text.language import say
+from ops.console.store import ConsoleError
+from ops.text.language import translate
 
 NOTE_COOKIE: Final = "ostraka-console-note"
 """Carries a one-time message to the next page. In a URL, anyone could forge such a message."""
@@ -23,38 +23,38 @@ NOTE_LENGTH_MAX: Final = 600
 Form = dict[str, list[str]]
 
 
-async def form_of(request: Request) -> Form:
+async def read_form(request: Request) -> Form:
     """Parse a URL-encoded request body into lists of values. Raises Refused if it is too large."""
     body = b""
     async for chunk in request.stream():
         body += chunk
         if len(body) > FORM_SIZE_BYTES_MAX:
-            raise Refused(413, "", say("error_page.too_large"))
+            raise ConsoleError(413, "", translate("error_page.too_large"))
     form: Form = {}
     for name, value in parse_qsl(body.decode(errors="replace"), keep_blank_values=True):
         form.setdefault(name, []).append(value)
     return form
 
 
-def one(form: Form, name: str) -> str:
+def form_value(form: Form, name: str) -> str:
     """Return the first value of a form field, or "" if the field is absent."""
     return form.get(name, [""])[0]
 
 
-def mark_of(text: str) -> str:
+def fingerprint(text: str) -> str:
     """Return a short hash of a text. Forms send it as `seen` to detect concurrent edits."""
     return sha256(text.encode()).hexdigest()[:16]
 
 
-async def demand_seen(form: Form, now: Callable[[], Awaitable[str]]) -> None:
+async def require_unchanged(form: Form, load_current: Callable[[], Awaitable[str]]) -> None:
     """Raise Refused if the value that a form edits has changed since its page was rendered."""
-    if "seen" in form and one(form, "seen") != mark_of(await now()):
-        raise Refused(409, "", say("setting.conflict"))
+    if "seen" in form and form_value(form, "seen") != fingerprint(await load_current()):
+        raise ConsoleError(409, "", translate("setting.conflict"))
 
 
-def to(page: str, note: str, **asked: str) -> Response:
+def redirect(page: str, note: str, **query: str) -> Response:
     """Redirect to a page with the given query parameters, and show `note` on that page."""
-    response = RedirectResponse(f"{page}?{urlencode(asked)}" if asked else page, 303)
+    response = RedirectResponse(f"{page}?{urlencode(query)}" if query else page, 303)
     return with_note(response, note)
 
 
@@ -66,48 +66,56 @@ def with_note(response: Response, note: str) -> Response:
     return response
 
 
-async def parts(*asked: Awaitable[Any]) -> list[Any]:
+async def gather_permitted(*requests: Awaitable[Any]) -> list[Any]:
     """Run requests concurrently, returning a Refused in place of each result that is denied.
 
     This lets a page omit the sections that the user cannot see. The error is raised instead if all
     requests fail, or if one fails with a server error.
     """
-    found = await asyncio.gather(*asked, return_exceptions=True)
-    refusals = [part for part in found if isinstance(part, BaseException)]
-    for error in refusals:
-        if not isinstance(error, Refused) or error.status >= 500 or len(refusals) == len(found):
+    results = await asyncio.gather(*requests, return_exceptions=True)
+    errors = [part for part in results if isinstance(part, BaseException)]
+    for error in errors:
+        if (
+            not isinstance(error, ConsoleError)
+            or error.status >= 500
+            or len(errors) == len(results)
+        ):
             raise error
-    return found
+    return results
 
 
-def page_of(request: Request) -> str:
+def current_page_url(request: Request) -> str:
     """Return the URL that reloads the current page. After a POST, that is the form's page."""
-    return _path_of(request.url) if request.method == "GET" else page_before(request)
+    return _path_and_query(request.url) if request.method == "GET" else previous_page_url(request)
 
 
-def page_before(request: Request) -> str:
+def previous_page_url(request: Request) -> str:
     """Return the URL of the console page that the request came from, or "/" if there is none."""
-    form = URL(request.headers.get("referer", ""))
+    referer = URL(request.headers.get("referer", ""))
     for route in request.app.routes:  # A page rendered by a POST cannot be linked to.
-        if isinstance(route, Route) and route.path == form.path and "GET" in (route.methods or ()):
-            return _path_of(form)
+        if (
+            isinstance(route, Route)
+            and route.path == referer.path
+            and "GET" in (route.methods or ())
+        ):
+            return _path_and_query(referer)
     return "/"
 
 
-def _path_of(address: URL) -> str:
+def _path_and_query(address: URL) -> str:
     return address.path + (f"?{address.query}" if address.query else "")
 
 
-def own_page(wanted: str) -> str:
+def local_path(target: str) -> str:
     """Turn an untrusted redirect target into a path on this site.
 
     Two leading slashes would name another host, even with whitespace between them, which browsers
     ignore.
     """
-    return "/" + re.sub(r"[\0-\x20]", "", wanted).lstrip("/\\")
+    return "/" + re.sub(r"[\0-\x20]", "", target).lstrip("/\\")
 
 
-def is_own(request: Request) -> bool:
+def is_same_origin(request: Request) -> bool:
     """Return whether a request came from one of the console's own pages, to prevent CSRF."""
     site = request.headers.get("sec-fetch-site")
     if site is not None:
@@ -118,13 +126,13 @@ def is_own(request: Request) -> bool:
     return origin is None or origin.partition("://")[2] in hosts
 
 
-def is_encrypted(request: Request) -> bool:
+def uses_tls(request: Request) -> bool:
     """Return whether the browser connected with TLS, either directly or to a reverse proxy."""
-    told = request.headers.get("x-forwarded-proto", "").partition(",")[0]
-    return "https" in (request.url.scheme, told.strip())
+    protocol = request.headers.get("x-forwarded-proto", "").partition(",")[0]
+    return "https" in (request.url.scheme, protocol.strip())
 
 
-def is_scripted(request: Request) -> bool:
+def is_script_request(request: Request) -> bool:
     """Return whether a request came from a console script, which expects text or JSON, not a
     page.
     """

@@ -6,30 +6,30 @@ from typing import Any, Protocol
 from fastapi import Request, Response
 from fastapi.responses import HTMLResponse
 
-from ops.console.store import Store
+from ops.console.store import StoreClient
 
-Handler = Callable[[Request, Store], Awaitable[Response]]
+Handler = Callable[[Request, StoreClient], Awaitable[Response]]
 Routes = tuple[tuple[str, str, Handler], ...]
 """A table of routes, each given as HTTP method, path and handler."""
 
 
-class Show(Protocol):
+class Renderer(Protocol):
     """A function that renders a template as an HTML response."""
 
     def __call__(
-        self, request: Request, template: str, status: int = 200, **told: Any
+        self, request: Request, template: str, status: int = 200, **context: Any
     ) -> HTMLResponse: ...
 
 
-def path_of(prefix: str) -> list[tuple[str, str]]:
+def breadcrumbs(prefix: str) -> list[tuple[str, str]]:
     """Return the name and prefix of each folder on the path to `prefix`, outermost first."""
-    found, whole = [], ""
+    crumbs, current = [], ""
     for name in prefix.split("/")[:-1]:
-        whole += f"{name}/"
-        found.append((name or "/", whole))
-    return found
+        current += f"{name}/"
+        crumbs.append((name or "/", current))
+    return crumbs
 
 
-def folder_of(key: str) -> str:
+def parent_prefix(key: str) -> str:
     """Return the prefix of the folder that contains an object or another folder."""
     return key[: key.rstrip("/").rfind("/") + 1]

@@ -7,71 +7,73 @@ with AccessDenied only if the user lacks the permission.
 import asyncio
 from typing import Final, NamedTuple
 
-from ops.console.handlers import path_of
-from ops.console.store import Refused, Store
+from ops.console.handlers import breadcrumbs
+from ops.console.store import ConsoleError, StoreClient
 
-IMPOSSIBLE: Final = {"if-match": '"0"'}
+FAILING_PRECONDITION: Final = {"if-match": '"0"'}
 """A precondition that always fails, because no object has this ETag."""
-PROBE: Final = ".ostraka-console"
+PROBE_NAME: Final = ".ostraka-console"
 """The object name that is used to probe the permissions of a folder."""
 
 
-class Rights(NamedTuple):
+class Permissions(NamedTuple):
     """Whether the user may upload, delete, and view the bucket's settings."""
 
-    store: bool = True
-    delete: bool = True
-    configure: bool = True
+    can_upload: bool = True
+    can_delete: bool = True
+    can_configure: bool = True
 
 
-async def rights_in(store: Store, bucket: str, key: str) -> Rights:
+async def probe_permissions(store: StoreClient, bucket: str, key: str) -> Permissions:
     """Probe the user's permissions on a key, or on a folder if `key` is "" or ends in a slash."""
     if store.is_root:
-        return Rights()
+        return Permissions()
     if not key or key.endswith("/"):
-        key += PROBE
-    return Rights(
+        key += PROBE_NAME
+    return Permissions(
         *await asyncio.gather(
-            _may(store, "PUT", bucket, key),
-            _may(store, "DELETE", bucket, key),
-            _may_configure(store, bucket),
+            _is_allowed(store, "PUT", bucket, key),
+            _is_allowed(store, "DELETE", bucket, key),
+            _can_read_settings(store, bucket),
         )
     )
 
 
-async def shut_above(store: Store, bucket: str, prefix: str) -> frozenset[str]:
+async def unlistable_parents(store: StoreClient, bucket: str, prefix: str) -> frozenset[str]:
     """Return the parent prefixes of a folder that the user cannot list. "" stands for the
     bucket.
     """
     if store.is_root:
         return frozenset()
-    above = ["", *(each for _, each in path_of(prefix)[:-1])] if prefix else []
-    seen = await asyncio.gather(*(may_see(store, bucket, each) for each in above))
-    return frozenset(each for each, is_seen in zip(above, seen, strict=True) if not is_seen)
+    parents = ["", *(each for _, each in breadcrumbs(prefix)[:-1])] if prefix else []
+    listable = await asyncio.gather(*(can_list(store, bucket, each) for each in parents))
+    return frozenset(
+        each for each, is_listable in zip(parents, listable, strict=True) if not is_listable
+    )
 
 
-async def may_see(store: Store, bucket: str, prefix: str, *, deleted: bool = False) -> bool:
+async def can_list(store: StoreClient, bucket: str, prefix: str, *, deleted: bool = False) -> bool:
     """Return whether the user can list a folder, including its versions if `deleted` is set."""
     if store.is_root:
         return True
     try:
-        await store.folder(bucket, prefix, "", deleted=deleted, limit=1)
-    except Refused:
+        await store.list_folder(bucket, prefix, "", deleted=deleted, limit=1)
+    except ConsoleError:
         return False
     return True
 
 
-async def _may(store: Store, method: str, bucket: str, key: str) -> bool:
+async def _is_allowed(store: StoreClient, method: str, bucket: str, key: str) -> bool:
     try:
-        await store.ask(method, bucket, key, headers=IMPOSSIBLE)
-    except Refused as refused:
-        return refused.status != 403
+        await store.request(method, bucket, key, headers=FAILING_PRECONDITION)
+    except ConsoleError as error:
+        return error.status != 403
     return True
 
 
-async def _may_configure(store: Store, bucket: str) -> bool:
+async def _can_read_settings(store: StoreClient, bucket: str) -> bool:
     try:
-        await store.versioning(bucket)
-    except Refused:
+        await store.get_versioning(bucket)
+    except ConsoleError:
         return False
     return True

@@ -18,13 +18,13 @@ SETTINGS: Final = (
 """The bucket subresources that the settings page edits, by their S3 query parameter."""
 
 
-EMPTY: Final = {
+EMPTY_SETTINGS: Final = {
     "notification": "<NotificationConfiguration/>",
     "logging": "<BucketLoggingStatus/>",
 }
 """The documents that clear the settings for which S3 has no DELETE operation."""
 _TAG: Final = re.compile(r"<[^>]+>[^<]*")
-_HOLDS_NOTHING: Final = re.compile(r"(<\?[^>]*>\s*)?<[^>]+>(\s*</[^>]+>)?\s*")
+_EMPTY_DOCUMENT: Final = re.compile(r"(<\?[^>]*>\s*)?<[^>]+>(\s*</[^>]+>)?\s*")
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +36,7 @@ class Bucket:
 
 
 @dataclass(frozen=True, slots=True)
-class Listed:
+class ListedObject:
     """An object or object version in a listing. `is_marker` is true for a delete marker."""
 
     key: str
@@ -50,137 +50,144 @@ class Listed:
 
 
 @dataclass(frozen=True, slots=True)
-class Folder:
+class FolderPage:
     """One page of a folder listing. `next_token` is "" on the last page."""
 
     prefixes: tuple[str, ...]
-    objects: tuple[Listed, ...]
-    following: str
+    objects: tuple[ListedObject, ...]
+    next_token: str
 
 
 @dataclass(frozen=True, slots=True)
-class Versions:
+class VersionPage:
     """One page of a key's versions. `next_token` is the last version ID, or "" on the last page."""
 
-    found: tuple[Listed, ...]
-    following: str
+    versions: tuple[ListedObject, ...]
+    next_token: str
 
 
-def buckets_in(body: bytes) -> tuple[tuple[Bucket, ...], str]:
+def parse_buckets(body: bytes) -> tuple[tuple[Bucket, ...], str]:
     """Parse a ListBuckets response into buckets and the next page's token ("" on the last page)."""
     root = parse_document(body, "ListAllMyBucketsResult")
     buckets = tuple(
-        Bucket(found["Name"], found["CreationDate"])
-        for node in _all(root, "Buckets")
-        for found in map(_texts, _all(node, "Bucket"))
+        Bucket(fields["Name"], fields["CreationDate"])
+        for node in _children(root, "Buckets")
+        for fields in map(_child_texts, _children(node, "Bucket"))
     )
-    return buckets, _texts(root).get("ContinuationToken", "")
+    return buckets, _child_texts(root).get("ContinuationToken", "")
 
 
-def folder_in(body: bytes) -> Folder:
+def parse_folder(body: bytes) -> FolderPage:
     """Parse a ListObjectsV2 response that was requested with `encoding-type=url`."""
     root = parse_document(body, "ListBucketResult")
-    return Folder(
-        tuple(unquote_plus(_texts(node)["Prefix"]) for node in _all(root, "CommonPrefixes")),
-        tuple(_listed(node) for node in _all(root, "Contents")),
-        _texts(root).get("NextContinuationToken", ""),
+    return FolderPage(
+        tuple(
+            unquote_plus(_child_texts(node)["Prefix"]) for node in _children(root, "CommonPrefixes")
+        ),
+        tuple(_parse_entry(node) for node in _children(root, "Contents")),
+        _child_texts(root).get("NextContinuationToken", ""),
     )
 
 
-def flat_versions_in(body: bytes) -> tuple[tuple[Listed, ...], tuple[str, str]]:
+def parse_all_versions(body: bytes) -> tuple[tuple[ListedObject, ...], tuple[str, str]]:
     """Parse a ListObjectVersions response into all its versions and the next page's markers.
 
     The key marker and version marker are both "" on the last page.
     """
     root = parse_document(body, "ListVersionsResult")
-    texts = _texts(root)
-    following = (
+    texts = _child_texts(root)
+    next_token = (
         unquote_plus(texts.get("NextKeyMarker", "")),
         texts.get("NextVersionIdMarker", ""),
     )
-    return tuple(_versions(root)), following
+    return tuple(_parse_version_entries(root)), next_token
 
 
-def latest_in(body: bytes) -> Folder:
+def parse_latest_versions(body: bytes) -> FolderPage:
     """Parse a ListObjectVersions response, keeping each key's latest version or delete marker.
 
     The next page starts after a key, which skips that key's older versions.
     """
     root = parse_document(body, "ListVersionsResult")
-    return Folder(
-        tuple(unquote_plus(_texts(node)["Prefix"]) for node in _all(root, "CommonPrefixes")),
-        tuple(each for each in _versions(root) if each.is_latest),
-        unquote_plus(_texts(root).get("NextKeyMarker", "")),
+    return FolderPage(
+        tuple(
+            unquote_plus(_child_texts(node)["Prefix"]) for node in _children(root, "CommonPrefixes")
+        ),
+        tuple(each for each in _parse_version_entries(root) if each.is_latest),
+        unquote_plus(_child_texts(root).get("NextKeyMarker", "")),
     )
 
 
-def undeleted_in(body: bytes) -> tuple[tuple[str, str, str], ...]:
+def parse_delete_errors(body: bytes) -> tuple[tuple[str, str, str], ...]:
     """Parse a DeleteObjects response into the key, error code and message of each failure."""
-    found = (_texts(node) for node in _all(parse_document(body, "DeleteResult"), "Error"))
-    return tuple((each["Key"], each.get("Code", ""), each.get("Message", "")) for each in found)
+    entries = (
+        _child_texts(node) for node in _children(parse_document(body, "DeleteResult"), "Error")
+    )
+    return tuple((each["Key"], each.get("Code", ""), each.get("Message", "")) for each in entries)
 
 
-def part_sizes_in(body: bytes) -> tuple[dict[int, tuple[str, int]], str]:
+def parse_parts(body: bytes) -> tuple[dict[int, tuple[str, int]], str]:
     """Parse a ListParts response into (ETag, size) by part number, and the next page's marker."""
     root = parse_document(body, "ListPartsResult")
-    texts = _texts(root)
-    found = (_texts(node) for node in _all(root, "Part"))
-    parts = {int(each["PartNumber"]): (each["ETag"], int(each["Size"])) for each in found}
-    is_more = texts.get("IsTruncated") == "true"
-    return parts, texts.get("NextPartNumberMarker", "") if is_more else ""
+    texts = _child_texts(root)
+    entries = (_child_texts(node) for node in _children(root, "Part"))
+    parts = {int(each["PartNumber"]): (each["ETag"], int(each["Size"])) for each in entries}
+    has_more = texts.get("IsTruncated") == "true"
+    return parts, texts.get("NextPartNumberMarker", "") if has_more else ""
 
 
-def uploads_in(body: bytes) -> tuple[tuple[str, str], ...]:
+def parse_uploads(body: bytes) -> tuple[tuple[str, str], ...]:
     """Parse a ListMultipartUploads response into (key, upload ID) pairs."""
-    found = (
-        _texts(node) for node in _all(parse_document(body, "ListMultipartUploadsResult"), "Upload")
+    entries = (
+        _child_texts(node)
+        for node in _children(parse_document(body, "ListMultipartUploadsResult"), "Upload")
     )
-    return tuple((unquote_plus(each["Key"]), each["UploadId"]) for each in found)
+    return tuple((unquote_plus(each["Key"]), each["UploadId"]) for each in entries)
 
 
-def text_in(body: bytes, name: str, *roots: str) -> str:
+def element_text(body: bytes, name: str, *roots: str) -> str:
     """Return the text of the named child of an XML document's root, or "" if there is none."""
-    return _texts(parse_document(body, *roots)).get(name, "")
+    return _child_texts(parse_document(body, *roots)).get(name, "")
 
 
-def versions_in(body: bytes, key: str) -> Versions:
+def parse_key_versions(body: bytes, key: str) -> VersionPage:
     """Parse a ListObjectVersions response, keeping only the versions of exactly this key."""
     root = parse_document(body, "ListVersionsResult")
-    texts = _texts(root)
-    is_more = unquote_plus(texts.get("NextKeyMarker", "")) == key
-    return Versions(
-        tuple(each for each in _versions(root) if each.key == key),
-        texts.get("NextVersionIdMarker", "") if is_more else "",
+    texts = _child_texts(root)
+    has_more = unquote_plus(texts.get("NextKeyMarker", "")) == key
+    return VersionPage(
+        tuple(each for each in _parse_version_entries(root) if each.key == key),
+        texts.get("NextVersionIdMarker", "") if has_more else "",
     )
 
 
-def tags_in(body: bytes) -> tuple[tuple[str, str], ...]:
+def parse_tags(body: bytes) -> tuple[tuple[str, str], ...]:
     """Parse a GetObjectTagging response into (key, value) pairs."""
     return tuple(
-        (found["Key"], found["Value"])
-        for node in _all(parse_document(body, "Tagging"), "TagSet")
-        for found in map(_texts, _all(node, "Tag"))
+        (fields["Key"], fields["Value"])
+        for node in _children(parse_document(body, "Tagging"), "TagSet")
+        for fields in map(_child_texts, _children(node, "Tag"))
     )
 
 
-def versioning_in(body: bytes) -> str:
+def parse_versioning(body: bytes) -> str:
     """Parse a GetBucketVersioning response: "Enabled", "Suspended", or "" if never enabled."""
-    return _texts(parse_document(body, "VersioningConfiguration")).get("Status", "")
+    return _child_texts(parse_document(body, "VersioningConfiguration")).get("Status", "")
 
 
-def setting_in(body: bytes) -> str:
+def format_setting(body: bytes) -> str:
     """Indent a bucket's JSON or XML configuration for editing. Return "" if it has no content."""
     text = body.decode(errors="replace")
     if text.startswith("{"):
         return json.dumps(json.loads(text), indent=2, ensure_ascii=False)
-    if _HOLDS_NOTHING.fullmatch(text):
+    if _EMPTY_DOCUMENT.fullmatch(text):
         return ""
     lines: list[str] = []
     depth = 0
-    for found in _TAG.findall(text.partition("?>")[2] or text):
-        inside = found.partition(">")[2]
-        is_layout = found.startswith("</") or "\n" in inside
-        part = found.strip() if is_layout and not inside.strip() else found
+    for tag in _TAG.findall(text.partition("?>")[2] or text):
+        inside = tag.partition(">")[2]
+        is_layout = tag.startswith("</") or "\n" in inside
+        part = tag.strip() if is_layout and not inside.strip() else tag
         if part.startswith("</"):
             depth -= 1
             if lines[-1].lstrip().startswith(f"<{part[2:-1]}"):
@@ -191,58 +198,58 @@ def setting_in(body: bytes) -> str:
     return "\n".join(lines)
 
 
-def result_in(body: bytes, action: str) -> dict[str, Any]:
+def parse_iam_result(body: bytes, action: str) -> dict[str, Any]:
     """Parse the result of an IAM action into nested dicts, lists and strings."""
-    result = next(_all(parse_document(body, f"{action}Response"), f"{action}Result"), ())
-    return {name_of(child): _structure(child) for child in result}
+    result = next(_children(parse_document(body, f"{action}Response"), f"{action}Result"), ())
+    return {name_of(child): _parse_iam_value(child) for child in result}
 
 
-def _structure(node: Any) -> Any:
+def _parse_iam_value(node: Any) -> Any:
     if not len(node):
         return node.text or ""
     if name_of(node[0]) == "member":
-        return [_structure(child) for child in node]
-    return {name_of(child): _structure(child) for child in node}
+        return [_parse_iam_value(child) for child in node]
+    return {name_of(child): _parse_iam_value(child) for child in node}
 
 
-def refusal_in(body: bytes) -> tuple[str, str]:
+def parse_error(body: bytes) -> tuple[str, str]:
     """Return the code and message of an S3 or IAM error body, or ("", "") for any other body."""
     try:
         root = parse_document(body, "Error", "ErrorResponse")
     except S3Error:
         return "", ""
-    found = _texts(next(_all(root, "Error"), root))
-    return found.get("Code", ""), found.get("Message", "")
+    fields = _child_texts(next(_children(root, "Error"), root))
+    return fields.get("Code", ""), fields.get("Message", "")
 
 
-def _versions(root: Any) -> Iterator[Listed]:
-    return (_listed(node) for node in root if name_of(node) in ("Version", "DeleteMarker"))
+def _parse_version_entries(root: Any) -> Iterator[ListedObject]:
+    return (_parse_entry(node) for node in root if name_of(node) in ("Version", "DeleteMarker"))
 
 
-def _listed(node: Any) -> Listed:
-    found = _texts(node)
-    return Listed(
-        key=unquote_plus(found["Key"]),
-        size_bytes=int(found.get("Size", "0")),
-        modified=found["LastModified"],
-        storage_class=found.get("StorageClass", ""),
-        version=found.get("VersionId", ""),
-        is_latest=found.get("IsLatest", "true") == "true",
+def _parse_entry(node: Any) -> ListedObject:
+    fields = _child_texts(node)
+    return ListedObject(
+        key=unquote_plus(fields["Key"]),
+        size_bytes=int(fields.get("Size", "0")),
+        modified=fields["LastModified"],
+        storage_class=fields.get("StorageClass", ""),
+        version=fields.get("VersionId", ""),
+        is_latest=fields.get("IsLatest", "true") == "true",
         is_marker=name_of(node) == "DeleteMarker",
-        etag=found.get("ETag", ""),
+        etag=fields.get("ETag", ""),
     )
 
 
-def headed(key: str, headers: dict[str, str]) -> Listed:
+def object_from_headers(key: str, headers: dict[str, str]) -> ListedObject:
     """Build a listing entry from the headers of a HeadObject response."""
     modified = parsedate_to_datetime(headers["last-modified"]).isoformat()
     size_bytes = int(headers.get("content-length", "0"))
-    return Listed(key, size_bytes, modified, etag=headers.get("etag", ""))
+    return ListedObject(key, size_bytes, modified, etag=headers.get("etag", ""))
 
 
-def _all(parent: Any, name: str) -> Iterator[Any]:
+def _children(parent: Any, name: str) -> Iterator[Any]:
     return (child for child in parent if name_of(child) == name)
 
 
-def _texts(parent: Any) -> dict[str, str]:
+def _child_texts(parent: Any) -> dict[str, str]:
     return {name_of(child): child.text or "" for child in parent}

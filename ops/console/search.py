@@ -8,22 +8,22 @@ from collections.abc import AsyncIterator
 from typing import Final, NamedTuple
 from urllib.parse import urlencode
 
-from ops.console.responses import Folder, Listed
-from ops.console.store import PAGE_KEYS, Store
+from ops.console.responses import FolderPage, ListedObject
+from ops.console.store import PAGE_KEYS, StoreClient
 from placement.runtime.clock import Clock
 
-READ_AT_ONCE: Final = 500
-LOOK_SECONDS: Final = 0.05
+SCAN_PAGE_SIZE: Final = 500
+SCAN_SECONDS: Final = 0.05
 """The time after which a request stops reading keys and returns its partial result."""
 ORDERS: Final = ("size", "changed")
 """The sort orders that are available in addition to the default order by name."""
 
 
-class View(NamedTuple):
+class FolderView(NamedTuple):
     """The filter and sort options of a folder listing.
 
     The listing shows keys that start with `prefix` and contain `text` after it. `order` is "" (by
-    name) or one of ORDERS, with the largest or newest first unless `rising` is set. With `deep`, a
+    name) or one of ORDERS, with the largest or newest first unless `ascending` is set. With `recursive`, a
     sorted listing includes subfolders.
     """
 
@@ -31,37 +31,37 @@ class View(NamedTuple):
     prefix: str = ""
     text: str = ""
     order: str = ""
-    rising: bool = False
+    ascending: bool = False
     deleted: bool = False
-    deep: bool = False
+    recursive: bool = False
 
-    def but(self, **changes: str | bool) -> "View":
+    def replace(self, **changes: str | bool) -> "FolderView":
         """Return a copy of the view with the given fields changed."""
         return self._replace(**changes)  # type: ignore[arg-type]
 
-    def ordered(self, order: str) -> "View":
+    def sorted_by(self, order: str) -> "FolderView":
         """Return the view sorted by `order`. Repeating the size or date order reverses its
         direction.
         """
-        is_again = bool(order) and order == self.order
-        return self._replace(order=order, rising=is_again and not self.rising)
+        is_same_order = bool(order) and order == self.order
+        return self._replace(order=order, ascending=is_same_order and not self.ascending)
 
-    def address(self, token: str = "", seen: int = 0) -> str:
+    def url(self, token: str = "", seen: int = 0) -> str:
         """Return the view's URL, for the page that starts at `token` after `seen` keys were
         searched.
         """
-        asked = {
+        query = {
             "bucket": self.bucket,
             "prefix": self.prefix,
             "find": self.text,
             "sort": self.order,
-            "rising": "on" if self.rising else "",
+            "rising": "on" if self.ascending else "",
             "deleted": "on" if self.deleted else "",
-            "deep": "on" if self.deep else "",
+            "deep": "on" if self.recursive else "",
             "token": token,
             "seen": seen or "",
         }
-        return "/objects?" + urlencode({name: value for name, value in asked.items() if value})
+        return "/objects?" + urlencode({name: value for name, value in query.items() if value})
 
     @property
     def is_plain(self) -> bool:
@@ -69,88 +69,100 @@ class View(NamedTuple):
         return not self.text and not self.order
 
 
-class Looked(NamedTuple):
-    """The matches that one request found after examining `names` keys.
+class SearchResult(NamedTuple):
+    """The matches that one request found after examining `keys_searched` keys.
 
-    `is_cut` means that some matches were dropped. `is_full` means that the page is full and more
+    `is_truncated` means that some matches were dropped. `is_full` means that the page is full and more
     matches belong on the next page.
     """
 
-    folder: Folder
-    names: int
-    is_cut: bool = False
+    folder: FolderPage
+    keys_searched: int
+    is_truncated: bool = False
     is_full: bool = False
 
 
-async def look(store: Store, clock: Clock, view: View, token: str) -> Looked:
+async def search_folder(
+    store: StoreClient, clock: Clock, view: FolderView, token: str
+) -> SearchResult:
     """Search or sort a folder, starting at `token`, until the time limit for one request."""
     if view.order:
-        return await _first_of_all(store, clock, view, token)
-    return await _next_with_text(store, clock, view, token)
+        return await _top_by_order(store, clock, view, token)
+    return await _search_by_name(store, clock, view, token)
 
 
-async def _next_with_text(store: Store, clock: Clock, view: View, token: str) -> Looked:
+async def _search_by_name(
+    store: StoreClient, clock: Clock, view: FolderView, token: str
+) -> SearchResult:
     """Return the next page of keys that contain the search text, in key order.
 
     Keys that start with the text come first, because S3 finds those immediately in a folder of any
     size. A token is a slash followed by the last key examined.
     """
-    found: dict[str, Listed] = {}
+    matches: dict[str, ListedObject] = {}
     if not token:
-        begun = view.but(prefix=view.prefix + view.text)
-        found = {file.key: file for file in (await _read(store, begun, "", PAGE_KEYS)).objects}
-    names, last = 0, token[1:]
-    async for page in _pages(store, clock, view, last):
+        prefix_view = view.replace(prefix=view.prefix + view.text)
+        matches = {
+            file.key: file for file in (await _list_page(store, prefix_view, "", PAGE_KEYS)).objects
+        }
+    keys_searched, last = 0, token[1:]
+    async for page in _scan_pages(store, clock, view, last):
         for file in page.objects:
-            if len(found) >= PAGE_KEYS:
-                return Looked(Folder((), tuple(found.values()), f"/{last}"), names, is_full=True)
-            names, last = names + 1, file.key
-            if _has(view, file):
-                found[file.key] = file
-        last = page.following
-    return Looked(Folder((), tuple(found.values()), last and f"/{last}"), names)
+            if len(matches) >= PAGE_KEYS:
+                return SearchResult(
+                    FolderPage((), tuple(matches.values()), f"/{last}"), keys_searched, is_full=True
+                )
+            keys_searched, last = keys_searched + 1, file.key
+            if _matches(view, file):
+                matches[file.key] = file
+        last = page.next_token
+    return SearchResult(FolderPage((), tuple(matches.values()), last and f"/{last}"), keys_searched)
 
 
-async def _first_of_all(store: Store, clock: Clock, view: View, token: str) -> Looked:
+async def _top_by_order(
+    store: StoreClient, clock: Clock, view: FolderView, token: str
+) -> SearchResult:
     """Read keys until the time limit, and return the top ones in the view's sort order."""
-    names = 0
+    keys_searched = 0
     folders: list[str] = []
-    files: list[Listed] = []
-    async for page in _pages(store, clock, view, token):
-        token = page.following
-        names += len(page.prefixes) + len(page.objects)
+    files: list[ListedObject] = []
+    async for page in _scan_pages(store, clock, view, token):
+        token = page.next_token
+        keys_searched += len(page.prefixes) + len(page.objects)
         folders += page.prefixes
-        files += (file for file in page.objects if _has(view, file))
-    files.sort(key=lambda file: rank(view.order, file), reverse=not view.rising)
-    folder = Folder(tuple(folders[:PAGE_KEYS]), tuple(files[:PAGE_KEYS]), token)
-    return Looked(folder, names, max(len(folders), len(files)) > PAGE_KEYS)
+        files += (file for file in page.objects if _matches(view, file))
+    files.sort(key=lambda file: sort_key(view.order, file), reverse=not view.ascending)
+    folder = FolderPage(tuple(folders[:PAGE_KEYS]), tuple(files[:PAGE_KEYS]), token)
+    return SearchResult(folder, keys_searched, max(len(folders), len(files)) > PAGE_KEYS)
 
 
-async def _pages(store: Store, clock: Clock, view: View, token: str) -> AsyncIterator[Folder]:
+async def _scan_pages(
+    store: StoreClient, clock: Clock, view: FolderView, token: str
+) -> AsyncIterator[FolderPage]:
     """Yield listing pages until the listing ends or the time limit passes, but at least one
     page.
     """
-    ends = clock.monotonic() + LOOK_SECONDS
+    deadline = clock.monotonic() + SCAN_SECONDS
     while True:
-        page = await _read(store, view, token, READ_AT_ONCE)
+        page = await _list_page(store, view, token, SCAN_PAGE_SIZE)
         yield page
-        token = page.following
-        if not token or clock.monotonic() >= ends:
+        token = page.next_token
+        if not token or clock.monotonic() >= deadline:
             return
 
 
-async def _read(store: Store, view: View, token: str, limit: int) -> Folder:
-    """Fetch one listing page, including subfolders if the view is a search or is `deep`."""
-    is_flat = bool(view.text) or view.deep
-    asked = view.bucket, view.prefix, token
-    return await store.folder(*asked, deleted=view.deleted, is_flat=is_flat, limit=limit)
+async def _list_page(store: StoreClient, view: FolderView, token: str, limit: int) -> FolderPage:
+    """Fetch one listing page, including subfolders if the view is a search or is `recursive`."""
+    is_flat = bool(view.text) or view.recursive
+    arguments = view.bucket, view.prefix, token
+    return await store.list_folder(*arguments, deleted=view.deleted, is_flat=is_flat, limit=limit)
 
 
-def _has(view: View, file: Listed) -> bool:
+def _matches(view: FolderView, file: ListedObject) -> bool:
     return view.text.casefold() in file.key[len(view.prefix) :].casefold()
 
 
-def rank(order: str, file: Listed) -> str:
+def sort_key(order: str, file: ListedObject) -> str:
     """Return an object's sort key as a string, so that search.js can merge pages in the same
     order.
     """

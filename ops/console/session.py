@@ -22,8 +22,8 @@ T = TypeVar("T")
 class Session(msgspec.Struct, frozen=True, array_like=True):
     """A signed-in user's credentials and permissions, as stored in the session cookie.
 
-    `expires_ms` is Unix time. `token` is the session token of temporary credentials. `operates` is
-    whether the admin API accepts the credentials, or None in a cookie from version 0.1.0. `manages`
+    `expires_ms` is Unix time. `token` is the session token of temporary credentials. `is_operator` is
+    whether the admin API accepts the credentials, or None in a cookie from version 0.1.0. `can_manage_users`
     is whether they can list IAM users, and `is_root` whether they are the account's root
     credentials. `person` is the name given by an identity provider, and `name` is the IAM user
     name.
@@ -33,8 +33,8 @@ class Session(msgspec.Struct, frozen=True, array_like=True):
     secret_key: str
     expires_ms: int
     token: str = ""
-    operates: bool | None = None
-    manages: bool = False
+    is_operator: bool | None = None
+    can_manage_users: bool = False
     is_root: bool = False
     person: str = ""
     name: str = ""
@@ -43,12 +43,12 @@ class Session(msgspec.Struct, frozen=True, array_like=True):
         return f"Session({self.access_key!r})"
 
     @property
-    def ends(self) -> str:
+    def expires(self) -> str:
         """The session's expiration time in ISO 8601 format."""
         return datetime.fromtimestamp(self.expires_ms / 1000, UTC).isoformat(timespec="seconds")
 
 
-class Begun(msgspec.Struct, frozen=True, array_like=True):
+class PendingSignIn(msgspec.Struct, frozen=True, array_like=True):
     """An OpenID Connect sign-in that awaits the provider's response. `back` is the page to open."""
 
     state: str
@@ -61,7 +61,7 @@ class Begun(msgspec.Struct, frozen=True, array_like=True):
         return "Begun(…)"
 
 
-class Sessions:
+class SessionCookies:
     """Encrypts and decrypts console cookies. Processes that share a key accept the same cookies."""
 
     def __init__(self, key: bytes, clock: Clock, randomness: Randomness) -> None:
@@ -76,34 +76,38 @@ class Sessions:
         The session expires with its credentials, or after SESSION_SECONDS if that is sooner.
         """
         latest = self._clock.now_ms() + SESSION_SECONDS * 1000
-        ends = min(session.expires_ms or latest, latest)
-        told = msgspec.structs.replace(session, expires_ms=ends, operates=bool(session.operates))
-        return self._seal(told, _SESSION)
+        expires_ms = min(session.expires_ms or latest, latest)
+        bounded = msgspec.structs.replace(
+            session, expires_ms=expires_ms, is_operator=bool(session.is_operator)
+        )
+        return self._seal(bounded, _SESSION)
 
     def find(self, cookie: str) -> Session | None:
         """Decrypt a session cookie. Return None if it is invalid or has expired."""
-        session = self._open(cookie, Session, _SESSION)
+        session = self._unseal(cookie, Session, _SESSION)
         return (
             session if session is not None and session.expires_ms > self._clock.now_ms() else None
         )
 
-    def begin_sign_in(self, begun: Begun) -> str:
+    def begin_sign_in(self, pending: PendingSignIn) -> str:
         """Return the cookie value for a pending sign-in, valid for SIGN_IN_SECONDS."""
         expires_ms = self._clock.now_ms() + SIGN_IN_SECONDS * 1000
-        return self._seal(msgspec.structs.replace(begun, expires_ms=expires_ms), _SIGN_IN)
+        return self._seal(msgspec.structs.replace(pending, expires_ms=expires_ms), _SIGN_IN)
 
-    def find_sign_in(self, cookie: str) -> Begun | None:
+    def find_sign_in(self, cookie: str) -> PendingSignIn | None:
         """Decrypt a pending sign-in cookie. Return None if it is invalid or has expired."""
-        begun = self._open(cookie, Begun, _SIGN_IN)
-        return begun if begun is not None and begun.expires_ms > self._clock.now_ms() else None
+        pending = self._unseal(cookie, PendingSignIn, _SIGN_IN)
+        return (
+            pending if pending is not None and pending.expires_ms > self._clock.now_ms() else None
+        )
 
-    def _seal(self, value: msgspec.Struct, belongs_to: bytes) -> str:
-        sealed = self._sealing.seal(msgspec.msgpack.encode(value), belongs_to, self._randomness)
+    def _seal(self, value: msgspec.Struct, purpose: bytes) -> str:
+        sealed = self._sealing.seal(msgspec.msgpack.encode(value), purpose, self._randomness)
         return urlsafe_b64encode(sealed).decode()
 
-    def _open(self, cookie: str, kind: type[T], belongs_to: bytes) -> T | None:
+    def _unseal(self, cookie: str, kind: type[T], purpose: bytes) -> T | None:
         try:
-            opened = self._sealing.open(urlsafe_b64decode(cookie), belongs_to)
-            return msgspec.msgpack.decode(opened, type=kind)
+            plaintext = self._sealing.open(urlsafe_b64decode(cookie), purpose)
+            return msgspec.msgpack.decode(plaintext, type=kind)
         except (binascii.Error, ValueError, UnsealFailed, msgspec.MsgspecError):
             return None

@@ -5,11 +5,11 @@ import json
 import re
 from typing import Any, Final
 
-from ops.console.documents import Field, Fields, Row, Shape
+from ops.console.documents import Field, FormSchema, FormValues, Row
 from ops.console.forms import Form
 
-ENABLED: Final = (("Enabled", ""), ("Disabled", ""))
-YES: Final = (("true", ""), ("false", ""))
+ENABLED_OR_DISABLED: Final = (("Enabled", ""), ("Disabled", ""))
+TRUE_OR_FALSE: Final = (("true", ""), ("false", ""))
 _EVENTS: Final = (
     ("s3:ObjectCreated:*", "fields.object_created"),
     ("s3:ObjectRemoved:*", "fields.object_deleted"),
@@ -18,8 +18,8 @@ _EVENTS: Final = (
 )
 _PREFIX: Final = Field("Filter/Prefix", "fields.prefix", hint="fields.all", always=True)
 
-SHAPES: Final = {
-    "lifecycle": Shape(
+FORM_SCHEMAS: Final = {
+    "lifecycle": FormSchema(
         "LifecycleConfiguration",
         row="Rule",
         rows=(
@@ -43,10 +43,10 @@ SHAPES: Final = {
                 "fields.abort_uploads",
                 "positive",
             ),
-            Field("Status", "fields.enabled", "check", ENABLED),
+            Field("Status", "fields.enabled", "check", ENABLED_OR_DISABLED),
         ),
     ),
-    "cors": Shape(
+    "cors": FormSchema(
         "CORSConfiguration",
         row="CORSRule",
         rows=(
@@ -63,7 +63,7 @@ SHAPES: Final = {
             Field("MaxAgeSeconds", "fields.max_age", "number"),
         ),
     ),
-    "encryption": Shape(
+    "encryption": FormSchema(
         "ServerSideEncryptionConfiguration",
         (
             Field(
@@ -77,19 +77,19 @@ SHAPES: Final = {
                 ),
             ),
             Field("Rule/ApplyServerSideEncryptionByDefault/KMSMasterKeyID", "fields.master_key"),
-            Field("Rule/BucketKeyEnabled", "fields.bucket_key", "check", YES),
+            Field("Rule/BucketKeyEnabled", "fields.bucket_key", "check", TRUE_OR_FALSE),
         ),
     ),
-    "publicAccessBlock": Shape(
+    "publicAccessBlock": FormSchema(
         "PublicAccessBlockConfiguration",
         (
-            Field("BlockPublicPolicy", "fields.block_policy", "check", YES),
-            Field("RestrictPublicBuckets", "fields.restrict_buckets", "check", YES),
-            Field("BlockPublicAcls", "fields.block_acls", "check", YES),
-            Field("IgnorePublicAcls", "fields.ignore_acls", "check", YES),
+            Field("BlockPublicPolicy", "fields.block_policy", "check", TRUE_OR_FALSE),
+            Field("RestrictPublicBuckets", "fields.restrict_buckets", "check", TRUE_OR_FALSE),
+            Field("BlockPublicAcls", "fields.block_acls", "check", TRUE_OR_FALSE),
+            Field("IgnorePublicAcls", "fields.ignore_acls", "check", TRUE_OR_FALSE),
         ),
     ),
-    "website": Shape(
+    "website": FormSchema(
         "WebsiteConfiguration",
         (
             Field("IndexDocument/Suffix", "fields.index_page", hint="index.html"),
@@ -97,13 +97,13 @@ SHAPES: Final = {
             Field("RedirectAllRequestsTo/HostName", "fields.redirect_host"),
         ),
     ),
-    "tagging": Shape(
+    "tagging": FormSchema(
         "Tagging",
         row="TagSet/Tag",
         rows=(Field("Key", "key"), Field("Value", "value", always=True)),
         noun="tag",
     ),
-    "object-lock": Shape(
+    "object-lock": FormSchema(
         "ObjectLockConfiguration",
         (
             Field("ObjectLockEnabled", fixed="Enabled"),
@@ -120,9 +120,9 @@ SHAPES: Final = {
             Field("Rule/DefaultRetention/Days", "fields.for_days", "positive"),
             Field("Rule/DefaultRetention/Years", "fields.or_years", "positive"),
         ),
-        stays=True,
+        keep_if_empty=True,
     ),
-    "notification": Shape(
+    "notification": FormSchema(
         "NotificationConfiguration",
         row="QueueConfiguration",
         rows=(
@@ -133,7 +133,7 @@ SHAPES: Final = {
             Field("Filter/S3Key/FilterRule[suffix]", "fields.suffix", hint="fields.all"),
         ),
     ),
-    "replication": Shape(
+    "replication": FormSchema(
         "ReplicationConfiguration",
         (Field("Role", kind="hidden", hint="any"),),
         row="Rule",
@@ -144,14 +144,22 @@ SHAPES: Final = {
             ),
             _PREFIX,
             Field("Priority", "fields.priority", "number"),
-            Field("DeleteMarkerReplication/Status", "fields.replicate_markers", "check", ENABLED),
             Field(
-                "ExistingObjectReplication/Status", "fields.replicate_existing", "check", ENABLED
+                "DeleteMarkerReplication/Status",
+                "fields.replicate_markers",
+                "check",
+                ENABLED_OR_DISABLED,
             ),
-            Field("Status", "fields.enabled", "check", ENABLED),
+            Field(
+                "ExistingObjectReplication/Status",
+                "fields.replicate_existing",
+                "check",
+                ENABLED_OR_DISABLED,
+            ),
+            Field("Status", "fields.enabled", "check", ENABLED_OR_DISABLED),
         ),
     ),
-    "logging": Shape(
+    "logging": FormSchema(
         "BucketLoggingStatus",
         (
             Field("LoggingEnabled/TargetBucket", "fields.log_bucket"),
@@ -163,10 +171,10 @@ SHAPES: Final = {
 
 AUDIENCES: Final = ("nobody", "read", "list")
 """The preset levels of public access to a bucket: none, read, or list and read."""
-OWN_POLICY: Final = "own"
+CUSTOM_POLICY: Final = "own"
 
 
-def typed(form: Form, shape: Shape) -> Fields:
+def values_from_form(form: Form, schema: FormSchema) -> FormValues:
     """Extract a setting's values from a submitted form.
 
     Inputs are named ROW:NAME, where row 0 holds the fields that occur only once.
@@ -176,27 +184,29 @@ def typed(form: Form, shape: Shape) -> Fields:
         number, _, field = name.partition(":")
         if number.isdecimal() and field:
             rows.setdefault(int(number), {})[field] = values
-    head = _values(rows.pop(0, {}), shape.head)
-    return Fields(
+    head = _row_values(rows.pop(0, {}), schema.head)
+    return FormValues(
         head,
-        tuple(_values(row, shape.rows) for _, row in sorted(rows.items()) if "remove" not in row),
+        tuple(
+            _row_values(row, schema.rows) for _, row in sorted(rows.items()) if "remove" not in row
+        ),
     )
 
 
-def _values(row: Form, fields: tuple[Field, ...]) -> Row:
-    found: Row = {}
+def _row_values(row: Form, fields: tuple[Field, ...]) -> Row:
+    parsed: Row = {}
     for field in fields:
         values = row.get(field.name, [])
         if field.kind == "check":
-            ticked, unticked = (value for value, _ in field.options)
-            values = [ticked if values else unticked]
+            checked, unchecked = (value for value, _ in field.options)
+            values = [checked if values else unchecked]
         elif field.kind == "lines":
             values = "\n".join(values).split()
-        found[field.name] = values
-    return found
+        parsed[field.name] = values
+    return parsed
 
 
-def field_blamed(message: str, fields: tuple[Field, ...], row: Row) -> str:
+def find_error_field(message: str, fields: tuple[Field, ...], row: Row) -> str:
     """Return the field whose XML name or value appears in an error message, or "" if none does."""
     for field in fields:
         if field.path and re.search(rf"\b{re.escape(field.path.rpartition('/')[2])}\b", message):
@@ -207,29 +217,29 @@ def field_blamed(message: str, fields: tuple[Field, ...], row: Row) -> str:
     return ""
 
 
-def policy_for(bucket: str, audience: str) -> str:
+def audience_policy(bucket: str, audience: str) -> str:
     """Return the bucket policy for a preset level of public access, or "" for a private bucket."""
     if audience not in ("read", "list"):
         return ""
     resource = f"arn:aws:s3:::{bucket}"
-    statements = [_allowed("s3:GetObject", f"{resource}/*")]
+    statements = [_public_statement("s3:GetObject", f"{resource}/*")]
     if audience == "list":
-        statements.append(_allowed("s3:ListBucket", resource))
+        statements.append(_public_statement("s3:ListBucket", resource))
     return json.dumps({"Version": "2012-10-17", "Statement": statements}, indent=2)
 
 
-def _allowed(action: str, resource: str) -> dict[str, Any]:
+def _public_statement(action: str, resource: str) -> dict[str, Any]:
     return {"Effect": "Allow", "Principal": "*", "Action": action, "Resource": resource}
 
 
-def audience_of(bucket: str, policy: str) -> str:
+def policy_audience(bucket: str, policy: str) -> str:
     """Return the access preset that a bucket policy equals, or OWN_POLICY for any other policy."""
     if not policy:
         return "nobody"
     with contextlib.suppress(ValueError):
         for audience in AUDIENCES:
             if audience != "nobody" and json.loads(policy) == json.loads(
-                policy_for(bucket, audience)
+                audience_policy(bucket, audience)
             ):
                 return audience
-    return OWN_POLICY
+    return CUSTOM_POLICY

@@ -6,6 +6,7 @@ OpenID Connect Core 1.0, section 3.1; RFC 7636 (PKCE); and RFC 9207 (the `iss` p
 """
 
 import asyncio
+import contextlib
 import json
 import logging
 import re
@@ -19,32 +20,26 @@ from typing import Any, Final, NamedTuple
 from urllib.parse import quote_plus, urlencode, urlsplit
 
 from gateway.domain.identity.web_tokens import TokenInvalid, WebToken, read_token
-from gateway.http_client.client import (
-    REQUEST_ERRORS,
-    USER_AGENT,
-    Response,
-    connect,
-    is_loopback_http,
-)
-from gateway.http_client.client import Origin as Server
+from gateway.http_client.client import REQUEST_ERRORS, HttpClient, is_loopback_http
 from ops.config.sign_in_settings import SignInSettings
-from ops.console import responses as answers
-from ops.console.session import Begun, Session
-from ops.console.store import Place, Refused, read
-from ops.text.language import say
+from ops.console import responses
+from ops.console.session import PendingSignIn, Session
+from ops.console.store import ConsoleError, StoreEndpoints, parse_response
+from ops.text.language import translate
 from placement.runtime.clock import Randomness
+from placement.runtime.tls import TlsFiles, client_context
 
 TIMEOUT_SECONDS: Final = 10.0
-ANSWER_SIZE_BYTES_MAX: Final = 256 << 10
+RESPONSE_SIZE_BYTES_MAX: Final = 256 << 10
 HOURS_MAX: Final = 12
-_DISCOVERY: Final = "/.well-known/openid-configuration"
-_NAMES: Final = ("preferred_username", "email", "name", "sub")
-_ASSUME: Final = "AssumeRoleWithWebIdentity"
+_DISCOVERY_PATH: Final = "/.well-known/openid-configuration"
+_NAME_CLAIMS: Final = ("preferred_username", "email", "name", "sub")
+_ASSUME_ACTION: Final = "AssumeRoleWithWebIdentity"
 
 log = logging.getLogger("ostraka.console")
 
 
-class Provider(NamedTuple):
+class ProviderEndpoints(NamedTuple):
     """The endpoints from a provider's discovery document.
 
     `takes_basic` is true if the client secret is sent with HTTP Basic authentication.
@@ -58,17 +53,19 @@ class Provider(NamedTuple):
 class SignIn:
     """Signs users in with one OpenID Connect provider. Failures raise Refused with advice."""
 
-    def __init__(self, settings: SignInSettings, place: Place, randomness: Randomness) -> None:
+    def __init__(
+        self, settings: SignInSettings, endpoints: StoreEndpoints, randomness: Randomness
+    ) -> None:
         self.settings = settings
-        self._place = place
+        self._endpoints = endpoints
         self._randomness = randomness
 
-    async def begin(self, back: str) -> tuple[str, Begun]:
+    async def begin(self, back: str) -> tuple[str, PendingSignIn]:
         """Return the provider's authorization URL, and the state needed to verify its response."""
         provider = await self._discover()
-        state, nonce, verifier = (_unguessable(self._randomness) for _ in range(3))
+        state, nonce, verifier = (_random_token(self._randomness) for _ in range(3))
         challenge = urlsafe_b64encode(sha256(verifier.encode()).digest()).rstrip(b"=").decode()
-        asked = {
+        query = {
             "response_type": "code",
             "client_id": self.settings.client_id,
             "redirect_uri": self.settings.redirect,
@@ -78,46 +75,48 @@ class SignIn:
             "code_challenge": challenge,
             "code_challenge_method": "S256",
         }
-        joint = "&" if urlsplit(provider.authorization).query else "?"
-        url = f"{provider.authorization}{joint}{urlencode(asked)}"
-        return url, Begun(state, nonce, verifier, back)
+        separator = "&" if urlsplit(provider.authorization).query else "?"
+        url = f"{provider.authorization}{separator}{urlencode(query)}"
+        return url, PendingSignIn(state, nonce, verifier, back)
 
-    async def finish(self, begun: Begun | None, told: Mapping[str, str]) -> Session:
+    async def finish(self, pending: PendingSignIn | None, callback: Mapping[str, str]) -> Session:
         """Verify the provider's callback parameters, and return a session with a role's
         credentials.
         """
         name = self.settings.name
-        if begun is None or not compare_digest(
-            begun.state.encode(), told.get("state", "").encode()
+        if pending is None or not compare_digest(
+            pending.state.encode(), callback.get("state", "").encode()
         ):
-            raise Refused(400, "", say("sign_in.expired"))
-        if not is_issuer(told.get("iss", self.settings.issuer), self.settings):
-            raise Refused(400, "", say("sign_in.expired"))
-        if "code" not in told:
-            log.warning("%s rejected a sign-in: %.200r", name, told.get("error", ""))
-            raise Refused(403, "", say("sign_in.rejected", name=name))
-        text = await self._exchange(told["code"], begun.verifier)
+            raise ConsoleError(400, "", translate("sign_in.expired"))
+        if not is_issuer(callback.get("iss", self.settings.issuer), self.settings):
+            raise ConsoleError(400, "", translate("sign_in.expired"))
+        if "code" not in callback:
+            log.warning("%s rejected a sign-in: %.200r", name, callback.get("error", ""))
+            raise ConsoleError(403, "", translate("sign_in.rejected", name=name))
+        text = await self._exchange(callback["code"], pending.verifier)
         try:
             token = read_token(text)
-            check_answer(token, self.settings, begun.nonce)
+            verify_id_token(token, self.settings, pending.nonce)
         except TokenInvalid as error:
-            raise self._odd(f"the ID token is not valid for this sign-in: {error}") from error
-        return await self._assume(text, person_in(token))
+            raise self._configuration_error(
+                f"the ID token is not valid for this sign-in: {error}"
+            ) from error
+        return await self._assume(text, display_name(token))
 
-    async def _discover(self) -> Provider:
+    async def _discover(self) -> ProviderEndpoints:
         issuer = self.settings.issuer
-        found = await self._json(issuer.rstrip("/") + _DISCOVERY)
-        urls = [found.get(f"{name}_endpoint") for name in ("authorization", "token")]
-        if not is_issuer(str(found.get("issuer")), self.settings):
-            raise self._odd(
+        document = await self._fetch_json(issuer.rstrip("/") + _DISCOVERY_PATH)
+        urls = [document.get(f"{name}_endpoint") for name in ("authorization", "token")]
+        if not is_issuer(str(document.get("issuer")), self.settings):
+            raise self._configuration_error(
                 "the issuer in the discovery document differs from the configured issuer"
             )
-        if not all(isinstance(url, str) and is_protected(url) for url in urls):
-            raise self._odd(
+        if not all(isinstance(url, str) and is_secure_url(url) for url in urls):
+            raise self._configuration_error(
                 "the discovery document must give HTTPS authorization and token endpoints"
             )
-        methods = found.get("token_endpoint_auth_methods_supported", ["client_secret_basic"])
-        return Provider(str(urls[0]), str(urls[1]), "client_secret_basic" in methods)
+        methods = document.get("token_endpoint_auth_methods_supported", ["client_secret_basic"])
+        return ProviderEndpoints(str(urls[0]), str(urls[1]), "client_secret_basic" in methods)
 
     async def _exchange(self, code: str, verifier: str) -> str:
         """Exchange a single-use authorization code for an ID token."""
@@ -130,7 +129,7 @@ class SignIn:
         }
         headers = {}
         if settings.client_secret_file:
-            secret = await asyncio.to_thread(self._secret)
+            secret = await asyncio.to_thread(self._read_secret)
             if provider.takes_basic:
                 pair = f"{quote_plus(settings.client_id)}:{quote_plus(secret)}"
                 headers["Authorization"] = f"Basic {b64encode(pair.encode()).decode()}"
@@ -139,16 +138,16 @@ class SignIn:
         if "Authorization" not in headers:
             # RFC 6749, 4.1.3. Okta rejects a request that names the client in both places.
             form["client_id"] = settings.client_id
-        token = (await self._json(provider.token, form, headers)).get("id_token")
+        token = (await self._fetch_json(provider.token, form, headers)).get("id_token")
         if not isinstance(token, str):
-            raise self._odd("the token response contains no ID token")
+            raise self._configuration_error("the token response contains no ID token")
         return token
 
-    def _secret(self) -> str:
+    def _read_secret(self) -> str:
         try:
             return Path(self.settings.client_secret_file).read_text().strip()
         except (OSError, UnicodeDecodeError) as error:
-            raise self._odd(
+            raise self._configuration_error(
                 f"cannot read the client secret file {self.settings.client_secret_file}"
             ) from error
 
@@ -158,21 +157,27 @@ class SignIn:
         """
         for role in self.settings.roles:
             for hours in range(HOURS_MAX, 0, -1):
-                told = {
+                parameters = {
                     "RoleArn": role,
                     "RoleSessionName": session_name(person),
                     "WebIdentityToken": token,
                     "DurationSeconds": str(hours * 3600),
                 }
-                form = {"Action": _ASSUME, "Version": "2011-06-15", **told}
+                form = {"Action": _ASSUME_ACTION, "Version": "2011-06-15", **parameters}
                 try:
-                    status, body = await _ask(self._place.endpoint, form, {}, self._place.trusted)
+                    status, body = await _http_request(
+                        self._endpoints.endpoint, form, {}, self._endpoints.pinned_certificate
+                    )
                 except REQUEST_ERRORS as error:
-                    raise Refused(502, "", say("store_unreachable", reason=error)) from error
+                    raise ConsoleError(
+                        502, "", translate("store_unreachable", reason=error)
+                    ) from error
                 if status < 300:
-                    found = read(lambda text: answers.result_in(text, _ASSUME), body)
-                    return _session(found["Credentials"], person)
-                code, message = answers.refusal_in(body)
+                    result = parse_response(
+                        lambda text: responses.parse_iam_result(text, _ASSUME_ACTION), body
+                    )
+                    return _role_session(result["Credentials"], person)
+                code, message = responses.parse_error(body)
                 # ValidationError means that the duration is too long.
                 if code != "ValidationError":
                     break
@@ -183,37 +188,39 @@ class SignIn:
                 code,
                 message,
             )
-        raise Refused(403, "", say("sign_in.no_role", name=self.settings.name))
+        raise ConsoleError(403, "", translate("sign_in.no_role", name=self.settings.name))
 
-    async def _json(
+    async def _fetch_json(
         self,
         url: str,
         form: Mapping[str, str] | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> dict[str, Any]:
         try:
-            status, body = await _ask(url, form, headers or {})
+            status, body = await _http_request(url, form, headers or {})
         except REQUEST_ERRORS as error:
             log.warning("cannot reach %s: %s: %s", url, type(error).__name__, error)
-            raise Refused(502, "", say("sign_in.unreachable", name=self.settings.name)) from error
+            raise ConsoleError(
+                502, "", translate("sign_in.unreachable", name=self.settings.name)
+            ) from error
         try:
-            found = json.loads(body)
+            document = json.loads(body)
         except (ValueError, RecursionError):
-            found = None
-        if status != 200 or not isinstance(found, dict):
-            why = found.get("error") if isinstance(found, dict) else "not a JSON object"
-            raise self._odd(f"{url} answered {status}, {str(why)[:200]!r}")
-        return found
+            document = None
+        if status != 200 or not isinstance(document, dict):
+            reason = document.get("error") if isinstance(document, dict) else "not a JSON object"
+            raise self._configuration_error(f"{url} answered {status}, {str(reason)[:200]!r}")
+        return document
 
-    def _odd(self, why: str) -> Refused:
+    def _configuration_error(self, reason: str) -> ConsoleError:
         """Log a configuration problem, and return an error that refers the user to an
         administrator.
         """
-        log.error("sign-in with %s failed: %s", self.settings.name, why)
-        return Refused(502, "", say("sign_in.misconfigured", name=self.settings.name))
+        log.error("sign-in with %s failed: %s", self.settings.name, reason)
+        return ConsoleError(502, "", translate("sign_in.misconfigured", name=self.settings.name))
 
 
-def is_protected(url: str) -> bool:
+def is_secure_url(url: str) -> bool:
     """Return whether a URL is safe for secrets, because it uses HTTPS or a loopback address."""
     try:
         parts = urlsplit(url)
@@ -227,7 +234,7 @@ def is_issuer(name: str, settings: SignInSettings) -> bool:
     return name.rstrip("/") == settings.issuer.rstrip("/")
 
 
-def check_answer(token: WebToken, settings: SignInSettings, nonce: str) -> None:
+def verify_id_token(token: WebToken, settings: SignInSettings, nonce: str) -> None:
     """Raise TokenInvalid unless an ID token's issuer, audience and nonce match this sign-in."""
     if not is_issuer(token.issuer, settings):
         raise TokenInvalid("the iss claim names a different issuer")
@@ -239,10 +246,10 @@ def check_answer(token: WebToken, settings: SignInSettings, nonce: str) -> None:
         raise TokenInvalid("the nonce does not match the authorization request")
 
 
-def person_in(token: WebToken) -> str:
+def display_name(token: WebToken) -> str:
     """Return the user's display name from an ID token's claims, truncated to 64 characters."""
-    named = (token.claims.get(name) for name in _NAMES)
-    return next((name[:64] for name in named if isinstance(name, str) and name), "")
+    values = (token.claims.get(name) for name in _NAME_CLAIMS)
+    return next((name[:64] for name in values if isinstance(name, str) and name), "")
 
 
 def session_name(person: str) -> str:
@@ -250,49 +257,42 @@ def session_name(person: str) -> str:
     return re.sub(r"[^A-Za-z0-9_+=,.@-]", "-", person).ljust(2, "-")
 
 
-def _session(credentials: dict[str, str], person: str) -> Session:
-    ends = datetime.fromisoformat(credentials["Expiration"])
+def _role_session(credentials: dict[str, str], person: str) -> Session:
+    expires = datetime.fromisoformat(credentials["Expiration"])
     return Session(
         credentials["AccessKeyId"],
         credentials["SecretAccessKey"],
-        int(ends.timestamp() * 1000),
+        int(expires.timestamp() * 1000),
         credentials["SessionToken"],
         person=person,
     )
 
 
-def _unguessable(randomness: Randomness) -> str:
+def _random_token(randomness: Randomness) -> str:
     return urlsafe_b64encode(randomness.token(32)).rstrip(b"=").decode()
 
 
-async def _ask(
-    url: str, form: Mapping[str, str] | None, headers: Mapping[str, str], trusted: str = ""
+async def _http_request(
+    url: str,
+    form: Mapping[str, str] | None,
+    headers: Mapping[str, str],
+    pinned_certificate: str = "",
 ) -> tuple[int, bytes]:
     """POST a form, or GET if `form` is None, and return the response's status and body.
 
     Redirects are not followed. Raises one of REQUEST_ERRORS.
     """
-    parts = urlsplit(url)
-    body = b"" if form is None else urlencode(form).encode()
-    sent = {
-        "Host": parts.netloc,
-        "User-Agent": USER_AGENT,
-        "Accept": "application/json",
-        "Connection": "close",
-        **headers,
-        **({} if form is None else {"Content-Type": "application/x-www-form-urlencoded"}),
-        **({} if form is None else {"Content-Length": str(len(body))}),
-    }
-    path = f"{parts.path or '/'}?{parts.query}" if parts.query else parts.path or "/"
-    lines = [f"{'GET' if form is None else 'POST'} {path} HTTP/1.1"]
-    lines += [f"{name}: {value}" for name, value in sent.items()]
-    answer = Response(body_size_bytes_max=ANSWER_SIZE_BYTES_MAX)
-    async with asyncio.timeout(TIMEOUT_SECONDS):
-        connection = await connect(Server.from_url(url), trusted)
-        try:
-            connection.begin(answer)
-            await connection.send("\r\n".join((*lines, "", "")).encode() + body)
-            await connection.wait_until(lambda: answer.is_complete or answer.is_truncated)
-        finally:
-            connection.close()
-    return answer.status, bytes(answer.body)
+    headers = {"Accept": "application/json", "Connection": "close", **headers}
+    if form is not None:
+        headers = {**headers, "Content-Type": "application/x-www-form-urlencoded"}
+    tls = None
+    if pinned_certificate:
+        tls = await asyncio.to_thread(client_context, TlsFiles(pinned_certificate), pinned=True)
+    client = HttpClient(
+        timeout_seconds=TIMEOUT_SECONDS, body_size_bytes_max=RESPONSE_SIZE_BYTES_MAX, tls=tls
+    )
+    method, body = ("GET", b"") if form is None else ("POST", urlencode(form).encode())
+    with contextlib.closing(client):
+        async with asyncio.timeout(TIMEOUT_SECONDS):
+            response = await client.request(method, url, headers, body)
+    return response.status, bytes(response.body)

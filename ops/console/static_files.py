@@ -8,8 +8,8 @@ from fastapi import Response
 from fastapi.staticfiles import StaticFiles
 from starlette.types import Scope
 
-FOLDER: Final = Path(__file__).parent / "static"
-_KEPT: Final = "public, max-age=31536000, immutable"
+STATIC_DIRECTORY: Final = Path(__file__).parent / "static"
+_CACHE_FOREVER: Final = "public, max-age=31536000, immutable"
 
 
 class ConsoleFiles(StaticFiles):
@@ -20,8 +20,8 @@ class ConsoleFiles(StaticFiles):
     """
 
     def __init__(self) -> None:
-        super().__init__(directory=FOLDER)
-        content = b"".join(path.read_bytes() for path in sorted(FOLDER.iterdir()))
+        super().__init__(directory=STATIC_DIRECTORY)
+        content = b"".join(path.read_bytes() for path in sorted(STATIC_DIRECTORY.iterdir()))
         self.version: Final = hashlib.sha256(content).hexdigest()[:12]
 
     @property
@@ -36,5 +36,5 @@ class ConsoleFiles(StaticFiles):
         version, _, name = path.partition("/")
         response = await super().get_response(name, scope)
         if version == self.version:
-            response.headers["cache-control"] = _KEPT
+            response.headers["cache-control"] = _CACHE_FOREVER
         return response

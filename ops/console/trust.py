@@ -9,13 +9,13 @@ _PROVIDER: Final = ":oidc-provider/"
 class Trust(NamedTuple):
     """Describes who may assume a role.
 
-    If `kind` is "account", `who` is the ID of an account whose users may do so. If it is "person",
-    `who` is the ARN of a user or role. If it is "provider", `who` is the ARN of an OpenID Connect
+    If `kind` is "account", `principal` is the ID of an account whose users may do so. If it is "person",
+    `principal` is the ARN of a user or role. If it is "provider", `principal` is the ARN of an OpenID Connect
     provider and `client` its client ID, and an optional `claim` in the token must match `value`.
     """
 
     kind: str
-    who: str
+    principal: str
     client: str = ""
     claim: str = ""
     value: str = ""
@@ -25,35 +25,35 @@ def trust_policy(trust: Trust) -> str:
     """Build the JSON trust policy that lets the given principal assume a role."""
     statement: dict[str, Any] = {"Effect": "Allow"}
     if trust.kind == "provider":
-        name = trust.who.partition(_PROVIDER)[2]
-        equal = {f"{name}:aud": trust.client}
+        name = trust.principal.partition(_PROVIDER)[2]
+        equals = {f"{name}:aud": trust.client}
         statement |= {
-            "Principal": {"Federated": trust.who},
+            "Principal": {"Federated": trust.principal},
             "Action": "sts:AssumeRoleWithWebIdentity",
-            "Condition": {"StringEquals": equal},
+            "Condition": {"StringEquals": equals},
         }
         if trust.claim == "sub":
-            equal[f"{name}:sub"] = trust.value
+            equals[f"{name}:sub"] = trust.value
         elif trust.claim:  # Claims such as groups are often lists.
-            wanted = {f"{name}:{trust.claim}": trust.value}
-            statement["Condition"]["ForAnyValue:StringEquals"] = wanted
+            condition = {f"{name}:{trust.claim}": trust.value}
+            statement["Condition"]["ForAnyValue:StringEquals"] = condition
     else:
-        arn = f"arn:aws:iam::{trust.who}:root" if trust.kind == "account" else trust.who
+        arn = f"arn:aws:iam::{trust.principal}:root" if trust.kind == "account" else trust.principal
         statement |= {"Principal": {"AWS": arn}, "Action": "sts:AssumeRole"}
     return json.dumps({"Version": "2012-10-17", "Statement": [statement]}, indent=2)
 
 
-def trust_in(text: str) -> Trust | None:
+def parse_trust(text: str) -> Trust | None:
     """Parse a trust policy. Return None if the trust form cannot represent it exactly."""
     try:
         document = json.loads(text)
-        found = _guess(document["Statement"][0])
+        trust = _infer_trust(document["Statement"][0])
     except (ValueError, LookupError, TypeError, AttributeError):
         return None
-    return found if json.loads(trust_policy(found)) == document else None
+    return trust if json.loads(trust_policy(trust)) == document else None
 
 
-def _guess(statement: dict[str, Any]) -> Trust:
+def _infer_trust(statement: dict[str, Any]) -> Trust:
     principal = statement["Principal"]
     if "Federated" not in principal:
         arn = str(principal["AWS"])
@@ -62,7 +62,7 @@ def _guess(statement: dict[str, Any]) -> Trust:
     arn = str(principal["Federated"])
     name = arn.partition(_PROVIDER)[2]
     conditions = statement["Condition"]
-    asked = {**conditions["StringEquals"], **conditions.get("ForAnyValue:StringEquals", {})}
-    client = asked.pop(f"{name}:aud")
-    claim, value = next(iter(asked.items()), ("", ""))
+    claims = {**conditions["StringEquals"], **conditions.get("ForAnyValue:StringEquals", {})}
+    client = claims.pop(f"{name}:aud")
+    claim, value = next(iter(claims.items()), ("", ""))
     return Trust("provider", arn, client, claim.removeprefix(f"{name}:"), value)

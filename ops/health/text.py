@@ -5,7 +5,7 @@ from typing import Final
 
 from ops.health.problems import Code
 from ops.health.result import AffectedDrive, Health, Problem, Severity, State
-from ops.text.language import has_text, say
+from ops.text.language import has_text, translate
 from ops.text.units import duration_text
 
 _DRIVES_NAMED_MAX: Final = 3
@@ -18,15 +18,15 @@ def message_of(problem: Problem) -> str:
         is_duration = name.endswith("_seconds") and isinstance(value, int)
         values[name] = duration_text(int(value)) if is_duration else value
     try:
-        message = say(f"problems.{problem.code}", **values)
+        message = translate(f"problems.{problem.code}", **values)
     except KeyError:
         if not problem.message:
             raise
         return problem.message
     if problem.code == Code.REPAIRING and problem.values.get("eta_seconds"):
-        return f"{message} {say('health.scan_progress', **values)}"
+        return f"{message} {translate('health.scan_progress', **values)}"
     if problem.code == Code.ETCD_MEMBER_DOWN and not problem.values.get("margin"):
-        return f"{message} {say('health.no_quorum_margin')}"
+        return f"{message} {translate('health.no_quorum_margin')}"
     return message
 
 
@@ -42,16 +42,16 @@ def is_all_well(health: Health) -> bool:
 def headline_of(health: Health) -> str:
     """Return one sentence that says whether requests work."""
     if health.has(Code.OLD_GATEWAY):
-        return say("health.state_only", state=say(f"states.{health.state}"))
+        return translate("health.state_only", state=translate(f"states.{health.state}"))
     if is_all_well(health):
-        return say("health.healthy", count=health.drives_in_use, scheme=health.scheme)
+        return translate("health.healthy", count=health.drives_in_use, scheme=health.scheme)
     if not health.reads_work:
-        return say("health.reads_fail" if health.writes_work else "health.all_fail")
+        return translate("health.reads_fail" if health.writes_work else "health.all_fail")
     if not health.writes_work:
-        return say("health.writes_fail")
+        return translate("health.writes_fail")
     if health.has(Code.NOT_SCANNED_YET) or health.has(Code.NO_KEEPER):
-        return say("health.unverified")
-    return say("health.available")
+        return translate("health.unverified")
+    return translate("health.available")
 
 
 def tolerance_text(health: Health) -> str:
@@ -63,30 +63,30 @@ def tolerance_text(health: Health) -> str:
     )
     if drives is None or drives <= 0:
         return ""
-    sentences = [say("health.drives_may_fail", count=drives)]
+    sentences = [translate("health.drives_may_fail", count=drives)]
     if machines is not None:
         key = "health.machines_may_fail" if machines else "health.no_machine_may_fail"
-        sentences.append(say(key, count=machines))
+        sentences.append(translate(key, count=machines))
     if zones is not None:
         key = "health.zones_may_fail" if zones else "health.no_zone_may_fail"
-        sentences.append(say(key, count=zones))
+        sentences.append(translate(key, count=zones))
     return " ".join(sentences)
 
 
 def _listed(drives: Sequence[AffectedDrive]) -> str:
     named = ", ".join(map(_drive_text, drives[:_DRIVES_NAMED_MAX]))
     more = len(drives) - _DRIVES_NAMED_MAX
-    return say("health.and_more", named=named, number=more) if more > 0 else named
+    return translate("health.and_more", named=named, number=more) if more > 0 else named
 
 
 def _drive_text(drive: AffectedDrive) -> str:
     if drive.offline_seconds is None:
         return drive.path
     time = duration_text(drive.offline_seconds)
-    return say("health.last_seen", name=drive.path, time=time, shards=drive.shards)
+    return translate("health.last_seen", name=drive.path, time=time, shards=drive.shards)
 
 
 def amount_text(count: float, unit: str) -> str:
     """Format a count in the unit that a background duty reports."""
     key = f"units.{unit}"
-    return say(key, count=round(count)) if has_text(key) else f"{count:,.0f} {unit}"
+    return translate(key, count=round(count)) if has_text(key) else f"{count:,.0f} {unit}"

@@ -5,7 +5,7 @@ import socket
 from collections.abc import Callable
 
 from ops.config.process_settings import ProcessSettings
-from ops.console.store import Place
+from ops.console.store import StoreEndpoints
 from ops.processes.console_command import serve_console
 
 
@@ -13,12 +13,12 @@ async def run_console(
     settings: ProcessSettings, stop: asyncio.Event, ready: Callable[[], None]
 ) -> None:
     """Serve the web console until `stop` is set."""
-    place = Place(
+    place = StoreEndpoints(
         settings.endpoint,
         settings.admin_url,
         settings.region,
         public_endpoint=settings.public_endpoint,
-        trusted=settings.tls_cert,
+        pinned_certificate=settings.tls_cert,
     )
     await serve_console(
         place,

@@ -11,9 +11,9 @@ from ops.config.errors import ConfigError, cannot_listen
 from ops.config.gateway import own_url
 from ops.config.sign_in_settings import SignInSettings
 from ops.console.app import Console
-from ops.console.session import Sessions
+from ops.console.session import SessionCookies
 from ops.console.sign_in import SignIn
-from ops.console.store import Place
+from ops.console.store import StoreEndpoints
 from ops.processes.output import print_status
 from ops.processes.startup import STOP_SIGNALS, run_process
 from placement.runtime.clock import SystemClock, SystemRandomness
@@ -24,7 +24,7 @@ KEY_SIZE_BYTES = 32
 class ConsoleConfig(NamedTuple):
     """The validated options of `ostraka console`."""
 
-    place: Place
+    place: StoreEndpoints
     bind: str
     port: int
     tls_cert: str
@@ -59,7 +59,7 @@ def run_console_command(config: ConsoleConfig) -> None:
 
 
 async def serve_console(
-    place: Place,
+    place: StoreEndpoints,
     key: bytes,
     listener: socket.socket,
     certificate: tuple[str, str],
@@ -73,10 +73,10 @@ async def serve_console(
     key, or empty strings for plain HTTP. `sign_in` is the optional OpenID Connect provider.
     """
     clock, randomness = SystemClock(), SystemRandomness()
-    sessions = Sessions(key, clock, randomness)
+    sessions = SessionCookies(key, clock, randomness)
     provider = None if sign_in is None else SignIn(sign_in, place, randomness)
     console = Console(place, sessions, clock, provider)
-    port = AdminPort(listener, console.app(), *certificate)
+    port = AdminPort(listener, console.create_app(), *certificate)
     await port.start()
     ready()
     await port.serve_until(stop)

@@ -3,7 +3,7 @@
 import re
 from typing import Final
 
-from ops.text.language import number_text, say
+from ops.text.language import number_text, translate
 
 _SIZE: Final = re.compile(r"([0-9]{1,19})(?:\.([0-9]{1,3}))? ?([A-Za-z]{0,3})")
 _BYTES_PER_UNIT: Final[dict[str, int]] = {
@@ -37,8 +37,8 @@ def duration_text(seconds: float) -> str:
     """Format a duration in the largest unit that gives a number of at least two."""
     for size, unit in _DURATION_UNITS:
         if seconds >= 2 * size:
-            return say(unit, count=round(seconds / size))
-    return say("seconds", count=round(seconds))
+            return translate(unit, count=round(seconds / size))
+    return translate("seconds", count=round(seconds))
 
 
 def parse_size(text: str) -> int:

@@ -45,7 +45,7 @@ for (const element of document.querySelectorAll('body *')) {
     const contrast = (Math.max(one, other) + 0.05) / (Math.min(one, other) + 0.05);
     if (contrast < 4.5) faults.push(`${text.slice(0, 40)}: contrast ${contrast.toFixed(1)}`);
   }
-  if (/^\\p{L}{2,12}$/u.test(text) && !element.matches('.unseen')) {
+  if (/^\\p{L}{2,12}$/u.test(text) && !element.matches('.sr-only')) {
     const letters = document.createRange();
     letters.selectNodeContents(element);
     const lines = new Set([...letters.getClientRects()].map((each) => Math.round(each.top)));
@@ -55,7 +55,7 @@ for (const element of document.querySelectorAll('body *')) {
   if (isFirst && parseFloat(getComputedStyle(element).marginTop)) faults.push(`${text.slice(0, 40)}: empty space above it`);
   const isField = element.matches('input:not([type=hidden]), select, textarea, button, a[href]');
   const name = element.ariaLabel || element.innerText?.trim() || element.labels?.[0]?.textContent.trim()
-    || element.querySelector('[aria-label], .unseen');
+    || element.querySelector('[aria-label], .sr-only');
   if (isField && !name) faults.push(`${element.outerHTML.slice(0, 80)}: no name`);
 }
 const width = document.documentElement.scrollWidth;

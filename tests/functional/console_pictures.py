@@ -10,7 +10,7 @@ from typing import Any
 
 from gateway.metadata import keys
 from gateway.metadata.records import encode
-from ops.console.store import Place
+from ops.console.store import StoreEndpoints
 from ops.history.sizes import SizeHistory, SizeSample
 from ops.history.traffic import SPANS, Traffic
 from placement.metastore.interface import Put, Txn
@@ -136,7 +136,7 @@ def main() -> None:
                     of_one_machine(browser, address)
                 store.kill()
                 cluster.start()
-                place = Place(cluster.endpoints[0], cluster.admin_urls[0], "us-east-1")
+                place = StoreEndpoints(cluster.endpoints[0], cluster.admin_urls[0], "us-east-1")
                 with console_at(place) as address:
                     sign_in(browser, address, cluster.credentials)
                     browser.open(f"{address}/drives")

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 
 from ops.config.sign_in_settings import SignInSettings
-from ops.console.store import Place
+from ops.console.store import StoreEndpoints
 from ops.processes.console_command import KEY_SIZE_BYTES, serve_console
 from tests.support.store_process import StoreProcess
 
@@ -18,11 +18,11 @@ Provider = Callable[[str], SignInSettings]
 
 def console_of(store: StoreProcess, sign_in: Provider | None = None) -> AbstractContextManager[str]:
     """Its address."""
-    return console_at(Place(store.endpoint, store.admin_url, "us-east-1"), sign_in)
+    return console_at(StoreEndpoints(store.endpoint, store.admin_url, "us-east-1"), sign_in)
 
 
 @contextlib.contextmanager
-def console_at(place: Place, sign_in: Provider | None = None) -> Iterator[str]:
+def console_at(place: StoreEndpoints, sign_in: Provider | None = None) -> Iterator[str]:
     """The same for a store that runs anywhere."""
     listener = socket.create_server(("127.0.0.1", 0))
     port = listener.getsockname()[1]

@@ -26,7 +26,7 @@ from typer.testing import CliRunner
 
 from ops.admin.drives.views import DriveView, cluster_drives
 from ops.cli.admin.main import admin as admin_commands
-from ops.console.store import Place
+from ops.console.store import StoreEndpoints
 from ops.store import clients as clients_module
 from ops.store.clients import Clients as ClusterClients
 from ops.store.cluster_settings import cluster_settings
@@ -497,7 +497,7 @@ def requests_on(page: str) -> int:
 
 def test_root_empties_and_replaces_drives_in_the_console(cluster: LocalCluster, s3: Any) -> None:
     """The last test here: it changes the map."""
-    place = Place(cluster.endpoints[0], cluster.admin_urls[0], "us-east-1")
+    place = StoreEndpoints(cluster.endpoints[0], cluster.admin_urls[0], "us-east-1")
     form = dict(zip(("access_key", "secret_key"), cluster.credentials, strict=True))
 
     def drive(path: str) -> DriveView:

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from ops.console import search as looking
+from ops.console import search
 from ops.console.pages import browse
-from ops.console.store import Refused, Store
+from ops.console.store import ConsoleError, StoreClient
 from tests.functional.chromium import Browser
 
 TAG = "<img src=x onerror=document.title='run'>"
@@ -73,26 +73,26 @@ def test_uploads_go_on_after_faults_and_can_be_retried_and_cancelled(
     folder.mkdir()
     for name, content in (("film", body), ("busy at first", b"a"), ("endless", b"b")):
         (folder / name).write_bytes(content)
-    upload = Store.upload
+    upload = StoreClient.upload
     parts: list[str] = []
     refused: list[bool] = []
     ended: list[bool] = []
 
-    async def with_faults(self: Store, *asked: Any) -> None:
+    async def with_faults(self: StoreClient, *asked: Any) -> None:
         if asked[1] == "week/film":
             parts.append(dict(asked[-1])["partNumber"])
             if len(parts) == 2:
-                raise Refused(403, "AccessDenied", "Not yet")
+                raise ConsoleError(403, "AccessDenied", "Not yet")
         if asked[1] == "week/busy at first" and not refused:
             refused.append(True)
-            raise Refused(503, "SlowDown", "The store is busy")
+            raise ConsoleError(503, "SlowDown", "The store is busy")
         if asked[1] == "week/endless":
             while not ended:  # noqa: ASYNC110 - it is set in another thread
                 await asyncio.sleep(0.05)
-            raise Refused(403, "AccessDenied", "Too late")
+            raise ConsoleError(403, "AccessDenied", "Too late")
         await upload(self, *asked)
 
-    monkeypatch.setattr(Store, "upload", with_faults)
+    monkeypatch.setattr(StoreClient, "upload", with_faults)
     window.open(f"{console}/objects?bucket={bucket}")
     window.fill("input[webkitdirectory]", str(folder))
     window.sees("film: Not yet")
@@ -209,8 +209,8 @@ def test_files_are_sorted_and_found_however_many_there_are(
     window: Browser, console: str, s3: Any, bucket: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The page looks at one name, and its script goes on."""
-    monkeypatch.setattr(looking, "READ_AT_ONCE", 1)
-    monkeypatch.setattr(looking, "LOOK_SECONDS", 0)
+    monkeypatch.setattr(search, "SCAN_PAGE_SIZE", 1)
+    monkeypatch.setattr(search, "SCAN_SECONDS", 0)
     for key, size in (("a", 20), ("plans/Report", 30), ("x" * 300, 10), ("y", 40)):
         s3.put_object(Bucket=bucket, Key=key, Body=bytes(size))
     names = "return [...document.querySelectorAll('tbody a')].map((each) => each.innerText[0])"

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from ops.console.store import Store
+from ops.console.store import StoreClient
 from tests.functional.chromium import Browser
 from tests.support.doubles.health_inputs import document, machine
 from tests.support.store_process import StoreProcess
@@ -82,15 +82,15 @@ def test_a_colleague_reads_one_folder_for_a_week(
 def test_the_first_page_says_why_the_store_is_yellow(
     store: StoreProcess, chromium: Browser, console: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    asked = Store.administer
+    asked = StoreClient.admin_request
 
-    async def with_a_drive_away(self: Store, *told: Any, **more: Any) -> Any:
+    async def with_a_drive_away(self: StoreClient, *told: Any, **more: Any) -> Any:
         answer = await asked(self, *told, **more)
         if told[1] == "v1/status":
             answer = document(machine("muuuuu"))
         return answer
 
-    monkeypatch.setattr(Store, "administer", with_a_drive_away)
+    monkeypatch.setattr(StoreClient, "admin_request", with_a_drive_away)
     chromium.command("Network.clearBrowserCookies")
     chromium.open(console)
     chromium.fill("[name=access_key]", store.credentials[0])

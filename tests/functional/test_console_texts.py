@@ -41,7 +41,7 @@ const found = [];
 for (const element of document.querySelectorAll('body :not(script, code, pre, textarea, time)')) {
   if (element.closest('[lang=en]:not(html)')) continue;
   const texts = [...element.childNodes].filter((node) => node.nodeType === 3).map((node) => node.data);
-  for (const name of ['title', 'placeholder', 'aria-label', 'data-ask']) texts.push(element.getAttribute(name) ?? '');
+  for (const name of ['title', 'placeholder', 'aria-label', 'data-confirm']) texts.push(element.getAttribute(name) ?? '');
   found.push(...texts.map(bare).filter((text) => /^[A-Z]?[a-z]{2,}([ ,.]+[A-Za-z]+)*[.:…?]*$/.test(text)));
 }
 return found;
@@ -106,8 +106,8 @@ def test_scripts_write_sizes_as_pages_do(window: Browser, console: str) -> None:
     sizes = [0, 1, 257.5, 999.4, 999.5, 1000, 139_859.6, 1_300_000, 5 * 10**9, 2 * 10**15]
     window.open(console)
     script = (
-        "return import(document.querySelector('script[src]').src.replace('console.js', 'say.js'))"
-        ".then((say) => arguments[0].map(say.sizeText))"
+        "return import(document.querySelector('script[src]').src.replace('console.js', 'i18n.js'))"
+        ".then((i18n) => arguments[0].map(i18n.sizeText))"
     )
     assert window.run(script, sizes) == [size_text(size) for size in sizes]
 

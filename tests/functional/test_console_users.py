@@ -8,7 +8,13 @@ from typing import Any
 
 import httpx
 
-from ops.console.access_grants import Grant, folder_policy, former_name, grant_name, granted
+from ops.console.access_grants import (
+    Grant,
+    folder_policy,
+    grant_name,
+    legacy_grant_name,
+    parse_grant,
+)
 from tests.support.iam_clients import client_of, let_changes_arrive
 from tests.support.store_process import StoreProcess
 
@@ -81,7 +87,7 @@ def test_access_to_one_folder_leaves_that_to_others(
     root.create_bucket(Bucket="many-folders")
     given = Grant("many-folders", "a b/", "read")
     iam.create_user(UserName="carl")
-    former = former_name(*given[:3])
+    former = legacy_grant_name(*given[:3])
     iam.put_user_policy(UserName="carl", PolicyName=former, PolicyDocument=folder_policy(*given))
     with signed_in(console, account["access_key"], account["secret_key"]) as browser:
         form = {"kind": "user", "name": "carl", "bucket": "many-folders", "may": "read"}
@@ -94,7 +100,7 @@ def test_access_to_one_folder_leaves_that_to_others(
         def has() -> set[Grant | None]:
             names = iam.list_user_policies(UserName="carl")["PolicyNames"]
             found = [iam.get_user_policy(UserName="carl", PolicyName=name) for name in names]
-            return {granted(json.dumps(each["PolicyDocument"])) for each in found}
+            return {parse_grant(json.dumps(each["PolicyDocument"])) for each in found}
 
         others = {
             given._replace(folder="a-b/"),

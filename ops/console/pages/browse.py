@@ -8,16 +8,16 @@ from urllib.parse import quote, unquote, urlencode
 from fastapi import Request, Response
 from fastapi.responses import JSONResponse, RedirectResponse, StreamingResponse
 
-from ops.console.access_grants import MAY, as_folder
-from ops.console.archive import archive
-from ops.console.bulk import ACTIONS, Job, Step, step
-from ops.console.forms import Form, form_of, is_scripted, one, to, with_note
-from ops.console.handlers import Routes, Show, path_of
-from ops.console.permissions import may_see, rights_in, shut_above
-from ops.console.responses import Folder
-from ops.console.search import ORDERS, Looked, View, look, rank
-from ops.console.store import PAGE_KEYS, Refused, Store
-from ops.text.language import say
+from ops.console.access_grants import ACCESS_LEVELS, folder_prefix
+from ops.console.archive import stream_zip
+from ops.console.bulk import ACTIONS, BulkJob, StepResult, run_step
+from ops.console.forms import Form, form_value, is_script_request, read_form, redirect, with_note
+from ops.console.handlers import Renderer, Routes, breadcrumbs
+from ops.console.permissions import can_list, probe_permissions, unlistable_parents
+from ops.console.responses import FolderPage
+from ops.console.search import ORDERS, FolderView, SearchResult, search_folder, sort_key
+from ops.console.store import PAGE_KEYS, ConsoleError, StoreClient
+from ops.text.language import translate
 from placement.runtime.clock import Clock
 
 UPLOAD_PART_SIZE_BYTES: Final = 64 << 20
@@ -29,262 +29,297 @@ STEPS_WITHOUT_SCRIPT: Final = 20
 class BrowsePages:
     """Handlers for folder listings, and for bulk actions on the selected items."""
 
-    def __init__(self, show: Show, clock: Clock) -> None:
-        self._show = show
+    def __init__(self, render: Renderer, clock: Clock) -> None:
+        self._render = render
         self._clock = clock
 
     def routes(self) -> Routes:
         return (
-            ("GET", "/objects", self._folder),
-            ("POST", "/folders", self._make_folder),
+            ("GET", "/objects", self._folder_page),
+            ("POST", "/folders", self._create_folder),
             ("POST", "/zip", self._download),
-            ("POST", "/objects/{action}", self._act),
+            ("POST", "/objects/{action}", self._run_bulk_action),
         )
 
-    async def _folder(self, request: Request, store: Store) -> Response:
+    async def _folder_page(self, request: Request, store: StoreClient) -> Response:
         """Render a folder listing.
 
         The `part` parameter requests only the table, for search.js. The `folder` parameter is a
         name that the user typed, and redirects to the normalized prefix.
         """
-        if typed := request.query_params.get("folder"):
-            asked = {"bucket": request.query_params.get("bucket", ""), "prefix": as_folder(typed)}
-            return RedirectResponse(f"/objects?{urlencode(asked)}", 303)
-        view, token = _view(request), request.query_params.get("token", "")
+        if folder_name := request.query_params.get("folder"):
+            query = {
+                "bucket": request.query_params.get("bucket", ""),
+                "prefix": folder_prefix(folder_name),
+            }
+            return RedirectResponse(f"/objects?{urlencode(query)}", 303)
+        view, token = _parse_view(request), request.query_params.get("token", "")
         is_part = "part" in request.query_params
-        path = path_of(view.prefix)
+        path = breadcrumbs(view.prefix)
         here = path[-1][1] if path else ""
-        listed, rights, shut, people, keeps, sees_deleted = await asyncio.gather(
-            self._listed(store, view, token),
-            rights_in(store, view.bucket, here),
-            shut_above(store, view.bucket, "" if is_part else here),
-            _people(store, wanted=not is_part),
-            _keeps_versions(store, view.bucket, wanted=not is_part),
-            may_see(store, view.bucket, here, deleted=True),
+        (
+            listing,
+            permissions,
+            unlistable,
+            user_names,
+            is_versioned,
+            can_see_deleted,
+        ) = await asyncio.gather(
+            self._list_or_search(store, view, token),
+            probe_permissions(store, view.bucket, here),
+            unlistable_parents(store, view.bucket, "" if is_part else here),
+            _user_names(store, needed=not is_part),
+            _is_versioned(store, view.bucket, needed=not is_part),
+            can_list(store, view.bucket, here, deleted=True),
         )
         common: dict[str, Any] = {
             "bucket": view.bucket,
             "here": here,
             "path": path,
-            "shut": shut,
+            "unlistable": unlistable,
             "part_size": UPLOAD_PART_SIZE_BYTES,
-            "is_listed": not isinstance(listed, Refused),
+            "is_listed": not isinstance(listing, ConsoleError),
         }
-        if isinstance(listed, Refused):
-            if is_part or view.deleted or not rights.store:
-                raise listed
-            return self._show(request, "only_store", **common)
-        folder, looked = listed
+        if isinstance(listing, ConsoleError):
+            if is_part or view.deleted or not permissions.can_upload:
+                raise listing
+            return self._render(request, "upload_only", **common)
+        folder, search = listing
         is_empty = not (folder.prefixes or folder.objects or token or view.deleted or view.text)
         seen = request.query_params.get("seen", "")[:12]
-        return self._show(
+        return self._render(
             request,
             "object_list" if is_part else "objects",
             **common,
             prefix=view.prefix,
             view=view,
-            rights=rights,
+            permissions=permissions,
             folder=folder,
-            looked=looked,
-            names=(int(seen) if seen.isdecimal() else 0) + (looked.names if looked else 0),
-            most=PAGE_KEYS,
-            rank=rank,
+            search=search,
+            keys_searched=(int(seen) if seen.isdecimal() else 0)
+            + (search.keys_searched if search else 0),
+            page_size=PAGE_KEYS,
+            sort_key=sort_key,
             is_first=not token,
-            keeps=keeps,
-            sees_deleted=sees_deleted,
-            people=people,
-            may=tuple(MAY),
-            hidden=is_empty and await _has_versions(store, view.bucket, view.prefix),
+            is_versioned=is_versioned,
+            can_see_deleted=can_see_deleted,
+            user_names=user_names,
+            access_levels=tuple(ACCESS_LEVELS),
+            has_deleted=is_empty and await _has_versions(store, view.bucket, view.prefix),
         )
 
-    async def _listed(
-        self, store: Store, view: View, token: str
-    ) -> tuple[Folder, Looked | None] | Refused:
+    async def _list_or_search(
+        self, store: StoreClient, view: FolderView, token: str
+    ) -> tuple[FolderPage, SearchResult | None] | ConsoleError:
         """List or search a folder. If access is denied, return the error instead of raising it."""
         try:
             if view.is_plain:
-                asked = view.bucket, view.prefix, token
-                return await store.folder(*asked, deleted=view.deleted), None
-            looked = await look(store, self._clock, view, token)
-        except Refused as refused:
-            if refused.code != "AccessDenied":
+                arguments = view.bucket, view.prefix, token
+                return await store.list_folder(*arguments, deleted=view.deleted), None
+            search = await search_folder(store, self._clock, view, token)
+        except ConsoleError as error:
+            if error.code != "AccessDenied":
                 raise
-            return refused
-        return looked.folder, looked
+            return error
+        return search.folder, search
 
-    async def _make_folder(self, request: Request, store: Store) -> Response:
+    async def _create_folder(self, request: Request, store: StoreClient) -> Response:
         """Create a folder as other S3 browsers do: as an empty object whose key ends in a slash."""
-        form = await form_of(request)
-        bucket, prefix = one(form, "bucket"), unquote(one(form, "prefix"))
-        name = one(form, "name").strip().strip("/")
+        form = await read_form(request)
+        bucket, prefix = form_value(form, "bucket"), unquote(form_value(form, "prefix"))
+        name = form_value(form, "name").strip().strip("/")
         if not name:
-            raise Refused(400, "", say("name_missing"))
+            raise ConsoleError(400, "", translate("name_missing"))
         folder = f"{prefix}{name}/"
         try:
-            await store.ask("PUT", bucket, folder, headers={"if-none-match": "*"})
-        except Refused as refused:
-            if refused.code != "PreconditionFailed":
+            await store.request("PUT", bucket, folder, headers={"if-none-match": "*"})
+        except ConsoleError as error:
+            if error.code != "PreconditionFailed":
                 raise
-        return to("/objects", say("created_name", name=name), bucket=bucket, prefix=folder)
+        return redirect(
+            "/objects", translate("created_name", name=name), bucket=bucket, prefix=folder
+        )
 
-    async def _download(self, request: Request, store: Store) -> Response:
+    async def _download(self, request: Request, store: StoreClient) -> Response:
         """Stream the selected objects and folders as a ZIP file."""
-        job = _job("download", await form_of(request))
+        job = _parse_job("download", await read_form(request))
         if not job.keys and not job.folders:
-            raise Refused(400, "", say("objects.none_selected"))
-        await store.folder(job.bucket, job.base, "")  # Show an error page if listing is denied.
-        name = (path_of(job.base) or [(job.bucket, "")])[-1][0]
-        plain = "".join(char if char.isascii() and char.isalnum() else "_" for char in name)
+            raise ConsoleError(400, "", translate("objects.none_selected"))
+        await store.list_folder(
+            job.bucket, job.base, ""
+        )  # Show an error page if listing is denied.
+        name = (breadcrumbs(job.base) or [(job.bucket, "")])[-1][0]
+        ascii_name = "".join(char if char.isascii() and char.isalnum() else "_" for char in name)
 
-        async def sent() -> AsyncIterator[bytes]:
+        async def chunks() -> AsyncIterator[bytes]:
             try:
-                async for piece in archive(store, job):
-                    yield piece
+                async for chunk in stream_zip(store, job):
+                    yield chunk
             finally:
                 store.close()  # Streaming reopened connections after the handler returned.
 
-        names = f"filename=\"{plain}.zip\"; filename*=UTF-8''{quote(name, safe='')}.zip"
+        names = f"filename=\"{ascii_name}.zip\"; filename*=UTF-8''{quote(name, safe='')}.zip"
         headers = {"content-disposition": f"attachment; {names}"}
-        return StreamingResponse(sent(), media_type="application/zip", headers=headers)
+        return StreamingResponse(chunks(), media_type="application/zip", headers=headers)
 
-    async def _act(self, request: Request, store: Store) -> Response:
+    async def _run_bulk_action(self, request: Request, store: StoreClient) -> Response:
         """Run a bulk action: one step for a script, or a limited number of steps for a plain
         form.
         """
-        form = await form_of(request)
+        form = await read_form(request)
         action = request.path_params["action"]
-        version, etag = one(form, "version"), one(form, "etag")
+        version, etag = form_value(form, "version"), form_value(form, "etag")
         if action not in ACTIONS:
-            raise Refused(404, "", say("error_page.not_found"))
-        job = _job(action, form)
+            raise ConsoleError(404, "", translate("error_page.not_found"))
+        job = _parse_job(action, form)
         if (version or etag) and action == "delete":
-            return await self._delete_shown(store, job, version, etag)
-        if is_scripted(request):
-            return _told(form, job, await step(store, job, unquote(one(form, "begins"))))
-        done = await step(store, job, "")
-        for _ in range(STEPS_WITHOUT_SCRIPT):
-            if done.following:
-                done.take(await step(store, job, done.following))
-        if why := done.first:
-            if done.failed + done.done == 1:
-                raise why
-            message = say(
-                f"bulk.{action}_failed", count=done.failed, all=done.failed + done.done, why=why
+            return await self._delete_exact(store, job, version, etag)
+        if is_script_request(request):
+            return _step_response(
+                form, job, await run_step(store, job, unquote(form_value(form, "begins")))
             )
-            raise Refused(why.status, why.code, message)
-        return _back(form, job, note(job, done.done, is_more=bool(done.following)))
+        result = await run_step(store, job, "")
+        for _ in range(STEPS_WITHOUT_SCRIPT):
+            if result.next_cursor:
+                result.merge(await run_step(store, job, result.next_cursor))
+        if first_error := result.first_error:
+            if result.failed + result.count == 1:
+                raise first_error
+            message = translate(
+                f"bulk.{action}_failed",
+                count=result.failed,
+                all=result.failed + result.done,
+                why=first_error,
+            )
+            raise ConsoleError(first_error.status, first_error.code, message)
+        return _redirect_back(
+            form, job, completion_message(job, result.done, is_more=bool(result.next_cursor))
+        )
 
-    async def _delete_shown(self, store: Store, job: Job, version: str, etag: str) -> Response:
+    async def _delete_exact(
+        self, store: StoreClient, job: BulkJob, version: str, etag: str
+    ) -> Response:
         """Delete a specific version, or the current object only if it still has the given ETag."""
         key = job.keys[0] if job.keys else ""
         try:
             is_marker = await store.delete(
                 job.bucket, key, version, etag="" if version else f'"{etag}"'
             )
-        except Refused as refused:
-            if refused.code != "PreconditionFailed":
+        except ConsoleError as error:
+            if error.code != "PreconditionFailed":
                 raise
-            raise Refused(409, "", say("object.not_deleted", name=key)) from refused
-        note = say("objects.marker_removed" if version and is_marker else "deleted", name=key)
-        return to("/objects", note, bucket=job.bucket, prefix=job.base)
+            raise ConsoleError(409, "", translate("object.not_deleted", name=key)) from error
+        note = translate("objects.marker_removed" if version and is_marker else "deleted", name=key)
+        return redirect("/objects", note, bucket=job.bucket, prefix=job.base)
 
 
-def note(job: Job, done: int, *, is_more: bool = False) -> str:
+def completion_message(job: BulkJob, count: int, *, is_more: bool = False) -> str:
     """Return the message that reports how many objects a finished bulk job processed."""
-    if done == 1 and len(job.keys) == 1:
-        return say(f"bulk.{job.action}_one", name=job.keys[0])
-    said = say(f"bulk.{job.action}", count=done)
-    return f"{said} {say('bulk.more')}" if is_more else said
+    if count == 1 and len(job.keys) == 1:
+        return translate(f"bulk.{job.action}_one", name=job.keys[0])
+    message = translate(f"bulk.{job.action}", count=count)
+    return f"{message} {translate('bulk.more')}" if is_more else message
 
 
-def _job(action: str, form: Form) -> Job:
+def _parse_job(action: str, form: Form) -> BulkJob:
     folders = [unquote(folder) for folder in form.get("folder", [])]
     if "" in folders and action != "empty":  # An empty prefix would select the whole bucket.
-        raise Refused(400, "", say("name_missing"))
-    target = one(form, "target").strip().strip("/")
-    job = Job(
+        raise ConsoleError(400, "", translate("name_missing"))
+    target = form_value(form, "target").strip().strip("/")
+    job = BulkJob(
         action,
-        one(form, "bucket"),
+        form_value(form, "bucket"),
         tuple(unquote(key) for key in form.get("key", [])),
         tuple(folders),
-        "".join(prefix for _, prefix in path_of(unquote(one(form, "prefix")))[-1:]),
-        one(form, "target_bucket").strip(),
+        "".join(prefix for _, prefix in breadcrumbs(unquote(form_value(form, "prefix")))[-1:]),
+        form_value(form, "target_bucket").strip(),
         f"{target}/" if target else "",
     )
     if action in ("copy", "move"):
         if not job.target_bucket:
-            raise Refused(400, "", say("objects.no_target"))
+            raise ConsoleError(400, "", translate("objects.no_target"))
         if job.target_bucket == job.bucket and any(
             job.target.startswith(folder) for folder in folders
         ):
-            raise Refused(400, "", say("objects.into_itself"))
+            raise ConsoleError(400, "", translate("objects.into_itself"))
     return job
 
 
-def _told(form: Form, job: Job, done: Step) -> Response:
+def _step_response(form: Form, job: BulkJob, result: StepResult) -> Response:
     """Return a step's result as JSON for bulk.js, which resubmits the form until no cursor is left.
 
-    The final message includes the count of earlier steps, from the form field `done`.
+    The final message includes the count of earlier steps, from the form field `result`.
     """
     response = JSONResponse(
         {
-            "done": done.done,
-            "failed": done.failed,
-            "reasons": done.reasons,
-            "following": quote(done.following),
+            "done": result.done,
+            "failed": result.failed,
+            "reasons": result.reasons,
+            "following": quote(result.next_cursor),
         }
     )
-    former = one(form, "done")
-    if done.following or done.failed:
+    earlier_count = form_value(form, "done")
+    if result.next_cursor or result.failed:
         return response
-    return with_note(response, note(job, done.done + int(former if former.isdecimal() else 0)))
-
-
-def _back(form: Form, job: Job, said: str) -> Response:
-    """Redirect to the page from which a bulk action was submitted."""
-    if one(form, "page") == "settings":
-        return to("/settings", said, bucket=job.bucket)
-    shown = {"deleted": "on"} if one(form, "deleted") else {}
-    return to("/objects", said, bucket=job.bucket, prefix=unquote(one(form, "prefix")), **shown)
-
-
-def _view(request: Request) -> View:
-    asked = request.query_params
-    order = asked.get("sort", "")
-    return View(
-        asked.get("bucket", ""),
-        asked.get("prefix", ""),
-        asked.get("find", "").strip(),
-        order if order in ORDERS else "",
-        rising="rising" in asked,
-        deleted="deleted" in asked,
-        deep="deep" in asked,
+    return with_note(
+        response,
+        completion_message(
+            job, result.done + int(earlier_count if earlier_count.isdecimal() else 0)
+        ),
     )
 
 
-async def _people(store: Store, *, wanted: bool) -> list[str]:
+def _redirect_back(form: Form, job: BulkJob, message: str) -> Response:
+    """Redirect to the page from which a bulk action was submitted."""
+    if form_value(form, "page") == "settings":
+        return redirect("/settings", message, bucket=job.bucket)
+    options = {"deleted": "on"} if form_value(form, "deleted") else {}
+    return redirect(
+        "/objects",
+        message,
+        bucket=job.bucket,
+        prefix=unquote(form_value(form, "prefix")),
+        **options,
+    )
+
+
+def _parse_view(request: Request) -> FolderView:
+    query = request.query_params
+    order = query.get("sort", "")
+    return FolderView(
+        query.get("bucket", ""),
+        query.get("prefix", ""),
+        query.get("find", "").strip(),
+        order if order in ORDERS else "",
+        ascending="rising" in query,
+        deleted="deleted" in query,
+        recursive="deep" in query,
+    )
+
+
+async def _user_names(store: StoreClient, *, needed: bool) -> list[str]:
     """Return user names to suggest in the grant form, or none if the session cannot list users."""
-    if not store.manages or not wanted:
+    if not store.can_manage_users or not needed:
         return []
     try:
-        found = await store.iam("ListUsers", MaxItems="200")
-    except Refused:
+        response = await store.iam("ListUsers", MaxItems="200")
+    except ConsoleError:
         return []
-    return [each["UserName"] for each in found["Users"] or []]
+    return [each["UserName"] for each in response["Users"] or []]
 
 
-async def _keeps_versions(store: Store, bucket: str, *, wanted: bool) -> bool:
+async def _is_versioned(store: StoreClient, bucket: str, *, needed: bool) -> bool:
     """Return whether a bucket has versioning. Assume that it does if the setting cannot be read."""
     try:
-        return not wanted or bool(await store.versioning(bucket))
-    except Refused:
+        return not needed or bool(await store.get_versioning(bucket))
+    except ConsoleError:
         return True
 
 
-async def _has_versions(store: Store, bucket: str, prefix: str) -> bool:
+async def _has_versions(store: StoreClient, bucket: str, prefix: str) -> bool:
     """Return whether a folder contains anything when deleted objects are included."""
     try:
-        found = await store.folder(bucket, prefix, "", deleted=True)
-    except Refused:
+        page = await store.list_folder(bucket, prefix, "", deleted=True)
+    except ConsoleError:
         return False
-    return bool(found.prefixes or found.objects)
+    return bool(page.prefixes or page.objects)

@@ -7,119 +7,131 @@ from fastapi import Request, Response
 
 from ops.admin.shared_disks import shared_disk_warning
 from ops.admin.status import StatusResponse
-from ops.console.errors import notice_text, notices_in
-from ops.console.forms import form_of, one, to
-from ops.console.handlers import Routes, Show
-from ops.console.store import Refused, Store
-from ops.console.views.attention import summary_of
-from ops.console.views.drives import NEW, Drive, Machine, machines_of, names_of
-from ops.console.views.ring import ring_of
-from ops.text.language import say
+from ops.console.errors import notice_text, parse_notices
+from ops.console.forms import form_value, read_form, redirect
+from ops.console.handlers import Renderer, Routes
+from ops.console.store import ConsoleError, StoreClient
+from ops.console.views.drives import (
+    NEW_DRIVE_COLOR,
+    DriveRow,
+    MachineView,
+    drive_names,
+    group_by_machine,
+)
+from ops.console.views.overview import summarize_health
+from ops.console.views.ring import draw_ring
+from ops.text.language import translate
 from ops.text.units import duration_text
 
-DONE: Final = ("add", "drain", "remove", "out", "replace", "adopt")
+APPLICABLE_CHANGES: Final = ("add", "drain", "remove", "out", "replace", "adopt")
 """The drive changes that can be applied. All others can only be previewed."""
 
 
 class DrivePages:
     """Handlers that show and change drives through the admin API."""
 
-    def __init__(self, show: Show) -> None:
-        self._show = show
+    def __init__(self, render: Renderer) -> None:
+        self._render = render
 
     def routes(self) -> Routes:
         return (
-            ("GET", "/drives", self._drives),
+            ("GET", "/drives", self._drives_page),
             ("GET", "/drives/plan", self._plan),
             ("POST", "/drives/change", self._change),
         )
 
-    async def _drives(self, request: Request, store: Store) -> Response:
-        told, status = await _seen(store)
-        return self._shown(request, told, status)
+    async def _drives_page(self, request: Request, store: StoreClient) -> Response:
+        drive_list, status = await _fetch_drives_and_status(store)
+        return self._render_drives(request, drive_list, status)
 
-    def _shown(
+    def _render_drives(
         self,
         request: Request,
-        told: dict[str, Any],
+        drive_list: dict[str, Any],
         status: dict[str, Any],
         folder: str = "",
-        refused: Refused | None = None,
+        error: ConsoleError | None = None,
     ) -> Response:
-        """Render the drives page. `refused` explains why the path entered for a new drive was
+        """Render the drives page. `error` explains why the path entered for a new drive was
         rejected.
         """
-        machines = machines_of(told, status["drives"])
-        return self._show(
+        machines = group_by_machine(drive_list, status["drives"])
+        return self._render(
             request,
             "drives",
-            200 if refused is None else refused.status,
+            200 if error is None else error.status,
             folder=folder,
-            refused=refused,
+            error=error,
             machines=machines,
-            ring=ring_of(machines, told["examples"]),
-            told=told,
-            summary=summary_of(status),
+            ring=draw_ring(machines, drive_list["examples"]),
+            drive_list=drive_list,
+            summary=summarize_health(status),
             warning=shared_disk_warning(StatusResponse.from_json(status)),
         )
 
-    async def _plan(self, request: Request, store: Store) -> Response:
+    async def _plan(self, request: Request, store: StoreClient) -> Response:
         """Render a preview of a drive change, with a button that applies it."""
-        asked = request.query_params
-        change = asked.get("change", "")
-        wanted = {"change": change, "drives": asked.getlist("drive"), "new": asked.get("new", "")}
-        told, status = await _seen(store)
+        query = request.query_params
+        change = query.get("change", "")
+        change_request = {
+            "change": change,
+            "drives": query.getlist("drive"),
+            "new": query.get("new", ""),
+        }
+        drive_list, status = await _fetch_drives_and_status(store)
         try:
-            plan = await store.administer("POST", "v1/drive-plans", wanted)
-        except Refused as refused:
-            folder = asked.get("drive", "")
-            is_known = folder in {drive["id"] for drive in told["drives"]}
-            if change != "add" or is_known or told["is_cluster"]:
+            plan = await store.admin_request("POST", "v1/drive-plans", change_request)
+        except ConsoleError as error:
+            folder = query.get("drive", "")
+            is_known = folder in {drive["id"] for drive in drive_list["drives"]}
+            if change != "add" or is_known or drive_list["is_cluster"]:
                 raise
-            return self._shown(request, told, status, folder, refused)
-        machines = machines_of(told, status["drives"])
-        return self._show(
+            return self._render_drives(request, drive_list, status, folder, error)
+        machines = group_by_machine(drive_list, status["drives"])
+        return self._render(
             request,
             "drive_plan",
-            asked=wanted,
-            name=names_of(machines, asked.getlist("drive")) or ", ".join(asked.getlist("drive")),
-            new=names_of(machines, (asked.get("new", ""),)),
-            told=told,
+            change_request=change_request,
+            name=drive_names(machines, query.getlist("drive")) or ", ".join(query.getlist("drive")),
+            new=drive_names(machines, (query.get("new", ""),)),
+            drive_list=drive_list,
             plan=plan,
             warnings=[
                 notice_text(each)
-                for each in notices_in(plan, "notices", plan["warnings"])
-                if each.message not in told["warnings"]
+                for each in parse_notices(plan, "notices", plan["warnings"])
+                if each.message not in drive_list["warnings"]
             ],
-            takes=duration_text(max(plan["seconds"], 60)),
-            is_only_foreseen=change not in DONE,
-            before=ring_of(machines, ()),
-            after=ring_of(_then(machines, plan["shares"]), ()),
+            duration=duration_text(max(plan["seconds"], 60)),
+            is_preview_only=change not in APPLICABLE_CHANGES,
+            before=draw_ring(machines, ()),
+            after=draw_ring(_with_planned_shares(machines, plan["shares"]), ()),
         )
 
-    async def _change(self, request: Request, store: Store) -> Response:
-        form = await form_of(request)
-        change = one(form, "change")
-        if change not in DONE:
-            raise Refused(400, "", say("error_page.not_found"))
-        wanted = {
+    async def _change(self, request: Request, store: StoreClient) -> Response:
+        form = await read_form(request)
+        change = form_value(form, "change")
+        if change not in APPLICABLE_CHANGES:
+            raise ConsoleError(400, "", translate("error_page.not_found"))
+        change_request = {
             "change": change,
             "drives": form.get("drive", []),
-            "new": one(form, "new"),
+            "new": form_value(form, "new"),
             "no_mount": "no_mount" in form,
         }
-        await store.administer("POST", "v1/drive-changes", wanted)
-        return to("/drives", say(f"drive_results.{change}"))
+        await store.admin_request("POST", "v1/drive-changes", change_request)
+        return redirect("/drives", translate(f"drive_results.{change}"))
 
 
-async def _seen(store: Store) -> tuple[dict[str, Any], dict[str, Any]]:
-    told, status = await asyncio.gather(
-        store.administer("GET", "v1/drives"), store.administer("GET", "v1/status")
+async def _fetch_drives_and_status(store: StoreClient) -> tuple[dict[str, Any], dict[str, Any]]:
+    drive_list, status = await asyncio.gather(
+        store.admin_request("GET", "v1/drives"), store.admin_request("GET", "v1/status")
     )
-    return told, status
+    return drive_list, status
 
 
-def _then(machines: list[Machine], shares: dict[str, float]) -> list[Machine]:
+def _with_planned_shares(
+    machines: list[MachineView], shares: dict[str, float]
+) -> list[MachineView]:
     """Return the machines with the planned shares. Unknown drives form one additional machine."""
     after = [
         machine._replace(
@@ -133,7 +145,7 @@ def _then(machines: list[Machine], shares: dict[str, float]) -> list[Machine]:
     new = [(drive, share) for drive, share in sorted(shares.items()) if drive not in known]
     if new:
         drives = tuple(
-            Drive(drive, "", "new", "", "", 0, 0, 0, share, 0.0, ()) for drive, share in new
+            DriveRow(drive, "", "new", "", "", 0, 0, 0, share, 0.0, ()) for drive, share in new
         )
-        after.append(Machine(say("drives.new_machine"), NEW, drives, ()))
+        after.append(MachineView(translate("drives.new_machine"), NEW_DRIVE_COLOR, drives, ()))
     return after

@@ -6,28 +6,35 @@ from typing import Any, Final
 from fastapi import Request, Response
 
 from gateway.domain.policy.actions import S3_ACTIONS
-from ops.console.access_grants import MAY, as_folder, folder_policy, grant_name
-from ops.console.forms import Form, demand_seen, form_of, one, parts, to
-from ops.console.handlers import Routes, Show
-from ops.console.pages.principals import (
-    HOLDERS,
-    OFFERED_MAX,
-    bucket_names,
-    demand_bucket,
-    listed,
-    new_key,
-    policy_text,
+from ops.console.access_grants import ACCESS_LEVELS, folder_policy, folder_prefix, grant_name
+from ops.console.forms import (
+    Form,
+    form_value,
+    gather_permitted,
+    read_form,
+    redirect,
+    require_unchanged,
 )
-from ops.console.pages.roles import programs
-from ops.console.store import Refused, Store
-from ops.console.views.policy_summary import policy_words
-from ops.text.language import say
+from ops.console.handlers import Renderer, Routes
+from ops.console.pages.principals import (
+    PRINCIPAL_KINDS,
+    SUGGESTIONS_MAX,
+    bucket_names,
+    create_access_key,
+    decode_policy,
+    require_bucket,
+    result_list,
+)
+from ops.console.pages.roles import list_oidc_clients
+from ops.console.store import ConsoleError, StoreClient
+from ops.console.views.policy_summary import describe_policy
+from ops.text.language import translate
 
 PLURALS: Final = {"user": "Users", "group": "Groups", "role": "Roles", "policy": "Policies"}
 """The plural that IAM action names use for each kind of entity."""
-TRIED: Final = ("s3:GetObject", "s3:PutObject", "s3:DeleteObject", "s3:ListBucket")
+COMMON_ACTIONS: Final = ("s3:GetObject", "s3:PutObject", "s3:DeleteObject", "s3:ListBucket")
 """The actions that the policy simulator lists first, with a plain-language label."""
-_CHANGES: Final = (
+_FORM_ACTIONS: Final = (
     *("CreateUser", "CreateGroup", "AddUserToGroup", "RemoveUserFromGroup"),
     *("AttachUserPolicy", "AttachGroupPolicy", "AttachRolePolicy"),
     *("DetachUserPolicy", "DetachGroupPolicy", "DetachRolePolicy"),
@@ -40,14 +47,14 @@ _CHANGES: Final = (
 class IdentityPages:
     """Handlers for IAM listings, managed policies, access keys and the policy simulator."""
 
-    def __init__(self, show: Show) -> None:
-        self._show = show
+    def __init__(self, render: Renderer) -> None:
+        self._render = render
 
     def routes(self) -> Routes:
         return (
             ("GET", "/identity", self._list),
-            ("GET", "/identity/policy", self._policy),
-            ("GET", "/identity/try", self._try),
+            ("GET", "/identity/policy", self._show_policy),
+            ("GET", "/identity/try", self._simulator),
             ("POST", "/identity/change", self._change),
             ("POST", "/identity/policy", self._save_policy),
             ("POST", "/identity/delete", self._delete),
@@ -55,151 +62,168 @@ class IdentityPages:
             ("POST", "/keys", self._create_key),
         )
 
-    async def _list(self, request: Request, store: Store) -> Response:
-        asked = request.query_params
-        kind = asked.get("kind", "user")
+    async def _list(self, request: Request, store: StoreClient) -> Response:
+        query = request.query_params
+        kind = query.get("kind", "user")
         if kind not in PLURALS:
-            raise Refused(404, "", say("error_page.not_found"))
+            raise ConsoleError(404, "", translate("error_page.not_found"))
         plural = PLURALS[kind]
-        marker = {"Marker": asked["after"]} if asked.get("after") else {}
+        marker = {"Marker": query["after"]} if query.get("after") else {}
         scope = {"Scope": "Local"} if kind == "policy" else {}
-        found = await store.iam(f"List{plural}", MaxItems="100", **scope, **marker)
-        return self._show(
+        response = await store.iam(f"List{plural}", MaxItems="100", **scope, **marker)
+        return self._render(
             request,
             "identity",
             kind=kind,
             kinds=tuple(PLURALS),
-            found=found[plural] or [],
+            entities=response[plural] or [],
             title=kind.capitalize(),
-            following=found.get("Marker", ""),
-            programs=await programs(store) if kind == "role" else [],
+            next_token=response.get("Marker", ""),
+            oidc_clients=await list_oidc_clients(store) if kind == "role" else [],
         )
 
-    async def _policy(self, request: Request, store: Store) -> Response:
+    async def _show_policy(self, request: Request, store: StoreClient) -> Response:
         arn = request.query_params.get("arn", "")
         if not arn:
             return self._policy_page(request, buckets=await bucket_names(store))
         policy = (await store.iam("GetPolicy", PolicyArn=arn))["Policy"]
-        version, entities = await parts(
+        version, entities = await gather_permitted(
             store.iam("GetPolicyVersion", PolicyArn=arn, VersionId=policy["DefaultVersionId"]),
             store.iam("ListEntitiesForPolicy", PolicyArn=arn),
         )
         text = ""
-        if not isinstance(version, Refused):
-            text = policy_text(version["PolicyVersion"]["Document"])
+        if not isinstance(version, ConsoleError):
+            text = decode_policy(version["PolicyVersion"]["Document"])
         users = [
             (kind, each[f"{title}Name"])
-            for kind, title in HOLDERS.items()
-            for each in listed(entities, f"Policy{title}s")
+            for kind, title in PRINCIPAL_KINDS.items()
+            for each in result_list(entities, f"Policy{title}s")
         ]
         return self._policy_page(
             request, name=policy["PolicyName"], policy=policy, text=text, users=users
         )
 
-    def _policy_page(self, request: Request, status: int = 200, **told: Any) -> Response:
+    def _policy_page(self, request: Request, status: int = 200, **context: Any) -> Response:
         """Render the policy editor. Values missing from `context` default to those of a new
         policy.
         """
         new: dict[str, Any] = {"policy": None, "name": "", "text": "", "users": [], "error": ""}
-        more = {"asked": {}, "buckets": [], "may": tuple(MAY), "policy_words": policy_words}
-        return self._show(request, "policy", status, **{**new, **more, **told})
+        more = {
+            "grant": {},
+            "buckets": [],
+            "access_levels": tuple(ACCESS_LEVELS),
+            "describe_policy": describe_policy,
+        }
+        return self._render(request, "policy", status, **{**new, **more, **context})
 
-    async def _save_policy(self, request: Request, store: Store) -> Response:
+    async def _save_policy(self, request: Request, store: StoreClient) -> Response:
         """Create a managed policy or a new version of one. On error, redisplay the user's input."""
-        form = await form_of(request)
-        name, arn, text = one(form, "name").strip(), one(form, "arn"), one(form, "text")
+        form = await read_form(request)
+        name, arn, text = (
+            form_value(form, "name").strip(),
+            form_value(form, "arn"),
+            form_value(form, "text"),
+        )
         if "write" in form:
-            return await self._written_policy(request, store, form, name, text)
+            return await self._generate_policy(request, store, form, name, text)
         try:
             if arn:
-                await demand_seen(form, lambda: _default_version(store, arn))
+                await require_unchanged(form, lambda: _default_version(store, arn))
                 await _save_version(store, arn, text)
             else:
-                made = await store.iam("CreatePolicy", PolicyName=name, PolicyDocument=text)
-                arn = made["Policy"]["Arn"]
-        except Refused as refused:
+                created = await store.iam("CreatePolicy", PolicyName=name, PolicyDocument=text)
+                arn = created["Policy"]["Arn"]
+        except ConsoleError as error:
             policy = (await store.iam("GetPolicy", PolicyArn=arn))["Policy"] if arn else None
-            told = {"policy": policy, "text": text, "name": name, "error": str(refused)}
-            return self._policy_page(request, refused.status, **told)
-        return to("/identity/policy", say("identity.policy_saved"), arn=arn)
+            context = {"policy": policy, "text": text, "name": name, "error": str(error)}
+            return self._policy_page(request, error.status, **context)
+        return redirect("/identity/policy", translate("identity.policy_saved"), arn=arn)
 
-    async def _written_policy(
-        self, request: Request, store: Store, form: Form, name: str, text: str
+    async def _generate_policy(
+        self, request: Request, store: StoreClient, form: Form, name: str, text: str
     ) -> Response:
         """Render the policy editor with a document generated for the folder given in the form."""
-        bucket, folder, may = (one(form, field).strip() for field in ("bucket", "folder", "may"))
-        asked = {"bucket": bucket, "folder": folder, "may": may}
+        bucket, folder, level = (
+            form_value(form, field).strip() for field in ("bucket", "folder", "may")
+        )
+        grant = {"bucket": bucket, "folder": folder, "may": level}
         try:
-            if not bucket or may not in MAY:
-                raise Refused(400, "", say("grants.incomplete"))
-            await demand_bucket(store, bucket)
-        except Refused as refused:
-            told = {"name": name, "text": text, "asked": asked, "error": str(refused)}
+            if not bucket or level not in ACCESS_LEVELS:
+                raise ConsoleError(400, "", translate("grants.incomplete"))
+            await require_bucket(store, bucket)
+        except ConsoleError as error:
+            context = {"name": name, "text": text, "grant": grant, "error": str(error)}
             buckets = await bucket_names(store)
-            return self._policy_page(request, refused.status, buckets=buckets, **told)
-        folder = as_folder(folder)
+            return self._policy_page(request, error.status, buckets=buckets, **context)
+        folder = folder_prefix(folder)
         return self._policy_page(
             request,
-            name=name or grant_name(bucket, folder, may),
-            text=folder_policy(bucket, folder, may),
-            asked=asked,
+            name=name or grant_name(bucket, folder, level),
+            text=folder_policy(bucket, folder, level),
+            grant=grant,
         )
 
-    async def _change(self, request: Request, store: Store) -> Response:
+    async def _change(self, request: Request, store: StoreClient) -> Response:
         """Run the IAM action that a form names. The store checks whether the user may do it."""
-        form = await form_of(request)
-        action = one(form, "action")
-        if action not in _CHANGES:
-            raise Refused(404, "", say("error_page.not_found"))
-        told = {name: values[0] for name, values in form.items() if name[:1].isupper()}
-        await store.iam(action, **told)
-        note = say(f"changes.{action}")
+        form = await read_form(request)
+        action = form_value(form, "action")
+        if action not in _FORM_ACTIONS:
+            raise ConsoleError(404, "", translate("error_page.not_found"))
+        parameters = {name: values[0] for name, values in form.items() if name[:1].isupper()}
+        await store.iam(action, **parameters)
+        note = translate(f"changes.{action}")
         if action in ("CreateUser", "CreateGroup"):  # Go to the new entity's page to set it up.
             kind = action.removeprefix("Create").lower()
-            return to(f"/identity/{kind}", note, name=one(form, f"{HOLDERS[kind]}Name"))
-        return _back(form, note)
+            return redirect(
+                f"/identity/{kind}", note, name=form_value(form, f"{PRINCIPAL_KINDS[kind]}Name")
+            )
+        return _redirect_back(form, note)
 
-    async def _delete(self, request: Request, store: Store) -> Response:
+    async def _delete(self, request: Request, store: StoreClient) -> Response:
         """Delete a user, group, role or policy, together with everything that depends on it."""
-        form = await form_of(request)
-        kind, name = one(form, "kind"), one(form, "name")
+        form = await read_form(request)
+        kind, name = form_value(form, "kind"), form_value(form, "name")
         if kind == "policy":
             await _delete_policy(store, name)
-        elif kind in HOLDERS:
-            await _release(store, kind, name)
-            await store.iam(f"Delete{HOLDERS[kind]}", **{f"{HOLDERS[kind]}Name": name})
-        return to("/identity", say("deleted", name=name.rpartition("/")[2]), kind=kind)
+        elif kind in PRINCIPAL_KINDS:
+            await _remove_dependencies(store, kind, name)
+            await store.iam(
+                f"Delete{PRINCIPAL_KINDS[kind]}", **{f"{PRINCIPAL_KINDS[kind]}Name": name}
+            )
+        return redirect("/identity", translate("deleted", name=name.rpartition("/")[2]), kind=kind)
 
     # Access keys
 
-    async def _own_keys(self, request: Request, store: Store) -> Response:
+    async def _own_keys(self, request: Request, store: StoreClient) -> Response:
         """Render the signed-in user's access keys, or the role of an assumed-role session."""
         arn = str((await store.iam("GetCallerIdentity"))["Arn"])
         if ":assumed-role/" in arn:
-            return self._show(request, "role_session", role=arn.split("/")[1])
-        keys = listed(await store.iam("ListAccessKeys"), "AccessKeyMetadata")
-        return self._show(request, "keys", keys=keys, own=store.access_key)
+            return self._render(request, "role_session", role=arn.split("/")[1])
+        keys = result_list(await store.iam("ListAccessKeys"), "AccessKeyMetadata")
+        return self._render(request, "keys", keys=keys, own=store.access_key)
 
-    async def _create_key(self, request: Request, store: Store) -> Response:
-        form = await form_of(request)
-        return await new_key(self._show, request, store, one(form, "UserName"), one(form, "until"))
+    async def _create_key(self, request: Request, store: StoreClient) -> Response:
+        form = await read_form(request)
+        return await create_access_key(
+            self._render, request, store, form_value(form, "UserName"), form_value(form, "until")
+        )
 
     # Policy simulator
 
-    async def _try(self, request: Request, store: Store) -> Response:
-        asked = request.query_params
-        kind, name = asked.get("kind", "user"), asked.get("name", "")
-        action, bucket, key = asked.get("action", ""), asked.get("bucket", ""), asked.get("key", "")
+    async def _simulator(self, request: Request, store: StoreClient) -> Response:
+        query = request.query_params
+        kind, name = query.get("kind", "user"), query.get("name", "")
+        action, bucket, key = query.get("action", ""), query.get("bucket", ""), query.get("key", "")
         result, error = None, ""
-        holders, buckets = await _offered(store)
-        if name and action and bucket and kind in HOLDERS:
+        principals, buckets = await _simulator_suggestions(store)
+        if name and action and bucket and kind in PRINCIPAL_KINDS:
             try:
-                result = await _tried(store, kind, name, action, bucket, key)
-            except Refused as refused:
-                error = str(refused)
-        return self._show(
+                result = await _simulate(store, kind, name, action, bucket, key)
+            except ConsoleError as failure:
+                error = str(failure)
+        return self._render(
             request,
-            "try",
+            "simulator",
             kind=kind,
             name=name,
             action=action,
@@ -207,113 +231,118 @@ class IdentityPages:
             key=key,
             result=result,
             error=error,
-            kinds=tuple(HOLDERS),
-            tried=TRIED,
+            kinds=tuple(PRINCIPAL_KINDS),
+            common_actions=COMMON_ACTIONS,
             actions=sorted(S3_ACTIONS),
-            holders=holders,
+            principals=principals,
             buckets=buckets,
         )
 
 
-async def _offered(store: Store) -> tuple[list[tuple[str, str]], list[str]]:
+async def _simulator_suggestions(store: StoreClient) -> tuple[list[tuple[str, str]], list[str]]:
     """Return the (name, kind) pairs of principals, and the bucket names, that the simulator
     suggests.
     """
-    buckets, *lists = await parts(
+    buckets, *lists = await gather_permitted(
         bucket_names(store),
-        *(store.iam(f"List{PLURALS[kind]}", MaxItems=str(OFFERED_MAX)) for kind in HOLDERS),
+        *(
+            store.iam(f"List{PLURALS[kind]}", MaxItems=str(SUGGESTIONS_MAX))
+            for kind in PRINCIPAL_KINDS
+        ),
     )
-    holders = [
+    principals = [
         (each[f"{title}Name"], kind)
-        for (kind, title), some in zip(HOLDERS.items(), lists, strict=True)
-        for each in listed(some, PLURALS[kind])
+        for (kind, title), response in zip(PRINCIPAL_KINDS.items(), lists, strict=True)
+        for each in result_list(response, PLURALS[kind])
     ]
-    return holders, buckets
+    return principals, buckets
 
 
-async def _tried(
-    store: Store, kind: str, name: str, action: str, bucket: str, key: str
+async def _simulate(
+    store: StoreClient, kind: str, name: str, action: str, bucket: str, key: str
 ) -> dict[str, Any]:
-    title = HOLDERS[kind]
+    title = PRINCIPAL_KINDS[kind]
     source = (await store.iam(f"Get{title}", **{f"{title}Name": name}))[title]["Arn"]
     is_listing = action.startswith("s3:ListBucket")
     resource = f"arn:aws:s3:::{bucket}" + (f"/{key}" if key and not is_listing else "")
-    told = {"ActionNames.member.1": action, "ResourceArns.member.1": resource}
+    parameters = {"ActionNames.member.1": action, "ResourceArns.member.1": resource}
     if is_listing:
         entry = "ContextEntries.member.1"
-        told |= {f"{entry}.ContextKeyName": "s3:prefix", f"{entry}.ContextKeyType": "string"}
-        told[f"{entry}.ContextKeyValues.member.1"] = as_folder(key) or "/"
-    with contextlib.suppress(Refused):  # If the bucket policy is unreadable, simulate without it.
-        if policy := await store.setting(bucket, "policy"):
-            told["ResourcePolicy"] = policy
-    answer = await store.iam("SimulatePrincipalPolicy", PolicySourceArn=source, **told)
-    result: dict[str, Any] = answer["EvaluationResults"][0]
+        parameters |= {f"{entry}.ContextKeyName": "s3:prefix", f"{entry}.ContextKeyType": "string"}
+        parameters[f"{entry}.ContextKeyValues.member.1"] = folder_prefix(key) or "/"
+    with contextlib.suppress(
+        ConsoleError
+    ):  # If the bucket policy is unreadable, simulate without it.
+        if policy := await store.get_setting(bucket, "policy"):
+            parameters["ResourcePolicy"] = policy
+    response = await store.iam("SimulatePrincipalPolicy", PolicySourceArn=source, **parameters)
+    result: dict[str, Any] = response["EvaluationResults"][0]
     return result
 
 
-async def _release(store: Store, kind: str, name: str) -> None:
+async def _remove_dependencies(store: StoreClient, kind: str, name: str) -> None:
     """Remove the keys, memberships and policies that prevent a principal from being deleted.
 
     Policies are removed last, so that their Deny statements still apply if an earlier step fails.
     """
-    title = HOLDERS[kind]
-    named = {f"{title}Name": name}
+    title = PRINCIPAL_KINDS[kind]
+    principal = {f"{title}Name": name}
     if kind == "user":
-        for key in (await store.iam("ListAccessKeys", **named))["AccessKeyMetadata"] or []:
-            await store.iam("DeleteAccessKey", AccessKeyId=key["AccessKeyId"], **named)
-        for group in (await store.iam("ListGroupsForUser", **named))["Groups"] or []:
-            await store.iam("RemoveUserFromGroup", GroupName=group["GroupName"], **named)
+        for key in (await store.iam("ListAccessKeys", **principal))["AccessKeyMetadata"] or []:
+            await store.iam("DeleteAccessKey", AccessKeyId=key["AccessKeyId"], **principal)
+        for group in (await store.iam("ListGroupsForUser", **principal))["Groups"] or []:
+            await store.iam("RemoveUserFromGroup", GroupName=group["GroupName"], **principal)
     if kind == "group":
-        while users := (await store.iam("GetGroup", MaxItems="1000", **named))["Users"]:
+        while users := (await store.iam("GetGroup", MaxItems="1000", **principal))["Users"]:
             for user in users:
-                await store.iam("RemoveUserFromGroup", UserName=user["UserName"], **named)
-    attached = await store.iam(f"ListAttached{title}Policies", **named)
+                await store.iam("RemoveUserFromGroup", UserName=user["UserName"], **principal)
+    attached = await store.iam(f"ListAttached{title}Policies", **principal)
     for each in attached["AttachedPolicies"] or []:
-        await store.iam(f"Detach{title}Policy", PolicyArn=each["PolicyArn"], **named)
-    inline = await store.iam(f"List{title}Policies", MaxItems="1000", **named)
+        await store.iam(f"Detach{title}Policy", PolicyArn=each["PolicyArn"], **principal)
+    inline = await store.iam(f"List{title}Policies", MaxItems="1000", **principal)
     for policy in inline["PolicyNames"] or []:
-        await store.iam(f"Delete{title}Policy", PolicyName=policy, **named)
+        await store.iam(f"Delete{title}Policy", PolicyName=policy, **principal)
 
 
-async def _default_version(store: Store, arn: str) -> str:
+async def _default_version(store: StoreClient, arn: str) -> str:
     return str((await store.iam("GetPolicy", PolicyArn=arn))["Policy"]["DefaultVersionId"])
 
 
-async def _save_version(store: Store, arn: str, text: str) -> None:
+async def _save_version(store: StoreClient, arn: str, text: str) -> None:
     """Save a document as a policy's new default version.
 
     At the version limit, delete the oldest non-default version. That happens only after the store
     has validated the document.
     """
-    told = {"PolicyArn": arn, "PolicyDocument": text, "SetAsDefault": "true"}
+    parameters = {"PolicyArn": arn, "PolicyDocument": text, "SetAsDefault": "true"}
     try:
-        await store.iam("CreatePolicyVersion", **told)
-    except Refused as refused:
-        if refused.code != "LimitExceeded" or "versions" not in refused.told:
+        await store.iam("CreatePolicyVersion", **parameters)
+    except ConsoleError as error:
+        if error.code != "LimitExceeded" or "versions" not in error.store_message:
             raise
-        oldest = (await _other_versions(store, arn))[-1]
+        oldest = (await _non_default_versions(store, arn))[-1]
         await store.iam("DeletePolicyVersion", PolicyArn=arn, VersionId=oldest)
-        await store.iam("CreatePolicyVersion", **told)
+        await store.iam("CreatePolicyVersion", **parameters)
 
 
-async def _delete_policy(store: Store, arn: str) -> None:
+async def _delete_policy(store: StoreClient, arn: str) -> None:
     """Delete a managed policy and all its versions. An attached policy is left untouched."""
     if (await store.iam("GetPolicy", PolicyArn=arn))["Policy"]["AttachmentCount"] != "0":
-        raise Refused(409, "DeleteConflict", say("errors.DeleteConflict"))
-    for version in await _other_versions(store, arn):
+        raise ConsoleError(409, "DeleteConflict", translate("errors.DeleteConflict"))
+    for version in await _non_default_versions(store, arn):
         await store.iam("DeletePolicyVersion", PolicyArn=arn, VersionId=version)
     await store.iam("DeletePolicy", PolicyArn=arn)
 
 
-async def _other_versions(store: Store, arn: str) -> list[str]:
+async def _non_default_versions(store: StoreClient, arn: str) -> list[str]:
     """Return the IDs of a policy's non-default versions, newest first."""
-    found = (await store.iam("ListPolicyVersions", PolicyArn=arn))["Versions"] or []
-    return [each["VersionId"] for each in found if each["IsDefaultVersion"] != "true"]
+    versions = (await store.iam("ListPolicyVersions", PolicyArn=arn))["Versions"] or []
+    return [each["VersionId"] for each in versions if each["IsDefaultVersion"] != "true"]
 
 
-def _back(form: Form, note: str) -> Response:
+def _redirect_back(form: Form, note: str) -> Response:
     """Redirect to the page of the principal that a form changed."""
-    kind, name = one(form, "kind"), one(form, "name")
-    if kind in HOLDERS and name:
-        return to(f"/identity/{kind}", note, name=name)
-    return to("/keys" if kind == "keys" else "/identity", note)
+    kind, name = form_value(form, "kind"), form_value(form, "name")
+    if kind in PRINCIPAL_KINDS and name:
+        return redirect(f"/identity/{kind}", note, name=name)
+    return redirect("/keys" if kind == "keys" else "/identity", note)

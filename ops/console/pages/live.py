@@ -5,27 +5,27 @@ from typing import Final
 from fastapi import Request, Response
 from fastapi.responses import JSONResponse
 
-from ops.console.handlers import Routes, Show
-from ops.console.store import Store
+from ops.console.handlers import Renderer, Routes
+from ops.console.store import StoreClient
 
 FILTERS: Final = ("bucket", "prefix", "status", "slower_ms")
 
 
-class LivePages:
+class LiveRequestPages:
     """Handlers for the live request list. Each browser tab is a separate watcher."""
 
-    def __init__(self, show: Show) -> None:
-        self._show = show
+    def __init__(self, render: Renderer) -> None:
+        self._render = render
 
     def routes(self) -> Routes:
-        return (("GET", "/requests", self._page), ("GET", "/requests/new", self._new))
+        return (("GET", "/requests", self._page), ("GET", "/requests/new", self._poll))
 
-    async def _page(self, request: Request, store: Store) -> Response:
-        asked = {name: request.query_params.get(name, "") for name in FILTERS}
-        return self._show(request, "requests", asked=asked)
+    async def _page(self, request: Request, store: StoreClient) -> Response:
+        filters = {name: request.query_params.get(name, "") for name in FILTERS}
+        return self._render(request, "requests", filters=filters)
 
-    async def _new(self, request: Request, store: Store) -> Response:
+    async def _poll(self, request: Request, store: StoreClient) -> Response:
         """Return the requests that finished since this watcher last polled, as JSON for live.js."""
-        asked = request.query_params
-        query = tuple((name, asked[name]) for name in ("watcher", *FILTERS) if asked.get(name))
-        return JSONResponse(await store.administer("GET", "v1/requests", query=query))
+        params = request.query_params
+        query = tuple((name, params[name]) for name in ("watcher", *FILTERS) if params.get(name))
+        return JSONResponse(await store.admin_request("GET", "v1/requests", query=query))

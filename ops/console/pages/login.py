@@ -2,36 +2,34 @@
 
 import asyncio
 from collections.abc import Awaitable
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 import msgspec
 from fastapi import FastAPI, Request, Response
-from fastapi.responses import HTMLResponse, RedirectResponse
+from fastapi.responses import RedirectResponse
 
 from ops.config.sign_in_settings import RETURN_PATH
-from ops.console.forms import form_of, is_encrypted, one, own_page, page_of, with_note
-from ops.console.session import SESSION_SECONDS, SIGN_IN_SECONDS, Session, Sessions
+from ops.console.forms import (
+    current_page_url,
+    form_value,
+    local_path,
+    read_form,
+    uses_tls,
+    with_note,
+)
+from ops.console.handlers import Renderer
+from ops.console.session import SESSION_SECONDS, SIGN_IN_SECONDS, Session, SessionCookies
 from ops.console.sign_in import SignIn
-from ops.console.store import CredentialsOver, Place, Refused, Store
-from ops.text.language import say
+from ops.console.store import ConsoleError, CredentialsInvalid, StoreClient, StoreEndpoints
+from ops.text.language import translate
 from placement.runtime.clock import Clock
 
-COOKIE: Final = "ostraka-console"
+SESSION_COOKIE: Final = "ostraka-console"
 COOKIE_SIZE_BYTES_MAX: Final = 3900
 """Browsers silently drop a cookie that exceeds 4,096 bytes, including its name and attributes."""
 SIGN_IN_COOKIE: Final = "ostraka-console-sign-in"
-_KEPT_SECONDS: Final = SESSION_SECONDS + 7 * 86_400
+_COOKIE_SECONDS: Final = SESSION_SECONDS + 7 * 86_400
 """The cookie outlives the session, so that an expired session differs from a first visit."""
-
-
-class ShowLogin(Protocol):
-    """Renders a template for whoever comes."""
-
-    def __call__(
-        self, request: Request, template: str, status: int = 200, **told: Any
-    ) -> HTMLResponse:
-        """The page."""
-        ...
 
 
 class LoginPages:
@@ -39,185 +37,199 @@ class LoginPages:
 
     def __init__(
         self,
-        show: ShowLogin,
-        place: Place,
-        sessions: Sessions,
+        render: Renderer,
+        endpoints: StoreEndpoints,
+        sessions: SessionCookies,
         clock: Clock,
         sign_in: SignIn | None,
     ) -> None:
-        self._show = show
-        self._place = place
+        self._render = render
+        self._endpoints = endpoints
         self._sessions = sessions
         self._clock = clock
         self._sign_in = sign_in
 
-    def add_to(self, app: FastAPI) -> None:
+    def add_routes(self, app: FastAPI) -> None:
         """Register the routes that do not require a session."""
         app.add_api_route("/login", self._login_page, methods=["GET"])
         app.add_api_route("/login", self._login, methods=["POST"])
         app.add_api_route("/logout", self._logout, methods=["POST"])
         if self._sign_in is not None:
-            app.add_api_route("/login/provider", self._to_provider, methods=["GET"])
-            app.add_api_route(RETURN_PATH, self._from_provider, methods=["GET"])
+            app.add_api_route("/login/provider", self._redirect_to_provider, methods=["GET"])
+            app.add_api_route(RETURN_PATH, self._provider_callback, methods=["GET"])
 
     async def _login_page(self, request: Request) -> Response:
-        return self._form(request, own_page(request.query_params.get("back", "")))
+        return self._render_form(request, local_path(request.query_params.get("back", "")))
 
-    def _form(
-        self, request: Request, wanted: str, refused: Refused | None = None, access_key: str = ""
+    def _render_form(
+        self,
+        request: Request,
+        next_page: str,
+        error: ConsoleError | None = None,
+        access_key: str = "",
     ) -> Response:
-        """Render the login form. `wanted` is the page to open after sign-in."""
-        return self._show(
+        """Render the login form. `next_page` is the page to open after sign-in."""
+        return self._render(
             request,
             "login",
-            200 if refused is None else refused.status,
-            refused=refused,
+            200 if error is None else error.status,
+            error=error,
             access_key=access_key,
-            wanted=wanted,
+            next_page=next_page,
             provider=None if self._sign_in is None else self._sign_in.settings,
         )
 
     async def _login(self, request: Request) -> Response:
-        form = await form_of(request)
+        form = await read_form(request)
         fields = ("access_key", "secret_key", "token")
-        access_key, secret_key, token = (one(form, name).strip() for name in fields)
-        wanted = own_page(one(form, "back"))
+        access_key, secret_key, token = (form_value(form, name).strip() for name in fields)
+        next_page = local_path(form_value(form, "back"))
         try:
             if not (access_key + token).isascii() or not (access_key + token).isprintable():
-                raise Refused(403, "", say("login.no_such_key"))
-            cookie = await self._session(Session(access_key, secret_key, 0, token))
-        except Refused as refused:
-            return self._form(request, wanted, refused, access_key)
-        return self._signed_in(request, RedirectResponse(self._first(wanted, cookie), 303), cookie)
+                raise ConsoleError(403, "", translate("login.no_such_key"))
+            cookie = await self._create_session(Session(access_key, secret_key, 0, token))
+        except ConsoleError as error:
+            return self._render_form(request, next_page, error, access_key)
+        return self._set_session_cookie(
+            request, RedirectResponse(self._landing_page(next_page, cookie), 303), cookie
+        )
 
-    async def _session(self, session: Session) -> str:
+    async def _create_session(self, session: Session) -> str:
         """Verify credentials, detect their permissions, and return the session cookie's value.
 
         Raises Refused if the credentials are invalid.
         """
-        store = Store(self._place, session, self._clock)
+        store = StoreClient(self._endpoints, session, self._clock)
         try:
-            _, operates, manages, who = await asyncio.gather(
-                _signs_in(store),
-                _is_let(store.administer("GET", "v1/settings")),
-                _is_let(store.iam("ListUsers", MaxItems="1")),
-                _who(store),
+            _, is_operator, can_manage_users, caller = await asyncio.gather(
+                _verify_credentials(store),
+                _is_permitted(store.admin_request("GET", "v1/settings")),
+                _is_permitted(store.iam("ListUsers", MaxItems="1")),
+                _caller_name(store),
             )
-        except CredentialsOver as over:
-            raise over.refused from over
+        except CredentialsInvalid as invalid:
+            raise invalid.error from invalid
         finally:
             store.close()
-        told = {
-            "operates": operates,
-            "manages": manages,
-            "is_root": who == "root",
-            "name": who.rpartition("/")[2],
+        details = {
+            "is_operator": is_operator,
+            "can_manage_users": can_manage_users,
+            "is_root": caller == "root",
+            "name": caller.rpartition("/")[2],
         }
-        cookie = self._sessions.begin(msgspec.structs.replace(session, **told))
+        cookie = self._sessions.begin(msgspec.structs.replace(session, **details))
         if len(cookie) > COOKIE_SIZE_BYTES_MAX:
-            raise Refused(400, "", say("login.too_long"))
+            raise ConsoleError(400, "", translate("login.too_long"))
         return cookie
 
-    async def renewed(self, request: Request, session: Session) -> Response | None:
+    async def renew(self, request: Request, session: Session) -> Response | None:
         """Reload the page with a new cookie that records the session's permissions.
 
         Return None if the permissions cannot be determined.
         """
         try:
-            cookie = await self._session(session)
-        except Refused:
+            cookie = await self._create_session(session)
+        except ConsoleError:
             return None
-        return self._signed_in(request, RedirectResponse(page_of(request), 303), cookie)
+        return self._set_session_cookie(
+            request, RedirectResponse(current_page_url(request), 303), cookie
+        )
 
-    def _first(self, wanted: str, cookie: str) -> str:
+    def _landing_page(self, next_page: str, cookie: str) -> str:
         """Return the page to open after sign-in. Operators start on the overview instead of "/"."""
         session = self._sessions.find(cookie)
-        return "/store" if wanted == "/" and session is not None and session.operates else wanted
+        return (
+            "/store"
+            if next_page == "/" and session is not None and session.is_operator
+            else next_page
+        )
 
-    def _signed_in(self, request: Request, response: Response, cookie: str) -> Response:
+    def _set_session_cookie(self, request: Request, response: Response, cookie: str) -> Response:
         response.set_cookie(
-            COOKIE,
+            SESSION_COOKIE,
             cookie,
-            max_age=_KEPT_SECONDS,
-            secure=is_encrypted(request),
+            max_age=_COOKIE_SECONDS,
+            secure=uses_tls(request),
             httponly=True,
             samesite="strict",
         )
         return response
 
-    async def _to_provider(self, request: Request) -> Response:
+    async def _redirect_to_provider(self, request: Request) -> Response:
         assert self._sign_in is not None
-        wanted = own_page(request.query_params.get("back", ""))
+        next_page = local_path(request.query_params.get("back", ""))
         try:
-            url, begun = await self._sign_in.begin(wanted)
-        except Refused as refused:
-            return self._form(request, wanted, refused)
+            url, pending = await self._sign_in.begin(next_page)
+        except ConsoleError as error:
+            return self._render_form(request, next_page, error)
         response = RedirectResponse(url, 303)
         response.set_cookie(
             SIGN_IN_COOKIE,
-            self._sessions.begin_sign_in(begun),
+            self._sessions.begin_sign_in(pending),
             max_age=SIGN_IN_SECONDS,
             path=RETURN_PATH,
-            secure=is_encrypted(request),
+            secure=uses_tls(request),
             httponly=True,
             samesite="lax",  # The browser returns from another site.
         )
         return response
 
-    async def _from_provider(self, request: Request) -> Response:
+    async def _provider_callback(self, request: Request) -> Response:
         """Complete sign-in when the browser returns from the identity provider.
 
         The response is a page that refreshes, not a redirect, because browsers do not send a
         SameSite=Strict cookie in a navigation that another site started.
         """
         assert self._sign_in is not None
-        begun = self._sessions.find_sign_in(request.cookies.get(SIGN_IN_COOKIE, ""))
-        wanted = "/" if begun is None else begun.back
+        pending = self._sessions.find_sign_in(request.cookies.get(SIGN_IN_COOKIE, ""))
+        next_page = "/" if pending is None else pending.back
         try:
-            session = await self._sign_in.finish(begun, request.query_params)
-            cookie = await self._session(session)
-        except Refused as refused:
-            response = self._form(request, wanted, refused)
+            session = await self._sign_in.finish(pending, request.query_params)
+            cookie = await self._create_session(session)
+        except ConsoleError as error:
+            response = self._render_form(request, next_page, error)
         else:
-            page = self._show(request, "signed_in", wanted=self._first(wanted, cookie))
-            response = self._signed_in(request, page, cookie)
+            page = self._render(
+                request, "signed_in", next_page=self._landing_page(next_page, cookie)
+            )
+            response = self._set_session_cookie(request, page, cookie)
         response.delete_cookie(SIGN_IN_COOKIE, path=RETURN_PATH)
         return response
 
     async def _logout(self, request: Request) -> Response:
-        session = self._sessions.find(request.cookies.get(COOKIE, ""))
-        note = say("login.signed_out")
+        session = self._sessions.find(request.cookies.get(SESSION_COOKIE, ""))
+        note = translate("login.signed_out")
         if session is not None and session.person and self._sign_in is not None:
-            note = say("sign_in.signed_out", name=self._sign_in.settings.name)
+            note = translate("sign_in.signed_out", name=self._sign_in.settings.name)
         response = with_note(RedirectResponse("/login", 303), note)
-        response.delete_cookie(COOKIE)
+        response.delete_cookie(SESSION_COOKIE)
         return response
 
 
-async def _signs_in(store: Store) -> None:
+async def _verify_credentials(store: StoreClient) -> None:
     """Raise an error if the store does not recognize the session's credentials."""
     try:
-        await store.buckets()
-    except Refused as refused:
-        if refused.code != "AccessDenied":  # AccessDenied means that the key itself is valid.
+        await store.list_buckets()
+    except ConsoleError as error:
+        if error.code != "AccessDenied":  # AccessDenied means that the key itself is valid.
             raise
 
 
-async def _is_let(asked: Awaitable[Any]) -> bool:
+async def _is_permitted(request: Awaitable[Any]) -> bool:
     """Return whether a probe request succeeds, which decides whether its menu item is shown."""
     try:
-        await asked
-    except (Refused, CredentialsOver):
+        await request
+    except (ConsoleError, CredentialsInvalid):
         return False
     return True
 
 
-async def _who(store: Store) -> str:
+async def _caller_name(store: StoreClient) -> str:
     """Return the resource part of the caller's ARN, or "" if it is unavailable.
 
     The result is root, user/PATH/NAME or assumed-role/ROLE/SESSION.
     """
     try:
         return str((await store.iam("GetCallerIdentity"))["Arn"]).split(":", 5)[5]
-    except (Refused, CredentialsOver):
+    except (ConsoleError, CredentialsInvalid):
         return ""

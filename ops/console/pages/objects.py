@@ -10,20 +10,27 @@ from fastapi import Request, Response
 from fastapi.responses import RedirectResponse
 
 from gateway.s3.xml import document, element
-from ops.console.copies import Named, copy, digest, move, restore
-from ops.console.forms import Form, demand_seen, form_of, one, parts, to
-from ops.console.handlers import Routes, Show, folder_of, path_of
-from ops.console.permissions import rights_in, shut_above
-from ops.console.store import Refused, Store, of_version
-from ops.console.views.previews import TEXT_SIZE_BYTES_MAX, Preview, preview_of, text_in
-from ops.text.language import say
+from ops.console.copies import ObjectRef, copy_object, md5_header, move_object, restore_object
+from ops.console.forms import (
+    Form,
+    form_value,
+    gather_permitted,
+    read_form,
+    redirect,
+    require_unchanged,
+)
+from ops.console.handlers import Renderer, Routes, breadcrumbs, parent_prefix
+from ops.console.permissions import probe_permissions, unlistable_parents
+from ops.console.store import ConsoleError, StoreClient, version_query
+from ops.console.views.previews import TEXT_SIZE_BYTES_MAX, Preview, choose_preview, decode_text
+from ops.text.language import translate
 from placement.runtime.clock import Clock
 
 LINK_SECONDS: Final = {"hour": 3600, "day": 86_400, "week": 604_800}
 PREVIEW_SECONDS: Final = 3 * 3600
 """The lifetime of a preview URL, which is long enough to play a video to the end."""
 LOCK_MODES: Final = ("GOVERNANCE", "COMPLIANCE")
-_LEFT_OUT: Final = (
+_HIDDEN_HEADERS: Final = (
     "date",
     "server",
     "accept-ranges",
@@ -31,35 +38,35 @@ _LEFT_OUT: Final = (
     "x-amz-id-2",
     "x-amz-request-id",
 )
-_SHOWN_ELSEWHERE: Final = (
+_HEADERS_WITH_OWN_FIELD: Final = (
     *("content-length", "last-modified", "content-type", "x-amz-version-id"),
     *("x-amz-tagging-count", "x-amz-object-lock-mode", "x-amz-object-lock-legal-hold"),
     "x-amz-object-lock-retain-until-date",
 )
 
-_BYPASS: Final = {"x-amz-bypass-governance-retention": "true"}
-_NO_MORE: Final[Mapping[str, str]] = {}
+_BYPASS_GOVERNANCE: Final = {"x-amz-bypass-governance-retention": "true"}
+_NO_HEADERS: Final[Mapping[str, str]] = {}
 
 
-class Failed(NamedTuple):
+class RejectedForm(NamedTuple):
     """A rejected form on the object page: its name, the error, and the values that were entered."""
 
     form: str
     error: str
-    typed: dict[str, Any]
+    entered: dict[str, Any]
 
 
 class ObjectPages:
     """Handlers that display and modify a single object."""
 
-    def __init__(self, show: Show, clock: Clock) -> None:
-        self._show = show
+    def __init__(self, render: Renderer, clock: Clock) -> None:
+        self._render = render
         self._clock = clock
 
     def routes(self) -> Routes:
         return (
             ("GET", "/object", self._object),
-            ("GET", "/object/places", self._places),
+            ("GET", "/object/places", self._shards),
             ("GET", "/download", self._download),
             ("POST", "/link", self._link),
             ("POST", "/object/transfer", self._transfer),
@@ -68,75 +75,77 @@ class ObjectPages:
             ("POST", "/object/lock", self._set_lock),
         )
 
-    async def _object(self, request: Request, store: Store) -> Response:
-        asked = request.query_params
-        named = Named(asked.get("bucket", ""), asked.get("key", ""), asked.get("version", ""))
-        return await self._page(request, store, named, asked.get("after", ""))
+    async def _object(self, request: Request, store: StoreClient) -> Response:
+        params = request.query_params
+        ref = ObjectRef(params.get("bucket", ""), params.get("key", ""), params.get("version", ""))
+        return await self._page(request, store, ref, params.get("after", ""))
 
     async def _page(
         self,
         request: Request,
-        store: Store,
-        named: Named,
+        store: StoreClient,
+        ref: ObjectRef,
         after: str = "",
-        failed: Failed | None = None,
+        failed: RejectedForm | None = None,
         status: int = 200,
     ) -> Response:
         """Render the object page. If `after` is set, list the versions older than that version."""
-        (described, tags, versions, lock), rights, shut = await asyncio.gather(
-            parts(
-                store.head(*named),
-                store.tags(*named),
-                store.versions(named.bucket, named.key, after),
-                store.setting(named.bucket, "object-lock"),
+        (headers, tags, versions, lock), permissions, unlistable = await asyncio.gather(
+            gather_permitted(
+                store.head_object(*ref),
+                store.get_tags(*ref),
+                store.list_versions(ref.bucket, ref.key, after),
+                store.get_setting(ref.bucket, "object-lock"),
             ),
-            rights_in(store, named.bucket, named.key),
-            shut_above(store, named.bucket, f"{named.key}/"),
+            probe_permissions(store, ref.bucket, ref.key),
+            unlistable_parents(store, ref.bucket, f"{ref.key}/"),
         )
-        if isinstance(described, Refused) and (isinstance(versions, Refused) or not versions.found):
-            raise described
-        preview, shown, text = Preview(""), "", None
-        about: dict[str, Any] = {}
-        if not isinstance(described, Refused):
-            locked = lock_in(described)
-            about = {
-                "question": question_of(named, described),
-                "details": details_of(described),
-                "tagged": version_in(described, tags),
+        if isinstance(headers, ConsoleError) and (
+            isinstance(versions, ConsoleError) or not versions.versions
+        ):
+            raise headers
+        preview, preview_url, text = Preview(""), "", None
+        context: dict[str, Any] = {}
+        if not isinstance(headers, ConsoleError):
+            locked = lock_values(headers)
+            context = {
+                "delete_prompt": delete_prompt(ref, headers),
+                "details": other_headers(headers),
+                "tags_state": object_state(headers, tags),
                 "locked": locked,
-                "held": version_in(described, locked),
+                "lock_state": object_state(headers, locked),
             }
-            preview = preview_of(named.key, described.get("content-type", ""))
-            preview, shown, text = await self._previewed(store, named, preview)
-        page = self._show(
+            preview = choose_preview(ref.key, headers.get("content-type", ""))
+            preview, preview_url, text = await self._load_preview(store, ref, preview)
+        page = self._render(
             request,
             "object",
             status,
-            failed=failed or Failed("", "", {}),
-            rights=rights,
-            shut=shut,
-            bucket=named.bucket,
-            key=named.key,
-            version=named.version,
-            described=described,
+            failed=failed or RejectedForm("", "", {}),
+            permissions=permissions,
+            unlistable=unlistable,
+            bucket=ref.bucket,
+            key=ref.key,
+            version=ref.version,
+            headers=headers,
             tags=tags,
             versions=versions,
             is_locked="ObjectLockEnabled" in lock if isinstance(lock, str) else False,
             lock_modes=LOCK_MODES,
-            path=path_of(folder_of(named.key)),
-            terms=tuple(LINK_SECONDS),
+            path=breadcrumbs(parent_prefix(ref.key)),
+            durations=tuple(LINK_SECONDS),
             preview=preview.kind,
-            shown=shown,
+            preview_url=preview_url,
             text=text,
-            is_cut=text is not None and int(described["content-length"]) > TEXT_SIZE_BYTES_MAX,
-            **about,
+            is_truncated=text is not None and int(headers["content-length"]) > TEXT_SIZE_BYTES_MAX,
+            **context,
         )
-        if shown:
-            page.headers["content-security-policy"] = policy_with(store.public_endpoint)
+        if preview_url:
+            page.headers["content-security-policy"] = csp_with_origin(store.public_endpoint)
         return page
 
-    async def _previewed(
-        self, store: Store, named: Named, preview: Preview
+    async def _load_preview(
+        self, store: StoreClient, ref: ObjectRef, preview: Preview
     ) -> tuple[Preview, str, str | None]:
         """Return an object's preview type, with either a presigned URL or its text.
 
@@ -145,191 +154,194 @@ class ObjectPages:
         try:
             if preview.kind == "text":
                 headers = {"range": f"bytes=0-{TEXT_SIZE_BYTES_MAX - 1}"}
-                query = of_version(named.version)
-                answer = await store.ask("GET", named.bucket, named.key, query, headers=headers)
-                text = text_in(answer.body)
+                query = version_query(ref.version)
+                response = await store.request("GET", ref.bucket, ref.key, query, headers=headers)
+                text = decode_text(response.body)
                 return (preview, "", text) if text else (Preview(""), "", None)
             if preview.kind:
-                address = store.link(*named, PREVIEW_SECONDS, served_as=preview.media_type)
+                address = store.presign(*ref, PREVIEW_SECONDS, served_as=preview.media_type)
                 return preview, address, None
-        except Refused:  # The object is empty, or its content is not readable.
+        except ConsoleError:  # The object is empty, or its content is not readable.
             pass
         return Preview(""), "", None
 
-    async def _places(self, request: Request, store: Store) -> Response:
+    async def _shards(self, request: Request, store: StoreClient) -> Response:
         """Render the drive and health of each of an object's shards, for operators."""
-        asked = request.query_params
-        named = Named(asked.get("bucket", ""), asked.get("key", ""), asked.get("version", ""))
-        told = (("bucket", named.bucket), ("key", named.key), ("version_id", named.version))
-        query = (*told, ("after", asked.get("after", "")))
-        found = await store.administer("GET", "v1/object-shards", query=query)
-        before = asked.get("before", "")[:9]
-        return self._show(
+        params = request.query_params
+        ref = ObjectRef(params.get("bucket", ""), params.get("key", ""), params.get("version", ""))
+        parameters = (("bucket", ref.bucket), ("key", ref.key), ("version_id", ref.version))
+        query = (*parameters, ("after", params.get("after", "")))
+        response = await store.admin_request("GET", "v1/object-shards", query=query)
+        before = params.get("before", "")[:9]
+        return self._render(
             request,
-            "places",
-            bucket=named.bucket,
-            key=named.key,
-            version=named.version,
-            blobs=found["blobs"],
-            after=found["after"],
+            "shards",
+            bucket=ref.bucket,
+            key=ref.key,
+            version=ref.version,
+            blobs=response["blobs"],
+            after=response["after"],
             before=int(before) if before.isdecimal() else 0,
         )
 
-    async def _download(self, request: Request, store: Store) -> Response:
+    async def _download(self, request: Request, store: StoreClient) -> Response:
         """Redirect to a presigned download URL, so that content is never served from this
         origin.
         """
-        asked = request.query_params
-        named = asked.get("bucket", ""), asked.get("key", ""), asked.get("version", "")
-        await store.head(*named)  # Show our own error page if access is denied.
-        return RedirectResponse(store.link(*named, 60, served_as="attachment"), 303)
+        params = request.query_params
+        ref = params.get("bucket", ""), params.get("key", ""), params.get("version", "")
+        await store.head_object(*ref)  # Show our own error page if access is denied.
+        return RedirectResponse(store.presign(*ref, 60, served_as="attachment"), 303)
 
-    async def _link(self, request: Request, store: Store) -> Response:
-        form = await form_of(request)
-        named = _named(form)
-        term = one(form, "term")
-        if term not in LINK_SECONDS:
-            raise Refused(400, "", say("link.invalid_duration"))
-        link = store.link(*named, LINK_SECONDS[term])
-        ends = datetime.fromtimestamp(self._clock.now_ns() / 1e9, UTC)
-        ends += timedelta(seconds=LINK_SECONDS[term])
-        return self._show(
+    async def _link(self, request: Request, store: StoreClient) -> Response:
+        form = await read_form(request)
+        ref = _object_ref(form)
+        duration = form_value(form, "term")
+        if duration not in LINK_SECONDS:
+            raise ConsoleError(400, "", translate("link.invalid_duration"))
+        link = store.presign(*ref, LINK_SECONDS[duration])
+        expires = datetime.fromtimestamp(self._clock.now_ns() / 1e9, UTC)
+        expires += timedelta(seconds=LINK_SECONDS[duration])
+        return self._render(
             request,
             "link",
-            bucket=named.bucket,
-            key=named.key,
+            bucket=ref.bucket,
+            key=ref.key,
             link=link,
-            ends=ends.isoformat(timespec="seconds"),
+            expires=expires.isoformat(timespec="seconds"),
             is_temporary=store.is_temporary,
         )
 
-    async def _transfer(self, request: Request, store: Store) -> Response:
+    async def _transfer(self, request: Request, store: StoreClient) -> Response:
         """Rename, copy or move an object."""
-        form = await form_of(request)
-        source = _named(form)
-        target = Named(one(form, "target_bucket").strip() or source.bucket, one(form, "target_key"))
+        form = await read_form(request)
+        source = _object_ref(form)
+        target = ObjectRef(
+            form_value(form, "target_bucket").strip() or source.bucket,
+            form_value(form, "target_key"),
+        )
         is_copy = "copy" in form or bool(source.version)
         try:
             if target == source._replace(version=""):
-                raise Refused(400, "", say("object.same_name"))
+                raise ConsoleError(400, "", translate("object.same_name"))
             if is_copy:
-                await copy(store, source, target)
+                await copy_object(store, source, target)
             else:
-                await move(store, source, target)
-        except Refused as refused:
-            typed = {"key": target.key, "bucket": target.bucket}
-            return await self._corrected(request, store, source, "transfer", typed, refused)
-        note = say("object.copied" if is_copy else "object.moved", name=target.key)
-        return to("/object", note, bucket=target.bucket, key=target.key)
+                await move_object(store, source, target)
+        except ConsoleError as error:
+            entered = {"key": target.key, "bucket": target.bucket}
+            return await self._render_with_error(request, store, source, "transfer", entered, error)
+        note = translate("object.copied" if is_copy else "object.moved", name=target.key)
+        return redirect("/object", note, bucket=target.bucket, key=target.key)
 
-    async def _restore(self, request: Request, store: Store) -> Response:
-        named = _named(await form_of(request))
-        await restore(store, *named)
-        note = say("bulk.restore_one", name=named.key)
-        return to("/object", note, bucket=named.bucket, key=named.key)
+    async def _restore(self, request: Request, store: StoreClient) -> Response:
+        ref = _object_ref(await read_form(request))
+        await restore_object(store, *ref)
+        note = translate("bulk.restore_one", name=ref.key)
+        return redirect("/object", note, bucket=ref.bucket, key=ref.key)
 
-    async def _set_tags(self, request: Request, store: Store) -> Response:
-        form = await form_of(request)
-        named = _named(form)
+    async def _set_tags(self, request: Request, store: StoreClient) -> Response:
+        form = await read_form(request)
+        ref = _object_ref(form)
         pairs = zip(form.get("name", []), form.get("value", []), strict=False)
         tags = [(name.strip(), value.strip()) for name, value in pairs]
         tags = [tag for tag in tags if any(tag)]  # The store rejects invalid and duplicate tags.
 
-        async def now() -> str:
-            return version_in(await store.head(*named), await store.tags(*named))
+        async def current_state() -> str:
+            return object_state(await store.head_object(*ref), await store.get_tags(*ref))
 
         try:
-            await demand_seen(form, now)
-            await _put(store, named, "tagging", tagging(tags))
-        except Refused as refused:
-            return await self._corrected(request, store, named, "tags", {"tags": tags}, refused)
-        return self._shown_again(named, say("object.tags_saved"))
+            await require_unchanged(form, current_state)
+            await _put_subresource(store, ref, "tagging", tagging_document(tags))
+        except ConsoleError as error:
+            return await self._render_with_error(request, store, ref, "tags", {"tags": tags}, error)
+        return self._redirect_to_object(ref, translate("object.tags_saved"))
 
-    async def _set_lock(self, request: Request, store: Store) -> Response:
+    async def _set_lock(self, request: Request, store: StoreClient) -> Response:
         """Update an object's retention and legal hold, sending only what the user changed.
 
         The form shows retention only to the day, so resending an unchanged one could alter it, or
         fail because it has expired.
         """
-        form = await form_of(request)
-        named = _named(form)
-        mode, until, hold = (one(form, name) for name in ("mode", "until", "hold"))
+        form = await read_form(request)
+        ref = _object_ref(form)
+        mode, until, hold = (form_value(form, name) for name in ("mode", "until", "hold"))
         was_mode, was_until, was_hold = (
-            one(form, name) for name in ("was_mode", "was_until", "was_hold")
+            form_value(form, name) for name in ("was_mode", "was_until", "was_hold")
         )
 
-        async def now() -> str:
-            described = await store.head(*named)
-            return version_in(described, lock_in(described))
+        async def current_state() -> str:
+            headers = await store.head_object(*ref)
+            return object_state(headers, lock_values(headers))
 
         try:
-            await demand_seen(form, now)
+            await require_unchanged(form, current_state)
             if bool(mode) != bool(until):
-                raise Refused(400, "", say("object.lock_incomplete"))
+                raise ConsoleError(400, "", translate("object.lock_incomplete"))
             if hold != was_hold:
                 body = document("LegalHold", (element("Status", "ON" if hold else "OFF"),))
-                await _put(store, named, "legal-hold", body)
+                await _put_subresource(store, ref, "legal-hold", body)
             if (mode, until) != (was_mode, was_until):
                 members = element("Mode", mode), element("RetainUntilDate", f"{until}T23:59:59Z")
                 body = document("Retention", members if until else ())
                 # The user saw this governance retention and chose to change it, so request a
                 # bypass.
-                ending = _BYPASS if was_mode == "GOVERNANCE" else _NO_MORE
-                await _put(store, named, "retention", body, ending)
-        except Refused as refused:
-            typed = {"mode": mode, "until": until, "hold": hold}
-            return await self._corrected(request, store, named, "lock", typed, refused)
-        return self._shown_again(named, say("object.lock_saved"))
+                bypass = _BYPASS_GOVERNANCE if was_mode == "GOVERNANCE" else _NO_HEADERS
+                await _put_subresource(store, ref, "retention", body, bypass)
+        except ConsoleError as error:
+            entered = {"mode": mode, "until": until, "hold": hold}
+            return await self._render_with_error(request, store, ref, "lock", entered, error)
+        return self._redirect_to_object(ref, translate("object.lock_saved"))
 
-    async def _corrected(
+    async def _render_with_error(
         self,
         request: Request,
-        store: Store,
-        named: Named,
+        store: StoreClient,
+        ref: ObjectRef,
         form: str,
-        typed: dict[str, Any],
-        refused: Refused,
+        entered: dict[str, Any],
+        error: ConsoleError,
     ) -> Response:
         """Render the object page with an error in one form, keeping the user's input."""
-        if refused.status >= 500:
-            raise refused
-        failed = Failed(form, str(refused), typed)
-        return await self._page(request, store, named, "", failed, refused.status)
+        if error.status >= 500:
+            raise error
+        failed = RejectedForm(form, str(error), entered)
+        return await self._page(request, store, ref, "", failed, error.status)
 
-    def _shown_again(self, named: Named, note: str) -> Response:
-        version = {"version": named.version} if named.version else {}
-        return to("/object", note, bucket=named.bucket, key=named.key, **version)
+    def _redirect_to_object(self, ref: ObjectRef, note: str) -> Response:
+        version = {"version": ref.version} if ref.version else {}
+        return redirect("/object", note, bucket=ref.bucket, key=ref.key, **version)
 
 
-def tagging(tags: Iterable[tuple[str, str]]) -> bytes:
+def tagging_document(tags: Iterable[tuple[str, str]]) -> bytes:
     """Build the XML body of a PutObjectTagging request."""
     each = (f"<Tag>{element('Key', name)}{element('Value', value)}</Tag>" for name, value in tags)
     return document("Tagging", (f"<TagSet>{''.join(each)}</TagSet>",))
 
 
-def question_of(named: Named, headers: dict[str, str]) -> str:
+def delete_prompt(ref: ObjectRef, headers: dict[str, str]) -> str:
     """Return the confirmation prompt for a deletion, which says whether it can be undone.
 
     For the null version that is unknown, because versioning may be suspended.
     """
-    if named.version:
-        return say("object.delete_version_confirm", name=named.key)
+    if ref.version:
+        return translate("object.delete_version_confirm", name=ref.key)
     version = headers.get("x-amz-version-id", "")
     if version == "null":
-        return say("object.delete_confirm", name=named.key)
-    return say(
+        return translate("object.delete_confirm", name=ref.key)
+    return translate(
         "object.delete_confirm_versioned" if version else "object.delete_confirm_unversioned",
-        name=named.key,
+        name=ref.key,
     )
 
 
-def details_of(headers: dict[str, str]) -> list[tuple[str, str]]:
+def other_headers(headers: dict[str, str]) -> list[tuple[str, str]]:
     """Return the object's headers that the page does not display elsewhere."""
-    left_out = (*_LEFT_OUT, *_SHOWN_ELSEWHERE)
-    return [(name, value) for name, value in sorted(headers.items()) if name not in left_out]
+    hidden = (*_HIDDEN_HEADERS, *_HEADERS_WITH_OWN_FIELD)
+    return [(name, value) for name, value in sorted(headers.items()) if name not in hidden]
 
 
-def policy_with(origin: str) -> str:
+def csp_with_origin(origin: str) -> str:
     """Return a Content-Security-Policy that also allows images, media and frames from `origin`."""
     return (
         "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self';"
@@ -338,16 +350,16 @@ def policy_with(origin: str) -> str:
     )
 
 
-def version_in(headers: Mapping[str, str], more: object) -> str:
-    """Return a string that changes whenever the object is overwritten or `more` changes.
+def object_state(headers: Mapping[str, str], extra: object) -> str:
+    """Return a string that changes whenever the object is overwritten or `extra` changes.
 
     It also works in unversioned buckets.
     """
     names = ("x-amz-version-id", "etag", "last-modified")
-    return repr(([headers.get(name) for name in names], more))
+    return repr(([headers.get(name) for name in names], extra))
 
 
-def lock_in(headers: Mapping[str, str]) -> dict[str, str]:
+def lock_values(headers: Mapping[str, str]) -> dict[str, str]:
     """Extract the lock form's values (retention mode, last day, legal hold) from object headers."""
     return {
         "mode": headers.get("x-amz-object-lock-mode", ""),
@@ -356,14 +368,20 @@ def lock_in(headers: Mapping[str, str]) -> dict[str, str]:
     }
 
 
-async def _put(
-    store: Store, named: Named, name: str, body: bytes, more: Mapping[str, str] = _NO_MORE
+async def _put_subresource(
+    store: StoreClient,
+    ref: ObjectRef,
+    name: str,
+    body: bytes,
+    extra: Mapping[str, str] = _NO_HEADERS,
 ) -> None:
     """PUT an XML subresource of an object, such as its tagging or retention."""
-    query = ((name, ""), *of_version(named.version))
-    headers = {**digest(body), **more}
-    await store.ask("PUT", named.bucket, named.key, query, body, headers=headers)
+    query = ((name, ""), *version_query(ref.version))
+    headers = {**md5_header(body), **extra}
+    await store.request("PUT", ref.bucket, ref.key, query, body, headers=headers)
 
 
-def _named(form: Form) -> Named:
-    return Named(one(form, "bucket"), unquote(one(form, "key")), one(form, "version"))
+def _object_ref(form: Form) -> ObjectRef:
+    return ObjectRef(
+        form_value(form, "bucket"), unquote(form_value(form, "key")), form_value(form, "version")
+    )

@@ -11,32 +11,44 @@ from urllib.parse import unquote, urlencode
 from fastapi import Request, Response
 
 from ops.console.access_grants import (
-    MAY,
+    ACCESS_LEVELS,
     Grant,
-    as_folder,
     folder_policy,
-    former_name,
+    folder_prefix,
     grant_name,
-    granted,
+    legacy_grant_name,
+    parse_grant,
 )
-from ops.console.forms import Form, demand_seen, form_of, one, parts, to
-from ops.console.handlers import Routes, Show
-from ops.console.pages.roles import HOURS, demand_somebody, typed_trust, whom_to_trust
-from ops.console.store import Refused, Store
-from ops.console.trust import trust_in, trust_policy
-from ops.text.language import say
+from ops.console.forms import (
+    Form,
+    form_value,
+    gather_permitted,
+    read_form,
+    redirect,
+    require_unchanged,
+)
+from ops.console.handlers import Renderer, Routes
+from ops.console.pages.roles import (
+    SESSION_HOURS,
+    load_trust_options,
+    require_principal,
+    trust_from_form,
+)
+from ops.console.store import ConsoleError, StoreClient
+from ops.console.trust import parse_trust, trust_policy
+from ops.text.language import translate
 from placement.runtime.clock import Clock
 
-HOLDERS: Final = {"user": "User", "group": "Group", "role": "Role"}
+PRINCIPAL_KINDS: Final = {"user": "User", "group": "Group", "role": "Role"}
 """The word that IAM action names use for each kind of principal."""
 
 
-FOLDERS_TOLD_MAX: Final = 10
-OFFERED_MAX: Final = 200
+GRANTS_LISTED_MAX: Final = 10
+SUGGESTIONS_MAX: Final = 200
 """The maximum number of names that a form suggests."""
 
 
-class Failed(NamedTuple):
+class RejectedDocument(NamedTuple):
     """A rejected policy document as it was entered. `policy` is its name, or "" for a trust
     policy.
     """
@@ -46,11 +58,11 @@ class Failed(NamedTuple):
     error: str
 
 
-class HolderPages:
+class PrincipalPages:
     """Handlers for the page of a user, group or role."""
 
-    def __init__(self, show: Show, clock: Clock) -> None:
-        self._show = show
+    def __init__(self, render: Renderer, clock: Clock) -> None:
+        self._render = render
         self._clock = clock
 
     def routes(self) -> Routes:
@@ -62,250 +74,274 @@ class HolderPages:
             ("POST", "/identity/document", self._save_document),
         )
 
-    async def _user(self, request: Request, store: Store) -> Response:
-        return await self._holder(request, store, "user", request.query_params.get("name", ""))
+    async def _user(self, request: Request, store: StoreClient) -> Response:
+        return await self._render_principal(
+            request, store, "user", request.query_params.get("name", "")
+        )
 
-    async def _group(self, request: Request, store: Store) -> Response:
-        return await self._holder(request, store, "group", request.query_params.get("name", ""))
+    async def _group(self, request: Request, store: StoreClient) -> Response:
+        return await self._render_principal(
+            request, store, "group", request.query_params.get("name", "")
+        )
 
-    async def _role(self, request: Request, store: Store) -> Response:
-        return await self._holder(request, store, "role", request.query_params.get("name", ""))
+    async def _role(self, request: Request, store: StoreClient) -> Response:
+        return await self._render_principal(
+            request, store, "role", request.query_params.get("name", "")
+        )
 
-    async def _holder(
+    async def _render_principal(
         self,
         request: Request,
-        store: Store,
+        store: StoreClient,
         kind: str,
         name: str,
-        failed: Failed | None = None,
+        failed: RejectedDocument | None = None,
         status: int = 200,
     ) -> Response:
-        title = HOLDERS[kind]
-        named = {f"{title}Name": name}
-        described, attached, inline, every, buckets = await parts(
-            store.iam(f"Get{title}", **named),
-            store.iam(f"ListAttached{title}Policies", **named),
-            store.iam(f"List{title}Policies", **named),
+        title = PRINCIPAL_KINDS[kind]
+        principal = {f"{title}Name": name}
+        described, attached, inline, managed, buckets = await gather_permitted(
+            store.iam(f"Get{title}", **principal),
+            store.iam(f"ListAttached{title}Policies", **principal),
+            store.iam(f"List{title}Policies", **principal),
             store.iam("ListPolicies", MaxItems="1000"),
             bucket_names(store),
         )
-        if isinstance(described, Refused):
+        if isinstance(described, ConsoleError):
             raise described
-        about = described[title]
-        documents, further = await asyncio.gather(
-            parts(
+        entity = described[title]
+        documents, context = await asyncio.gather(
+            gather_permitted(
                 *(
-                    store.iam(f"Get{title}Policy", PolicyName=policy, **named)
-                    for policy in listed(inline, "PolicyNames")
+                    store.iam(f"Get{title}Policy", PolicyName=policy, **principal)
+                    for policy in result_list(inline, "PolicyNames")
                 )
             ),
-            _FURTHER[kind](store, name, about, failed),
+            _CONTEXT_LOADERS[kind](store, name, entity, failed),
         )
-        own = [
-            (each["PolicyName"], text := policy_text(each["PolicyDocument"]), granted(text))
+        inline_policies = [
+            (each["PolicyName"], text := decode_policy(each["PolicyDocument"]), parse_grant(text))
             for each in documents
-            if not isinstance(each, Refused)
+            if not isinstance(each, ConsoleError)
         ]
-        if failed is not None and failed.policy not in ("", *(policy for policy, _, _ in own)):
-            own.append((failed.policy, "", None))  # Keep the input even if the policy was deleted.
-        return self._show(
+        if failed is not None and failed.policy not in (
+            "",
+            *(policy for policy, _, _ in inline_policies),
+        ):
+            inline_policies.append(
+                (failed.policy, "", None)
+            )  # Keep the input even if the policy was deleted.
+        return self._render(
             request,
-            "holder",
+            "principal",
             status,
             kind=kind,
             title=title,
             name=name,
-            described=about,
-            attached=listed(attached, "AttachedPolicies"),
-            inline=own,
-            every_policy=listed(every, "Policies"),
+            entity=entity,
+            attached=result_list(attached, "AttachedPolicies"),
+            inline=inline_policies,
+            every_policy=result_list(managed, "Policies"),
             buckets=buckets,
-            offered_max=OFFERED_MAX,
-            today=self._day(),
-            may=tuple(MAY),
-            failed=failed or Failed("", "", ""),
-            **further,
+            suggestions_max=SUGGESTIONS_MAX,
+            today=self._date_in_days(),
+            access_levels=tuple(ACCESS_LEVELS),
+            failed=failed or RejectedDocument("", "", ""),
+            **context,
         )
 
-    async def _grant(self, request: Request, store: Store) -> Response:
+    async def _grant(self, request: Request, store: StoreClient) -> Response:
         """Grant access to a folder by adding an inline policy to a principal.
 
         The form on a folder's page sends the field `new`. In that case, a user who does not exist
         is created and given an access key.
         """
-        form = await form_of(request)
-        kind, name = one(form, "kind"), one(form, "name")
-        bucket, may, folder = one(form, "bucket").strip(), one(form, "may"), one(form, "folder")
-        if may not in MAY or kind not in HOLDERS or not bucket:
-            raise Refused(400, "", say("grants.incomplete"))
-        await demand_bucket(store, bucket)
+        form = await read_form(request)
+        kind, name = form_value(form, "kind"), form_value(form, "name")
+        bucket, level, folder = (
+            form_value(form, "bucket").strip(),
+            form_value(form, "may"),
+            form_value(form, "folder"),
+        )
+        if level not in ACCESS_LEVELS or kind not in PRINCIPAL_KINDS or not bucket:
+            raise ConsoleError(400, "", translate("grants.incomplete"))
+        await require_bucket(store, bucket)
         if "new" not in form:  # The folder was typed, not taken from a listing.
-            folder = as_folder(folder)
-        grant = Grant(bucket, folder, may, self._until(form))
-        told = {
-            f"{HOLDERS[kind]}Name": name,
-            "PolicyName": await _name_for(store, kind, name, grant),
+            folder = folder_prefix(folder)
+        grant = Grant(bucket, folder, level, self._last_valid_day(form))
+        parameters = {
+            f"{PRINCIPAL_KINDS[kind]}Name": name,
+            "PolicyName": await _policy_name_for(store, kind, name, grant),
             "PolicyDocument": folder_policy(*grant),
         }
         try:
-            await store.iam(f"Put{HOLDERS[kind]}Policy", **told)
-        except Refused as refused:
-            if refused.code != "NoSuchEntity" or kind != "user" or "new" not in form:
+            await store.iam(f"Put{PRINCIPAL_KINDS[kind]}Policy", **parameters)
+        except ConsoleError as error:
+            if error.code != "NoSuchEntity" or kind != "user" or "new" not in form:
                 raise
             await store.iam("CreateUser", UserName=name)
-            await store.iam("PutUserPolicy", **told)
-            return await new_key(self._show, request, store, name)
-        note = say(
-            "grants.granted", name=name, may=say(f"grants.{may}"), place=f"{bucket}/{grant.folder}"
+            await store.iam("PutUserPolicy", **parameters)
+            return await create_access_key(self._render, request, store, name)
+        note = translate(
+            "grants.granted",
+            name=name,
+            level=translate(f"grants.{level}"),
+            place=f"{bucket}/{grant.folder}",
         )
-        return to(f"/identity/{kind}", note, name=name)
+        return redirect(f"/identity/{kind}", note, name=name)
 
-    def _until(self, form: Form) -> str:
+    def _last_valid_day(self, form: Form) -> str:
         """Return the last valid day of a grant, or "" for no expiry.
 
         Raises Refused if the user chose a custom date that is missing or in the past.
         """
-        days = one(form, "days")
+        days = form_value(form, "days")
         if days.isdecimal():
-            return self._day(min(int(days), 3650))
-        until = one(form, "until") if days != "ever" else ""
-        if days == "until" and until < self._day():
-            raise Refused(400, "", say("grants.invalid_date"))
+            return self._date_in_days(min(int(days), 3650))
+        until = form_value(form, "until") if days != "ever" else ""
+        if days == "until" and until < self._date_in_days():
+            raise ConsoleError(400, "", translate("grants.invalid_date"))
         return until
 
-    def _day(self, later: int = 0) -> str:
-        """Return the UTC date `later` days from today, in ISO 8601 format."""
+    def _date_in_days(self, days: int = 0) -> str:
+        """Return the UTC date `days` days from today, in ISO 8601 format."""
         now = datetime.fromtimestamp(self._clock.now_ns() / 1e9, UTC)
-        return (now + timedelta(days=later)).date().isoformat()
+        return (now + timedelta(days=days)).date().isoformat()
 
-    async def _save_document(self, request: Request, store: Store) -> Response:
+    async def _save_document(self, request: Request, store: StoreClient) -> Response:
         """Save an inline policy or a trust policy. On error, redisplay the user's input.
 
         The document comes from the field `text`, or is built from the trust form.
         """
-        form = await form_of(request)
-        kind, name, policy = one(form, "kind"), one(form, "name"), one(form, "policy")
-        if kind not in HOLDERS:
-            raise Refused(404, "", say("error_page.not_found"))
-        trust = typed_trust(form)
-        text = one(form, "text") if "text" in form else trust_policy(trust)
+        form = await read_form(request)
+        kind, name, policy = (
+            form_value(form, "kind"),
+            form_value(form, "name"),
+            form_value(form, "policy"),
+        )
+        if kind not in PRINCIPAL_KINDS:
+            raise ConsoleError(404, "", translate("error_page.not_found"))
+        trust = trust_from_form(form)
+        text = form_value(form, "text") if "text" in form else trust_policy(trust)
         try:
-            await demand_seen(form, lambda: _shown_text(store, kind, name, policy))
+            await require_unchanged(form, lambda: _displayed_policy(store, kind, name, policy))
             if policy:
-                named = {f"{HOLDERS[kind]}Name": name, "PolicyName": policy}
-                await store.iam(f"Put{HOLDERS[kind]}Policy", PolicyDocument=text, **named)
+                principal = {f"{PRINCIPAL_KINDS[kind]}Name": name, "PolicyName": policy}
+                await store.iam(
+                    f"Put{PRINCIPAL_KINDS[kind]}Policy", PolicyDocument=text, **principal
+                )
             else:
                 if "text" not in form:
-                    demand_somebody(trust)
+                    require_principal(trust)
                 await store.iam("UpdateAssumeRolePolicy", RoleName=name, PolicyDocument=text)
-        except Refused as refused:
-            failed = Failed(policy, text, str(refused))
-            return await self._holder(request, store, kind, name, failed, refused.status)
-        return to(f"/identity/{kind}", say("identity.policy_saved"), name=name)
+        except ConsoleError as error:
+            failed = RejectedDocument(policy, text, str(error))
+            return await self._render_principal(request, store, kind, name, failed, error.status)
+        return redirect(f"/identity/{kind}", translate("identity.policy_saved"), name=name)
 
 
-async def _name_for(store: Store, kind: str, name: str, grant: Grant) -> str:
+async def _policy_name_for(store: StoreClient, kind: str, name: str, grant: Grant) -> str:
     """Choose the name of the inline policy for a grant.
 
     The name replaces an existing policy only if that policy grants the same access, including one
     that an earlier release created.
     """
-    about = (grant.bucket, grant.folder, grant.may)
-    former = former_name(*about)
-    if grant.is_again(granted(await _document(store, kind, name, former))):
-        return former
+    identity = (grant.bucket, grant.folder, grant.level)
+    legacy_name = legacy_grant_name(*identity)
+    if grant.grants_same_access(parse_grant(await _inline_policy(store, kind, name, legacy_name))):
+        return legacy_name
     for number in itertools.count():  # The size limit on inline policies bounds this loop.
-        own = grant_name(*about, number)
-        document = await _document(store, kind, name, own)
-        if not document or grant.is_again(granted(document)):
+        candidate = grant_name(*identity, number)
+        document = await _inline_policy(store, kind, name, candidate)
+        if not document or grant.grants_same_access(parse_grant(document)):
             break
-    return own
+    return candidate
 
 
-async def _document(store: Store, kind: str, name: str, policy: str) -> str:
+async def _inline_policy(store: StoreClient, kind: str, name: str, policy: str) -> str:
     """Return the document of an inline policy, or "" if it is missing or not readable."""
-    title = HOLDERS[kind]
-    named = {f"{title}Name": name, "PolicyName": policy}
+    title = PRINCIPAL_KINDS[kind]
+    principal = {f"{title}Name": name, "PolicyName": policy}
     try:
-        return unquote((await store.iam(f"Get{title}Policy", **named))["PolicyDocument"])
-    except Refused as refused:
-        if refused.status >= 500:
+        return unquote((await store.iam(f"Get{title}Policy", **principal))["PolicyDocument"])
+    except ConsoleError as error:
+        if error.status >= 500:
             raise
         return ""
 
 
-async def _shown_text(store: Store, kind: str, name: str, policy: str) -> str:
+async def _displayed_policy(store: StoreClient, kind: str, name: str, policy: str) -> str:
     """Return an inline policy as the page displays it, or the trust policy if `policy` is ""."""
     if not policy:
         role = (await store.iam("GetRole", RoleName=name))["Role"]
-        return policy_text(role["AssumeRolePolicyDocument"])
-    document = await _document(store, kind, name, policy)
-    return _in_lines(document) if document else ""
+        return decode_policy(role["AssumeRolePolicyDocument"])
+    document = await _inline_policy(store, kind, name, policy)
+    return _indent_json(document) if document else ""
 
 
-async def _of_user(
-    store: Store, name: str, about: dict[str, Any], failed: Failed | None
+async def _user_context(
+    store: StoreClient, name: str, entity: dict[str, Any], failed: RejectedDocument | None
 ) -> dict[str, Any]:
-    keys, groups, every_group = await parts(
+    keys, groups, every_group = await gather_permitted(
         store.iam("ListAccessKeys", UserName=name),
         store.iam("ListGroupsForUser", UserName=name),
         store.iam("ListGroups", MaxItems="1000"),
     )
-    joined = listed(groups, "Groups")
-    others = [each for each in listed(every_group, "Groups") if each not in joined]
+    joined = result_list(groups, "Groups")
+    others = [each for each in result_list(every_group, "Groups") if each not in joined]
     return {
-        "keys": listed(keys, "AccessKeyMetadata"),
+        "keys": result_list(keys, "AccessKeyMetadata"),
         "groups": joined,
         "other_groups": others,
     }
 
 
-async def _of_group(
-    store: Store, name: str, about: dict[str, Any], failed: Failed | None
+async def _group_context(
+    store: StoreClient, name: str, entity: dict[str, Any], failed: RejectedDocument | None
 ) -> dict[str, Any]:
-    group, everybody = await parts(
+    group, users = await gather_permitted(
         store.iam("GetGroup", GroupName=name, MaxItems="1000"),
         store.iam("ListUsers", MaxItems="1000"),
     )
-    members = listed(group, "Users")
+    members = result_list(group, "Users")
     known = {each["UserName"] for each in members}
-    others = [each for each in listed(everybody, "Users") if each["UserName"] not in known]
+    others = [each for each in result_list(users, "Users") if each["UserName"] not in known]
     return {"members": members, "other_users": others}
 
 
-async def _of_role(
-    store: Store, name: str, about: dict[str, Any], failed: Failed | None
+async def _role_context(
+    store: StoreClient, name: str, entity: dict[str, Any], failed: RejectedDocument | None
 ) -> dict[str, Any]:
-    text = policy_text(about["AssumeRolePolicyDocument"])
+    text = decode_policy(entity["AssumeRolePolicyDocument"])
     typed = failed.text if failed is not None and not failed.policy else text
-    account = about["Arn"].split(":")[4]
+    account = entity["Arn"].split(":")[4]
     return {
         "trust_text": text,
-        "trust": trust_in(typed),
-        "to_trust": await whom_to_trust(store, account),
-        "hours": HOURS,
+        "trust": parse_trust(typed),
+        "trust_options": await load_trust_options(store, account),
+        "hours": SESSION_HOURS,
     }
 
 
-_FURTHER: Final = {"user": _of_user, "group": _of_group, "role": _of_role}
+_CONTEXT_LOADERS: Final = {"user": _user_context, "group": _group_context, "role": _role_context}
 """For each kind of principal, the function that loads its page's additional template values."""
 
 
-async def new_key(
-    show: Show, request: Request, store: Store, user: str, until: str = ""
+async def create_access_key(
+    render: Renderer, request: Request, store: StoreClient, user: str, until: str = ""
 ) -> Response:
     """Create an access key and render the page that shows its secret and the user's folder URLs.
 
     An empty `user` means the signed-in user. `until` is the last valid day, or "" for no expiry.
     """
-    named = {"UserName": user} if user else {}
+    principal = {"UserName": user} if user else {}
     if until:
-        named["ExpirationDate"] = f"{until}T23:59:59Z"
-    made = (await store.iam("CreateAccessKey", **named))["AccessKey"]
+        principal["ExpirationDate"] = f"{until}T23:59:59Z"
+    key = (await store.iam("CreateAccessKey", **principal))["AccessKey"]
     grants: list[Grant] = []
     if user:
-        with contextlib.suppress(Refused):  # The secret must be shown even if this fails.
-            grants = await _grants_of(store, user)
+        with contextlib.suppress(ConsoleError):  # The secret must be shown even if this fails.
+            grants = await _user_grants(store, user)
     console = request.headers.get("origin") or f"{request.url.scheme}://{request.url.netloc}"
     addresses = [
         (
@@ -314,56 +350,59 @@ async def new_key(
         )
         for each in grants
     ] or [(f"{console}/", "")]
-    return show(request, "new_key", made=made, user=user, addresses=addresses)
+    return render(request, "new_key", key=key, user=user, addresses=addresses)
 
 
-async def _grants_of(store: Store, user: str) -> list[Grant]:
+async def _user_grants(store: StoreClient, user: str) -> list[Grant]:
     """Return the folder grants in the inline policies of a user and of the user's groups."""
-    (groups,) = await parts(store.iam("ListGroupsForUser", UserName=user))
-    holders = [("User", user), *(("Group", each["GroupName"]) for each in listed(groups, "Groups"))]
-    lists = await parts(
-        *(store.iam(f"List{title}Policies", **{f"{title}Name": name}) for title, name in holders)
+    (groups,) = await gather_permitted(store.iam("ListGroupsForUser", UserName=user))
+    principals = [
+        ("User", user),
+        *(("Group", each["GroupName"]) for each in result_list(groups, "Groups")),
+    ]
+    lists = await gather_permitted(
+        *(store.iam(f"List{title}Policies", **{f"{title}Name": name}) for title, name in principals)
     )
-    documents = await parts(
+    documents = await gather_permitted(
         *(
             store.iam(f"Get{title}Policy", PolicyName=policy, **{f"{title}Name": name})
-            for (title, name), found in zip(holders, lists, strict=True)
-            for policy in listed(found, "PolicyNames")[:FOLDERS_TOLD_MAX]
+            for (title, name), names in zip(principals, lists, strict=True)
+            for policy in result_list(names, "PolicyNames")[:GRANTS_LISTED_MAX]
         )
     )
-    texts = [each["PolicyDocument"] for each in documents if not isinstance(each, Refused)]
-    return [grant for text in texts if (grant := granted(unquote(text)))]
+    texts = [each["PolicyDocument"] for each in documents if not isinstance(each, ConsoleError)]
+    return [grant for text in texts if (grant := parse_grant(unquote(text)))]
 
 
-async def demand_bucket(store: Store, name: str) -> None:
+async def require_bucket(store: StoreClient, name: str) -> None:
     """Raise Refused if a bucket does not exist. A bucket that denies access counts as existing."""
     try:
-        await store.versioning(name)
-    except Refused as refused:
-        if refused.code in ("NoSuchBucket", "InvalidBucketName"):
-            raise Refused(404, "", say("grants.no_bucket", name=name)) from refused
-        if refused.status != 403:
+        await store.get_versioning(name)
+    except ConsoleError as error:
+        if error.code in ("NoSuchBucket", "InvalidBucketName"):
+            raise ConsoleError(404, "", translate("grants.no_bucket", name=name)) from error
+        if error.status != 403:
             raise
 
 
-async def bucket_names(store: Store) -> list[str]:
+async def bucket_names(store: StoreClient) -> list[str]:
     """Return bucket names to suggest in a form, or an empty list if listing is denied."""
     try:
-        found, _ = await store.buckets(limit=OFFERED_MAX)
-    except Refused:
+        buckets, _ = await store.list_buckets(limit=SUGGESTIONS_MAX)
+    except ConsoleError:
         return []
-    return [each.name for each in found]
+    return [each.name for each in buckets]
 
 
-def policy_text(encoded: str) -> str:
+def decode_policy(encoded: str) -> str:
     """Decode a URL-encoded policy document from an IAM response, and indent it."""
-    return _in_lines(unquote(encoded))
+    return _indent_json(unquote(encoded))
 
 
-def _in_lines(document: str) -> str:
+def _indent_json(document: str) -> str:
     return json.dumps(json.loads(document), indent=2, ensure_ascii=False)
 
 
-def listed(found: dict[str, Any] | Refused, name: str) -> list[Any]:
+def result_list(response: dict[str, Any] | ConsoleError, name: str) -> list[Any]:
     """Return the named list from an IAM response, or an empty list if the request failed."""
-    return [] if isinstance(found, Refused) else found[name] or []
+    return [] if isinstance(response, ConsoleError) else response[name] or []

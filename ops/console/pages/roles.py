@@ -4,17 +4,17 @@ from typing import Final, NamedTuple
 
 from fastapi import Request, Response
 
-from ops.console.forms import Form, form_of, one, parts, to
-from ops.console.handlers import Routes, Show
-from ops.console.store import Refused, Store
+from ops.console.forms import Form, form_value, gather_permitted, read_form, redirect
+from ops.console.handlers import Renderer, Routes
+from ops.console.store import ConsoleError, StoreClient
 from ops.console.trust import Trust, trust_policy
-from ops.text.language import say
+from ops.text.language import translate
 
-HOURS: Final = tuple(range(1, 13))
+SESSION_HOURS: Final = tuple(range(1, 13))
 """The choices for a role's maximum session duration, in hours."""
 
 
-class Program(NamedTuple):
+class OidcClient(NamedTuple):
     """One client ID of a registered OpenID Connect provider. `arn` identifies the provider."""
 
     arn: str
@@ -27,138 +27,140 @@ class Program(NamedTuple):
         return f"{self.arn} {self.client}"
 
 
-class ToTrust(NamedTuple):
+class TrustOptions(NamedTuple):
     """The choices in the trust policy form: the account ID, user ARNs by name, and OIDC clients."""
 
     account: str
-    people: dict[str, str]
-    programs: list[Program]
+    users: dict[str, str]
+    oidc_clients: list[OidcClient]
 
 
 class RolePages:
     """Handlers that create roles and add or remove OpenID Connect clients."""
 
-    def __init__(self, show: Show) -> None:
-        self._show = show
+    def __init__(self, render: Renderer) -> None:
+        self._render = render
 
     def routes(self) -> Routes:
         return (
-            ("GET", "/identity/role/new", self._new),
+            ("GET", "/identity/role/new", self._new_form),
             ("POST", "/identity/role", self._create),
             ("POST", "/identity/program", self._add_program),
             ("POST", "/identity/program/delete", self._remove_program),
         )
 
-    async def _new(self, request: Request, store: Store) -> Response:
-        return await self._form(request, store, {})
+    async def _new_form(self, request: Request, store: StoreClient) -> Response:
+        return await self._render_form(request, store, {})
 
-    async def _form(
-        self, request: Request, store: Store, form: Form, error: str = "", status: int = 200
+    async def _render_form(
+        self, request: Request, store: StoreClient, form: Form, error: str = "", status: int = 200
     ) -> Response:
         account = (await store.iam("GetCallerIdentity"))["Account"]
-        return self._show(
+        return self._render(
             request,
             "new_role",
             status,
-            name=one(form, "name"),
-            trust=typed_trust(form) if form else Trust("account", account),
-            to_trust=await whom_to_trust(store, account),
-            hours=HOURS,
-            seconds=one(form, "MaxSessionDuration"),
+            name=form_value(form, "name"),
+            trust=trust_from_form(form) if form else Trust("account", account),
+            trust_options=await load_trust_options(store, account),
+            hours=SESSION_HOURS,
+            seconds=form_value(form, "MaxSessionDuration"),
             error=error,
         )
 
-    async def _create(self, request: Request, store: Store) -> Response:
+    async def _create(self, request: Request, store: StoreClient) -> Response:
         """Create a role. On error, redisplay the form with the user's input."""
-        form = await form_of(request)
-        name, trust = one(form, "name").strip(), typed_trust(form)
+        form = await read_form(request)
+        name, trust = form_value(form, "name").strip(), trust_from_form(form)
         try:
-            demand_somebody(trust)
+            require_principal(trust)
             await store.iam(
                 "CreateRole",
                 RoleName=name,
                 AssumeRolePolicyDocument=trust_policy(trust),
-                MaxSessionDuration=one(form, "MaxSessionDuration") or "3600",
+                MaxSessionDuration=form_value(form, "MaxSessionDuration") or "3600",
             )
-        except Refused as refused:
-            return await self._form(request, store, form, str(refused), refused.status)
-        return to("/identity/role", say("changes.CreateRole"), name=name)
+        except ConsoleError as error:
+            return await self._render_form(request, store, form, str(error), error.status)
+        return redirect("/identity/role", translate("changes.CreateRole"), name=name)
 
-    async def _add_program(self, request: Request, store: Store) -> Response:
+    async def _add_program(self, request: Request, store: StoreClient) -> Response:
         """Add a client ID to a provider, registering the provider first if necessary."""
-        form = await form_of(request)
-        url, client = one(form, "url").strip(), one(form, "client").strip()
+        form = await read_form(request)
+        url, client = form_value(form, "url").strip(), form_value(form, "client").strip()
         try:
-            told = {"Url": url, "ClientIDList.member.1": client}
-            await store.iam("CreateOpenIDConnectProvider", **told)
-        except Refused as refused:
-            if refused.code != "EntityAlreadyExists":
+            parameters = {"Url": url, "ClientIDList.member.1": client}
+            await store.iam("CreateOpenIDConnectProvider", **parameters)
+        except ConsoleError as error:
+            if error.code != "EntityAlreadyExists":
                 raise
-            known = [each.arn for each in await programs(store) if each.url == url]
-            if not known:
+            arns = [each.arn for each in await list_oidc_clients(store) if each.url == url]
+            if not arns:
                 raise
-            named = {"OpenIDConnectProviderArn": known[0], "ClientID": client}
-            await store.iam("AddClientIDToOpenIDConnectProvider", **named)
-        return to("/identity", say("providers.added"), kind="role")
+            provider = {"OpenIDConnectProviderArn": arns[0], "ClientID": client}
+            await store.iam("AddClientIDToOpenIDConnectProvider", **provider)
+        return redirect("/identity", translate("providers.added"), kind="role")
 
-    async def _remove_program(self, request: Request, store: Store) -> Response:
+    async def _remove_program(self, request: Request, store: StoreClient) -> Response:
         """Remove a client ID, and delete its provider if it has no other clients."""
-        form = await form_of(request)
-        named = {"OpenIDConnectProviderArn": one(form, "arn")}
-        found = await store.iam("GetOpenIDConnectProvider", **named)
-        if set(found["ClientIDList"] or []) - {one(form, "client")}:
-            client = one(form, "client")
-            await store.iam("RemoveClientIDFromOpenIDConnectProvider", ClientID=client, **named)
+        form = await read_form(request)
+        provider = {"OpenIDConnectProviderArn": form_value(form, "arn")}
+        response = await store.iam("GetOpenIDConnectProvider", **provider)
+        if set(response["ClientIDList"] or []) - {form_value(form, "client")}:
+            client = form_value(form, "client")
+            await store.iam("RemoveClientIDFromOpenIDConnectProvider", ClientID=client, **provider)
         else:
-            await store.iam("DeleteOpenIDConnectProvider", **named)
-        return to("/identity", say("providers.removed"), kind="role")
+            await store.iam("DeleteOpenIDConnectProvider", **provider)
+        return redirect("/identity", translate("providers.removed"), kind="role")
 
 
-async def programs(store: Store) -> list[Program]:
+async def list_oidc_clients(store: StoreClient) -> list[OidcClient]:
     """Return the clients of all OpenID Connect providers, or an empty list if access is denied."""
     try:
-        found = (await store.iam("ListOpenIDConnectProviders"))["OpenIDConnectProviderList"] or []
-        arns = [each["Arn"] for each in found]
-        described = await parts(
+        providers = (await store.iam("ListOpenIDConnectProviders"))[
+            "OpenIDConnectProviderList"
+        ] or []
+        arns = [each["Arn"] for each in providers]
+        described = await gather_permitted(
             *(store.iam("GetOpenIDConnectProvider", OpenIDConnectProviderArn=arn) for arn in arns)
         )
-    except Refused as refused:
-        if refused.status >= 500:
+    except ConsoleError as error:
+        if error.status >= 500:
             raise
         return []
     return [
-        Program(arn, each["Url"], client)
+        OidcClient(arn, each["Url"], client)
         for arn, each in zip(arns, described, strict=True)
-        if not isinstance(each, Refused)
+        if not isinstance(each, ConsoleError)
         for client in each["ClientIDList"] or [""]
     ]
 
 
-async def whom_to_trust(store: Store, account: str) -> ToTrust:
+async def load_trust_options(store: StoreClient, account: str) -> TrustOptions:
     """Load the users and OpenID Connect clients that a role can be set to trust."""
-    (users,) = await parts(store.iam("ListUsers", MaxItems="1000"))
-    people = {each["UserName"]: each["Arn"] for each in users["Users"] or []}
-    return ToTrust(account, people, await programs(store))
+    (users,) = await gather_permitted(store.iam("ListUsers", MaxItems="1000"))
+    arns_by_name = {each["UserName"]: each["Arn"] for each in users["Users"] or []}
+    return TrustOptions(account, arns_by_name, await list_oidc_clients(store))
 
 
-def typed_trust(form: Form) -> Trust:
+def trust_from_form(form: Form) -> Trust:
     """Read the trust policy fields of a submitted form."""
-    kind = one(form, "trust")
+    kind = form_value(form, "trust")
     if kind == "provider":
-        arn, _, client = one(form, "program").partition(" ")
-        claim, value = one(form, "claim").strip(), one(form, "value").strip()
+        arn, _, client = form_value(form, "program").partition(" ")
+        claim, value = form_value(form, "claim").strip(), form_value(form, "value").strip()
         return Trust(kind, arn, client, claim, value)
     if kind == "person":
-        return Trust(kind, one(form, "person"))
-    return Trust("account", one(form, "account").strip())
+        return Trust(kind, form_value(form, "person"))
+    return Trust("account", form_value(form, "account").strip())
 
 
-def demand_somebody(trust: Trust) -> None:
+def require_principal(trust: Trust) -> None:
     """Raise Refused unless the form names a principal, and has either a complete claim or none.
 
     An incomplete claim could otherwise admit all of a provider's users.
     """
-    if not trust.who:
-        raise Refused(400, "", say("roles.principal_required"))
+    if not trust.principal:
+        raise ConsoleError(400, "", translate("roles.principal_required"))
     if bool(trust.claim) != bool(trust.value):
-        raise Refused(400, "", say("roles.incomplete_claim"))
+        raise ConsoleError(400, "", translate("roles.incomplete_claim"))

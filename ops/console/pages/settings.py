@@ -6,24 +6,31 @@ from typing import Any, Final
 
 from fastapi import Request, Response
 
-from ops.console.documents import Fields, Shape, document_of, fields_of
-from ops.console.forms import demand_seen, form_of, mark_of, one, parts, to
-from ops.console.handlers import Routes, Show
+from ops.console.documents import FormSchema, FormValues, document_to_values, values_to_document
+from ops.console.forms import (
+    fingerprint,
+    form_value,
+    gather_permitted,
+    read_form,
+    redirect,
+    require_unchanged,
+)
+from ops.console.handlers import Renderer, Routes
 from ops.console.responses import SETTINGS
 from ops.console.setting_forms import (
     AUDIENCES,
-    OWN_POLICY,
-    SHAPES,
-    audience_of,
-    field_blamed,
-    policy_for,
-    typed,
+    CUSTOM_POLICY,
+    FORM_SCHEMAS,
+    audience_policy,
+    find_error_field,
+    policy_audience,
+    values_from_form,
 )
-from ops.console.store import Refused, Store
-from ops.console.views.quotas import Typed, shown_quota, typed_quota
-from ops.text.language import say
+from ops.console.store import ConsoleError, StoreClient
+from ops.console.views.quotas import QuotaForm, fill_quota_form, parse_quota_form
+from ops.text.language import translate
 
-_NOTHING: Final = Fields({}, ())
+_NOTHING: Final = FormValues({}, ())
 
 
 @dataclass(slots=True)
@@ -37,72 +44,75 @@ class Setting:
 
     name: str
     text: str
-    shape: Shape | None = None
-    fields: Fields | None = None
+    schema: FormSchema | None = None
+    fields: FormValues | None = None
     audience: str = ""
     error: str = ""
-    blamed: str = ""
+    error_field: str = ""
     seen: str = ""
 
     @property
     def summary(self) -> str:
         """A few words that describe the setting's current value."""
         if self.name == "policy":
-            return say(f"audience.{self.audience}")
+            return translate(f"audience.{self.audience}")
         if not self.text:
-            return say("setting.not_set")
-        if self.fields is not None and self.shape is not None and self.shape.row:
-            return say(f"fields.{self.shape.noun}", count=len(self.fields.rows))
-        return say("setting.is_set")
+            return translate("setting.not_set")
+        if self.fields is not None and self.schema is not None and self.schema.row:
+            return translate(f"fields.{self.schema.noun}", count=len(self.fields.rows))
+        return translate("setting.is_set")
 
     @property
     def title(self) -> str:
-        return say(f"setting.{self.name}")
+        return translate(f"setting.{self.name}")
 
 
 class SettingPages:
     """Handlers that display and change bucket settings."""
 
-    def __init__(self, show: Show) -> None:
-        self._show = show
+    def __init__(self, render: Renderer) -> None:
+        self._render = render
 
     def routes(self) -> Routes:
         return (
             ("GET", "/settings", self._settings),
-            ("POST", "/settings", self._set),
+            ("POST", "/settings", self._save),
             ("POST", "/settings/quota", self._set_quota),
             ("POST", "/versioning", self._set_versioning),
         )
 
-    async def _settings(self, request: Request, store: Store) -> Response:
+    async def _settings(self, request: Request, store: StoreClient) -> Response:
         return await self._page(request, store, request.query_params.get("bucket", ""))
 
     async def _page(
         self,
         request: Request,
-        store: Store,
+        store: StoreClient,
         bucket: str,
         failed: Setting | None = None,
         status: int = 200,
-        quota: Typed | None = None,
+        quota: QuotaForm | None = None,
     ) -> Response:
         """Render the settings page, with the user's input in place of a setting that failed to
         save.
         """
         (versioning, *texts), limits = await asyncio.gather(
-            parts(store.versioning(bucket), *(store.setting(bucket, name) for name in SETTINGS)),
-            _limits_of(store, bucket),
+            gather_permitted(
+                store.get_versioning(bucket),
+                *(store.get_setting(bucket, name) for name in SETTINGS),
+            ),
+            _quota_limits(store, bucket),
         )
         settings = []
         for name, text in zip(SETTINGS, texts, strict=True):
-            if isinstance(text, Refused):
+            if isinstance(text, ConsoleError):
                 continue
-            setting = _setting(bucket, name, text)
+            setting = _parse_setting(bucket, name, text)
             if failed is not None and failed.name == name:
                 setting = failed
-            setting.seen = mark_of(text)
+            setting.seen = fingerprint(text)
             settings.append(setting)
-        return self._show(
+        return self._render(
             request,
             "settings",
             status,
@@ -110,81 +120,85 @@ class SettingPages:
             versioning=versioning,
             settings=settings,
             audiences=AUDIENCES,
-            own_policy=OWN_POLICY,
+            own_policy=CUSTOM_POLICY,
             limits=limits,
-            quota=quota or shown_quota(limits or {}),
+            quota=quota or fill_quota_form(limits or {}),
         )
 
-    async def _set(self, request: Request, store: Store) -> Response:
+    async def _save(self, request: Request, store: StoreClient) -> Response:
         """Save one setting, either from its raw document (the field `text`) or from its form."""
-        form = await form_of(request)
-        bucket, name = one(form, "bucket"), one(form, "name")
+        form = await read_form(request)
+        bucket, name = form_value(form, "bucket"), form_value(form, "name")
         if name not in SETTINGS:
-            raise Refused(404, "", say("error_page.not_found"))
-        setting = Setting(name, one(form, "text"), SHAPES.get(name))
+            raise ConsoleError(404, "", translate("error_page.not_found"))
+        setting = Setting(name, form_value(form, "text"), FORM_SCHEMAS.get(name))
         if "text" in form:
-            setting.audience = OWN_POLICY
-        elif setting.shape is None:
-            setting.audience = one(form, "audience")
-            setting.text = policy_for(bucket, setting.audience)
+            setting.audience = CUSTOM_POLICY
+        elif setting.schema is None:
+            setting.audience = form_value(form, "audience")
+            setting.text = audience_policy(bucket, setting.audience)
         else:
-            setting.fields = typed(form, setting.shape)
-            setting.text = document_of(setting.fields, setting.shape)
+            setting.fields = values_from_form(form, setting.schema)
+            setting.text = values_to_document(setting.fields, setting.schema)
         try:
-            await demand_seen(form, lambda: store.setting(bucket, name))
+            await require_unchanged(form, lambda: store.get_setting(bucket, name))
             await store.set_setting(bucket, name, setting.text)
-        except Refused as refused:
-            if refused.status in (403, 404, 502, 503):
+        except ConsoleError as error:
+            if error.status in (403, 404, 502, 503):
                 raise
-            setting.error = f"{refused} ({refused.code})" if refused.code else str(refused)
-            _blame(setting, refused.told)
-            return await self._page(request, store, bucket, setting, refused.status)
-        return to("/settings", say("setting.saved", name=setting.title), bucket=bucket)
+            setting.error = f"{error} ({error.code})" if error.code else str(error)
+            _locate_error(setting, error.store_message)
+            return await self._page(request, store, bucket, setting, error.status)
+        return redirect("/settings", translate("setting.saved", name=setting.title), bucket=bucket)
 
-    async def _set_quota(self, request: Request, store: Store) -> Response:
-        form = await form_of(request)
-        bucket = one(form, "bucket")
+    async def _set_quota(self, request: Request, store: StoreClient) -> Response:
+        form = await read_form(request)
+        bucket = form_value(form, "bucket")
         path = f"v1/buckets/{bucket}/quota"
-        quota, limits = typed_quota(form)
+        quota, limits = parse_quota_form(form)
         if quota.error:
             return await self._page(request, store, bucket, None, 400, quota)
         if any(value is not None for value in limits.values()):
-            await store.administer("PUT", path, limits)
+            await store.admin_request("PUT", path, limits)
         else:
-            await store.administer("DELETE", path)
-        return to("/settings", say("setting.saved", name=say("quota")), bucket=bucket)
+            await store.admin_request("DELETE", path)
+        return redirect(
+            "/settings", translate("setting.saved", name=translate("quota")), bucket=bucket
+        )
 
-    async def _set_versioning(self, request: Request, store: Store) -> Response:
-        form = await form_of(request)
-        bucket, is_enabled = one(form, "bucket"), "enabled" in form
+    async def _set_versioning(self, request: Request, store: StoreClient) -> Response:
+        form = await read_form(request)
+        bucket, is_enabled = form_value(form, "bucket"), "enabled" in form
         await store.set_versioning(bucket, enabled=is_enabled)
-        note = say("setting.versions_on" if is_enabled else "setting.versions_suspended")
-        return to("/settings", note, bucket=bucket)
+        note = translate("setting.versions_on" if is_enabled else "setting.versions_suspended")
+        return redirect("/settings", note, bucket=bucket)
 
 
-async def _limits_of(store: Store, bucket: str) -> dict[str, Any] | None:
+async def _quota_limits(store: StoreClient, bucket: str) -> dict[str, Any] | None:
     """Return a bucket's quota limits, or None if the session has no access to the admin API."""
-    if not store.operates:
+    if not store.is_operator:
         return None
-    found = await store.administer("GET", f"v1/buckets/{bucket}/quota")
-    return found["quota"] or {}
+    response = await store.admin_request("GET", f"v1/buckets/{bucket}/quota")
+    return response["quota"] or {}
 
 
-def _setting(bucket: str, name: str, text: str) -> Setting:
-    setting = Setting(name, text, SHAPES.get(name))
-    if setting.shape is None:
-        setting.audience = audience_of(bucket, text)
+def _parse_setting(bucket: str, name: str, text: str) -> Setting:
+    setting = Setting(name, text, FORM_SCHEMAS.get(name))
+    if setting.schema is None:
+        setting.audience = policy_audience(bucket, text)
     else:
-        setting.fields = fields_of(text, setting.shape)
+        setting.fields = document_to_values(text, setting.schema)
     return setting
 
 
-def _blame(setting: Setting, told: str) -> None:
+def _locate_error(setting: Setting, message: str) -> None:
     """Set `setting.error_field` to the field that the store's error message refers to, if any."""
-    if setting.shape is None or setting.fields is None:
+    if setting.schema is None or setting.fields is None:
         return
-    setting.blamed = field_blamed(told, setting.shape.head, setting.fields.head)
+    setting.error_field = find_error_field(message, setting.schema.head, setting.fields.head)
     rows = list(enumerate(setting.fields.rows, 1))
     for number, row in reversed(rows):  # The newest row is the most likely to be wrong.
-        if not setting.blamed and (name := field_blamed(told, setting.shape.rows, row)):
-            setting.blamed = f"{number}:{name}"
+        if not setting.error_field and (
+            name := find_error_field(message, setting.schema.rows, row)
+        ):
+            setting.error_field = f"{number}:{name}"

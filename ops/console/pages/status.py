@@ -7,26 +7,26 @@ from fastapi import Request, Response
 
 from ops.admin.shared_disks import shared_disk_warning, space_of
 from ops.admin.status import StatusResponse
-from ops.console.forms import form_of, one, to
-from ops.console.handlers import Routes, Show
+from ops.console.forms import form_value, read_form, redirect
+from ops.console.handlers import Renderer, Routes
 from ops.console.runbooks import runbook
-from ops.console.store import Refused, Store
-from ops.console.views.attention import (
-    full_text,
-    jobs_of,
-    summary_of,
+from ops.console.store import ConsoleError, StoreClient
+from ops.console.views.graphs import HEIGHT, traffic_graphs
+from ops.console.views.overview import (
+    active_jobs,
+    forecast_text,
+    summarize_health,
 )
-from ops.console.views.graphs import HEIGHT, graphs_of
-from ops.text.language import say
+from ops.text.language import translate
 
 SPANS: Final = ("hour", "day", "month")
 
 
-class StorePages:
+class OperatorPages:
     """Handlers for the overview, runbook and account pages, which use the admin API."""
 
-    def __init__(self, show: Show) -> None:
-        self._show = show
+    def __init__(self, render: Renderer) -> None:
+        self._render = render
 
     def routes(self) -> Routes:
         return (
@@ -37,63 +37,66 @@ class StorePages:
             ("POST", "/accounts/delete", self._delete_account),
         )
 
-    async def _home(self, request: Request, store: Store) -> Response:
+    async def _home(self, request: Request, store: StoreClient) -> Response:
         """Render the overview. The `part` parameter requests only the section that home.js
         refreshes.
         """
-        asked = request.query_params.get("span")
-        span = asked if asked in SPANS else SPANS[0]
+        requested_span = request.query_params.get("span")
+        span = requested_span if requested_span in SPANS else SPANS[0]
         status, history = await asyncio.gather(
-            store.administer("GET", "v1/status"), _history_of(store, span)
+            store.admin_request("GET", "v1/status"), _fetch_history(store, span)
         )
         free, capacity = space_of(StatusResponse.from_json(status))
-        summary = summary_of(status)
-        return self._show(
+        summary = summarize_health(status)
+        return self._render(
             request,
-            "home_now" if "part" in request.query_params else "home",
+            "home_status" if "part" in request.query_params else "home",
             summary=summary,
             warning=shared_disk_warning(StatusResponse.from_json(status)),
-            findings=[(each, runbook(each.runbook)) for each in summary.findings],
-            jobs=jobs_of(status),
+            problems=[(each, runbook(each.runbook)) for each in summary.problems],
+            jobs=active_jobs(status),
             free=free,
             capacity=capacity,
-            full_in=full_text(history.get("full_in_seconds")),
-            graphs=graphs_of(history),
+            full_in=forecast_text(history.get("full_in_seconds")),
+            graphs=traffic_graphs(history),
             slot_seconds=history.get("slot_seconds"),
             spans=SPANS,
             span=span,
             height=HEIGHT,
         )
 
-    async def _runbook(self, request: Request, store: Store) -> Response:
+    async def _runbook(self, request: Request, store: StoreClient) -> Response:
         name = request.query_params.get("name", "")
         text = runbook(name)
         if not text:
-            raise Refused(404, "", say("error_page.not_found"))
-        return self._show(request, "runbook", name=name, text=text)
+            raise ConsoleError(404, "", translate("error_page.not_found"))
+        return self._render(request, "runbook", name=name, text=text)
 
-    async def _accounts(self, request: Request, store: Store) -> Response:
-        accounts = await store.administer("GET", "v1/accounts")
-        return self._show(request, "accounts", accounts=accounts)
+    async def _accounts(self, request: Request, store: StoreClient) -> Response:
+        accounts = await store.admin_request("GET", "v1/accounts")
+        return self._render(request, "accounts", accounts=accounts)
 
-    async def _create_account(self, request: Request, store: Store) -> Response:
-        form = await form_of(request)
-        told = {"name": one(form, "name").strip(), "email": one(form, "email").strip()}
-        made = await store.administer("POST", "v1/accounts", told)
-        return self._show(request, "account", made=made)
+    async def _create_account(self, request: Request, store: StoreClient) -> Response:
+        form = await read_form(request)
+        payload = {
+            "name": form_value(form, "name").strip(),
+            "email": form_value(form, "email").strip(),
+        }
+        account = await store.admin_request("POST", "v1/accounts", payload)
+        return self._render(request, "account", account=account)
 
-    async def _delete_account(self, request: Request, store: Store) -> Response:
-        name = one(await form_of(request), "name")
+    async def _delete_account(self, request: Request, store: StoreClient) -> Response:
+        name = form_value(await read_form(request), "name")
         if not name or "/" in name:
-            raise Refused(400, "", say("name_missing"))
-        await store.administer("DELETE", f"v1/accounts/{name}")
-        return to("/accounts", say("deleted", name=name))
+            raise ConsoleError(400, "", translate("name_missing"))
+        await store.admin_request("DELETE", f"v1/accounts/{name}")
+        return redirect("/accounts", translate("deleted", name=name))
 
 
-async def _history_of(store: Store, span: str) -> dict[str, Any]:
+async def _fetch_history(store: StoreClient, span: str) -> dict[str, Any]:
     """Return the store's traffic and capacity history, or an empty dict if it is unavailable."""
     try:
-        found = await store.administer("GET", "v1/history", query=(("span", span),))
-    except Refused:
+        history = await store.admin_request("GET", "v1/history", query=(("span", span),))
+    except ConsoleError:
         return {}
-    return dict(found)
+    return dict(history)

@@ -5,14 +5,14 @@ from typing import Final
 from fastapi import Request, Response
 from fastapi.responses import JSONResponse
 
-from ops.console import responses as answers
-from ops.console.copies import complete
-from ops.console.forms import form_of, one
+from ops.console import responses
+from ops.console.copies import complete_upload
+from ops.console.forms import form_value, read_form
 from ops.console.handlers import Routes
-from ops.console.store import Query, Refused, Store, read
-from ops.text.language import say
+from ops.console.store import ConsoleError, Query, StoreClient, parse_response
+from ops.text.language import translate
 
-_PASSED_ON: Final = ("content-type", "if-none-match")
+_FORWARDED_HEADERS: Final = ("content-type", "if-none-match")
 
 
 class UploadPages:
@@ -22,121 +22,125 @@ class UploadPages:
         return (
             ("PUT", "/objects", self._put),
             ("POST", "/uploads", self._begin),
-            ("GET", "/uploads", self._show),
+            ("GET", "/uploads", self._list_parts),
             ("PUT", "/uploads", self._put_part),
             ("POST", "/uploads/complete", self._complete),
             ("DELETE", "/uploads", self._abort),
         )
 
-    async def _put(self, request: Request, store: Store) -> Response:
+    async def _put(self, request: Request, store: StoreClient) -> Response:
         """Stream the request body to the store as one object."""
-        bucket, key, _ = _named(request)
-        headers = _passed_on(request)
-        await store.upload(bucket, key, headers, request.stream(), _size(request))
+        bucket, key, _ = _upload_parameters(request)
+        headers = _forwarded_headers(request)
+        await store.upload(bucket, key, headers, request.stream(), _content_length(request))
         return Response(status_code=204)
 
-    async def _begin(self, request: Request, store: Store) -> Response:
+    async def _begin(self, request: Request, store: StoreClient) -> Response:
         """Start a multipart upload and return its ID. With If-None-Match, fail if the key
         exists.
         """
-        bucket, key, _ = _named(request)
-        headers = _passed_on(request)
-        if headers.pop("if-none-match", None) and await _is_there(store, bucket, key):
-            raise Refused(412, "PreconditionFailed", say("already_exists"))
-        answer = await store.ask("POST", bucket, key, (("uploads", ""),), headers=headers)
-        upload = read(
-            lambda body: answers.text_in(body, "UploadId", "InitiateMultipartUploadResult"),
-            answer.body,
+        bucket, key, _ = _upload_parameters(request)
+        headers = _forwarded_headers(request)
+        if headers.pop("if-none-match", None) and await _object_exists(store, bucket, key):
+            raise ConsoleError(412, "PreconditionFailed", translate("already_exists"))
+        response = await store.request("POST", bucket, key, (("uploads", ""),), headers=headers)
+        upload = parse_response(
+            lambda body: responses.element_text(body, "UploadId", "InitiateMultipartUploadResult"),
+            response.body,
         )
         return JSONResponse({"upload": upload})
 
-    async def _show(self, request: Request, store: Store) -> Response:
+    async def _list_parts(self, request: Request, store: StoreClient) -> Response:
         """Return the size and ETag of each uploaded part, so that the browser can resume."""
-        stored = await _stored(store, *_named(request))
+        parts = await _uploaded_parts(store, *_upload_parameters(request))
         return JSONResponse(
             {
-                "parts": {number: size for number, (_, size) in stored.items()},
-                "tags": {number: tag for number, (tag, _) in stored.items()},
+                "parts": {number: size for number, (_, size) in parts.items()},
+                "tags": {number: tag for number, (tag, _) in parts.items()},
             }
         )
 
-    async def _put_part(self, request: Request, store: Store) -> Response:
-        bucket, key, upload = _named(request)
+    async def _put_part(self, request: Request, store: StoreClient) -> Response:
+        bucket, key, upload = _upload_parameters(request)
         number = request.query_params.get("part", "")
         query = (("partNumber", number), ("uploadId", upload))
-        tag = await store.upload(bucket, key, {}, request.stream(), _size(request), query)
+        tag = await store.upload(bucket, key, {}, request.stream(), _content_length(request), query)
         return JSONResponse({"tag": tag})
 
-    async def _complete(self, request: Request, store: Store) -> Response:
+    async def _complete(self, request: Request, store: StoreClient) -> Response:
         """Complete a multipart upload, after checking that its parts add up to the file's `size`.
 
         The ETags in the form are used when the parts cannot be listed. That happens for upload-only
         users, and when the browser retries after a lost response, in which case the ETags let the
         store recognize the completed upload.
         """
-        named = _named(request)
-        form = await form_of(request)
-        tags = {int(number): one(form, number) for number in form if number.isdecimal()}
+        parameters = _upload_parameters(request)
+        form = await read_form(request)
+        tags = {int(number): form_value(form, number) for number in form if number.isdecimal()}
         try:
-            stored = await _stored(store, *named)
-        except Refused as refused:
-            if refused.code not in ("AccessDenied", "NoSuchUpload") or not tags:
+            parts = await _uploaded_parts(store, *parameters)
+        except ConsoleError as error:
+            if error.code not in ("AccessDenied", "NoSuchUpload") or not tags:
                 raise
         else:
-            size_bytes = sum(size for _, size in stored.values())
+            size_bytes = sum(size for _, size in parts.values())
             if str(size_bytes) != request.query_params.get("size"):
-                raise Refused(409, "", say("objects.incomplete_upload", count=size_bytes))
-            tags = {number: tag for number, (tag, _) in stored.items()}
-        headers = _passed_on(request)
+                raise ConsoleError(
+                    409, "", translate("objects.incomplete_upload", count=size_bytes)
+                )
+            tags = {number: tag for number, (tag, _) in parts.items()}
+        headers = _forwarded_headers(request)
         headers.pop("content-type", None)
-        await complete(store, *named, tags, headers)
+        await complete_upload(store, *parameters, tags, headers)
         return Response(status_code=204)
 
-    async def _abort(self, request: Request, store: Store) -> Response:
-        bucket, key, upload = _named(request)
-        await store.ask("DELETE", bucket, key, (("uploadId", upload),))
+    async def _abort(self, request: Request, store: StoreClient) -> Response:
+        bucket, key, upload = _upload_parameters(request)
+        await store.request("DELETE", bucket, key, (("uploadId", upload),))
         return Response(status_code=204)
 
 
-def _named(request: Request) -> tuple[str, str, str]:
-    asked = request.query_params
-    return asked.get("bucket", ""), asked.get("key", ""), asked.get("upload", "")
+def _upload_parameters(request: Request) -> tuple[str, str, str]:
+    query = request.query_params
+    return query.get("bucket", ""), query.get("key", ""), query.get("upload", "")
 
 
-def _passed_on(request: Request) -> dict[str, str]:
-    return {name: request.headers[name] for name in _PASSED_ON if name in request.headers}
+def _forwarded_headers(request: Request) -> dict[str, str]:
+    return {name: request.headers[name] for name in _FORWARDED_HEADERS if name in request.headers}
 
 
-def _size(request: Request) -> int:
+def _content_length(request: Request) -> int:
     size = request.headers.get("content-length", "")
     if not size.isdecimal():
-        raise Refused(411, "MissingContentLength", "")
+        raise ConsoleError(411, "MissingContentLength", "")
     return int(size)
 
 
-async def _is_there(store: Store, bucket: str, key: str) -> bool:
+async def _object_exists(store: StoreClient, bucket: str, key: str) -> bool:
     try:
-        await store.head(bucket, key, "")
-    except Refused as refused:
-        if refused.status == 404:
+        await store.head_object(bucket, key, "")
+    except ConsoleError as error:
+        if error.status == 404:
             return False
-        if refused.status != 403:  # Upload-only users get the conflict at completion.
+        if error.status != 403:  # Upload-only users get the conflict at completion.
             raise
         return False
     return True
 
 
-async def _stored(store: Store, bucket: str, key: str, upload: str) -> dict[int, tuple[str, int]]:
+async def _uploaded_parts(
+    store: StoreClient, bucket: str, key: str, upload: str
+) -> dict[int, tuple[str, int]]:
     """Return the ETag and size of every part of an upload, by part number."""
-    stored: dict[int, tuple[str, int]] = {}
+    parts: dict[int, tuple[str, int]] = {}
     marker = ""
     while True:
         query: Query = (("uploadId", upload),)
         if marker:
             query = (*query, ("part-number-marker", marker))
-        found, marker = read(
-            answers.part_sizes_in, (await store.ask("GET", bucket, key, query)).body
+        page, marker = parse_response(
+            responses.parse_parts, (await store.request("GET", bucket, key, query)).body
         )
-        stored |= found
+        parts |= page
         if not marker:
-            return stored
+            return parts

@@ -1,33 +1,33 @@
-// Fills the columns of the list of buckets after it is shown: with many buckets, these take longer than the names.
-const ASKED_AT_ONCE = 50;
+// Fills in the columns of the bucket list after the page loads, because they are slower to get than the names.
+const BATCH_SIZE = 50;
 const PAUSE_MAX_MS = 64_000;
 const rows = [...document.querySelectorAll("tr[data-bucket]")];
 
-/** The rows whose size is being counted. */
-async function fill(some) {
-  const asked = new URLSearchParams(some.map((row) => ["bucket", row.dataset.bucket]));
-  const answer = await fetch(`/buckets/facts?${asked}`, { headers: { Accept: "application/json" } });
-  const told = answer.ok ? await answer.json() : { buckets: {}, counted: false };
-  for (const row of some) {
-    const facts = told.buckets[row.dataset.bucket] ?? {};
-    for (const cell of row.querySelectorAll("[data-fact]")) {
-      cell.textContent = facts[cell.dataset.fact] ?? "–";
-      if (facts.warned === cell.dataset.fact) cell.classList.add("warning");
+/** Fill in a batch of rows, and return the rows whose size is still being calculated. */
+async function fill(batch) {
+  const query = new URLSearchParams(batch.map((row) => ["bucket", row.dataset.bucket]));
+  const response = await fetch(`/buckets/facts?${query}`, { headers: { Accept: "application/json" } });
+  const result = response.ok ? await response.json() : { buckets: {}, counted: false };
+  for (const row of batch) {
+    const columns = result.buckets[row.dataset.bucket] ?? {};
+    for (const cell of row.querySelectorAll("[data-column]")) {
+      cell.textContent = columns[cell.dataset.column] ?? "–";
+      if (columns.warned === cell.dataset.column) cell.classList.add("warning");
     }
   }
-  if (answer.ok && !told.counted) document.querySelector(".uncounted").hidden = false;
-  return told.counted ? some.filter((row) => row.querySelector("[data-fact=size]")?.textContent === "–") : [];
+  if (response.ok && !result.counted) document.querySelector(".uncounted").hidden = false;
+  return result.counted ? batch.filter((row) => row.querySelector("[data-column=size]")?.textContent === "–") : [];
 }
 
 async function fillAll() {
-  let left = rows;
-  for (let pause = 500; left.length && pause <= PAUSE_MAX_MS; pause *= 2) {
+  let pending = rows;
+  for (let pause = 500; pending.length && pause <= PAUSE_MAX_MS; pause *= 2) {
     const counting = [];
-    for (let from = 0; from < left.length; from += ASKED_AT_ONCE) {
-      counting.push(...await fill(left.slice(from, from + ASKED_AT_ONCE)));
+    for (let from = 0; from < pending.length; from += BATCH_SIZE) {
+      counting.push(...await fill(pending.slice(from, from + BATCH_SIZE)));
     }
-    left = counting;
-    if (left.length) await new Promise((wake) => { setTimeout(wake, pause); });
+    pending = counting;
+    if (pending.length) await new Promise((wake) => { setTimeout(wake, pause); });
   }
 }
 

@@ -1,49 +1,49 @@
-// What all pages share: times as the reader's, questions before what cannot be undone, copied texts.
+// Behavior that all pages share: local times, confirmation prompts, menus and copy buttons.
 import "./buckets.js";
 import "./drives.js";
 import "./home.js";
 import "./live.js";
-import "./looking.js";
-import "./places.js";
-import { say, showTimes } from "./say.js";
-import "./steps.js";
+import "./search.js";
+import "./recent_folders.js";
+import { translate, showTimes } from "./i18n.js";
+import "./bulk.js";
 import "./uploads.js";
 
 showTimes(document);
 
-// A second click while a form is on its way would make a second access key, or be refused.
-const TWICE_MS = 10_000;
-let sent = new WeakMap();
-addEventListener("pageshow", () => { sent = new WeakMap(); }); // also when somebody comes back to it
+// Ignore repeated submissions of a form, which would create a second access key or cause an error.
+const RESUBMIT_DELAY_MS = 10_000;
+let submittedAt = new WeakMap();
+addEventListener("pageshow", () => { submittedAt = new WeakMap(); }); // This also fires on back navigation.
 document.addEventListener("submit", (event) => {
-  if (event.defaultPrevented || "plain" in (event.submitter?.dataset ?? {})) return; // those stay on the page
+  if (event.defaultPrevented || "plain" in (event.submitter?.dataset ?? {})) return; // These do not leave the page.
   const now = performance.now();
-  if (now - (sent.get(event.target) ?? -TWICE_MS) < TWICE_MS) event.preventDefault();
-  else sent.set(event.target, now);
+  if (now - (submittedAt.get(event.target) ?? -RESUBMIT_DELAY_MS) < RESUBMIT_DELAY_MS) event.preventDefault();
+  else submittedAt.set(event.target, now);
 });
 
 document.addEventListener("click", async (event) => {
   if (event.target.closest("a[data-back]") && history.length > 1) {
-    event.preventDefault(); // the browser still knows what was typed there
+    event.preventDefault(); // Going back in history preserves the form's input.
     history.back();
   }
   const button = event.target.closest("button, textarea");
-  if (button?.dataset.ask && !confirm(button.dataset.ask)) event.preventDefault();
+  if (button?.dataset.confirm && !confirm(button.dataset.confirm)) event.preventDefault();
   if (button?.classList.contains("select")) button.select();
-  if (button?.dataset.copy) await copied(button);
-  if (button && "more" in button.dataset) another(button);
+  if (button?.dataset.copy) await copyField(button);
+  if (button && "more" in button.dataset) addRow(button);
   for (const menu of document.querySelectorAll("details.menu[open]")) {
     if (!menu.contains(event.target)) menu.open = false;
   }
 });
 
-document.addEventListener("focusin", (event) => { // who goes on by keyboard leaves an open menu behind
+document.addEventListener("focusin", (event) => { // Close a menu when keyboard focus leaves it.
   for (const menu of document.querySelectorAll("details.menu[open]")) {
     if (!menu.contains(event.target)) menu.open = false;
   }
 });
 
-document.addEventListener("toggle", (event) => { // what opens below the window's edge is shown, too
+document.addEventListener("toggle", (event) => { // Scroll a menu into view when it opens.
   if (event.target.matches("details.menu[open]")) event.target.querySelector(".card")?.scrollIntoView({ block: "nearest" });
 }, true);
 
@@ -54,18 +54,18 @@ document.addEventListener("keydown", (event) => {
   menu.querySelector("summary").focus();
 });
 
-async function copied(button) {
+async function copyField(button) {
   const field = document.querySelector(button.dataset.copy);
   field.select();
   try {
     await navigator.clipboard.writeText(field.value);
   } catch {
-    document.execCommand("copy"); // browsers keep the clipboard for pages with TLS
+    document.execCommand("copy"); // The Clipboard API is available only over TLS.
   }
-  button.textContent = say("scripts.copied");
+  button.textContent = translate("scripts.copied");
 }
 
-function another(button) {
+function addRow(button) {
   const rows = button.closest("form").querySelector(".rows");
   const row = rows.lastElementChild.cloneNode(true);
   for (const field of row.querySelectorAll("input")) field.value = "";

@@ -1,12 +1,12 @@
-// Shows in the ring of drives where the shards of one file lie, and of another.
-const files = [...document.querySelectorAll(".drives .file")];
-const another = document.querySelector("button.another");
+// Cycles through the example objects whose shard locations the ring chart shows.
+const examples = [...document.querySelectorAll(".drives .file")];
+const nextButton = document.querySelector("button.next-example");
 
-if (another && files.length > 1) {
-  another.hidden = false;
-  another.addEventListener("click", () => {
-    const shown = files.findIndex((file) => !file.hasAttribute("hidden"));
-    files[shown].setAttribute("hidden", "");
-    files[(shown + 1) % files.length].removeAttribute("hidden");
+if (nextButton && examples.length > 1) {
+  nextButton.hidden = false;
+  nextButton.addEventListener("click", () => {
+    const current = examples.findIndex((file) => !file.hasAttribute("hidden"));
+    examples[current].setAttribute("hidden", "");
+    examples[(current + 1) % examples.length].removeAttribute("hidden");
   });
 }

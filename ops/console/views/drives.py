@@ -3,17 +3,17 @@
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from ops.console.errors import notice_text, notices_in
+from ops.console.errors import notice_text, parse_notices
 
-THERE: Final = ("up", "recovering", "full")
-_GONE: Final = ("missing", "failed", "away")
-COLOURS: Final = 8
+_ONLINE_CONDITIONS: Final = ("up", "recovering", "full")
+_LOST_CONDITIONS: Final = ("missing", "failed", "away")
+COLOR_COUNT: Final = 8
 """The number of colors that machines cycle through in the ring chart."""
-NEW: Final = 9
+NEW_DRIVE_COLOR: Final = 9
 """The color index for drives that a planned change would add."""
 
 
-class Action(NamedTuple):
+class DriveAction(NamedTuple):
     """A menu item that opens the preview of a drive change. `change` is the admin API's name for
     it.
     """
@@ -25,11 +25,11 @@ class Action(NamedTuple):
     """The display name of the drive to be replaced, if any."""
 
 
-class Drive(NamedTuple):
+class DriveRow(NamedTuple):
     """One row of the drives table.
 
     `state` combines the drive's state in the cluster map with the condition that its node reports;
-    "emptied" means that it can be removed. `mended` describes problems that have been repaired.
+    "emptied" means that it can be removed. `repairs` describes problems that have been repaired.
     `share` is its fraction of all shards, and `busy` is its number of concurrent reads.
     """
 
@@ -37,36 +37,36 @@ class Drive(NamedTuple):
     path: str
     state: str
     reason: str
-    mended: str
+    repairs: str
     capacity: int
     free: int
     shards: int
     share: float
     busy: float
-    actions: tuple[Action, ...]
+    actions: tuple[DriveAction, ...]
 
     @property
     def used(self) -> int:
         return self.capacity - self.free
 
     @property
-    def is_gone(self) -> bool:
+    def is_unavailable(self) -> bool:
         """Whether the drive is currently unreadable."""
-        return self.state in (*_GONE, "silent", "out")
+        return self.state in (*_LOST_CONDITIONS, "silent", "out")
 
 
-class Machine(NamedTuple):
+class MachineView(NamedTuple):
     """A machine and its drives on the drives page. `name` is "" for a single-machine store."""
 
     name: str
-    colour: int
-    drives: tuple[Drive, ...]
-    actions: tuple[Action, ...]
+    color: int
+    drives: tuple[DriveRow, ...]
+    actions: tuple[DriveAction, ...]
 
     @property
-    def serving(self) -> int:
+    def online_count(self) -> int:
         """The number of this machine's drives that are online."""
-        return sum(drive.state in (*THERE, "draining") for drive in self.drives)
+        return sum(drive.state in (*_ONLINE_CONDITIONS, "draining") for drive in self.drives)
 
     @property
     def share(self) -> float:
@@ -74,9 +74,9 @@ class Machine(NamedTuple):
         return sum(drive.share for drive in self.drives)
 
 
-def machines_of(
+def group_by_machine(
     told: Mapping[str, Any], remembered: Iterable[Mapping[str, Any]] = ()
-) -> list[Machine]:
+) -> list[MachineView]:
     """Group the admin API's drive list by machine, sorted by zone and host.
 
     `remembered` is the drive list of the status document, which has the last known values of
@@ -89,74 +89,84 @@ def machines_of(
         path = drive["path"] or str(seen.get("path", "")).rpartition(":")[2] or drive["id"][:12]
         shown = {**drive, "path": path, "made_here": seen.get("made_here", False)}
         shown["busy"] = seen.get("busy", 0.0)
-        if drive["condition"] in _GONE:  # Any free space at that path belongs to another disk.
+        if (
+            drive["condition"] in _LOST_CONDITIONS
+        ):  # Any free space at that path belongs to another disk.
             shown |= {"capacity_bytes": 0, "shards": seen.get("shards", drive["shards"])}
         by_host.setdefault((drive["zone"], drive["host"]), []).append(shown)
     gone = [
         (drive["id"], f"{host} {drive['path']}")
         for (_, host), drives in by_host.items()
         for drive in drives
-        if drive["state"] == "out" or drive["condition"] in _GONE
+        if drive["state"] == "out" or drive["condition"] in _LOST_CONDITIONS
     ]
     return [
-        Machine(
+        MachineView(
             host,
-            number % COLOURS,
-            tuple(_shown(drive, gone, is_moving=told["is_moving"]) for drive in drives),
-            _of_machine(drives, told["is_cluster"]),
+            number % COLOR_COUNT,
+            tuple(_drive_row(drive, gone, is_moving=told["is_moving"]) for drive in drives),
+            _machine_actions(drives, told["is_cluster"]),
         )
         for number, ((_, host), drives) in enumerate(sorted(by_host.items()))
     ]
 
 
-def _shown(drive: Mapping[str, Any], gone: Sequence[tuple[str, str]], *, is_moving: bool) -> Drive:
+def _drive_row(
+    drive: Mapping[str, Any], gone: Sequence[tuple[str, str]], *, is_moving: bool
+) -> DriveRow:
     state = drive["condition"] if drive["state"] == "up" else drive["state"]
     if state == "draining" and drive["condition"] == "up" and not (drive["shards"] or is_moving):
         state = "emptied"
-    return Drive(
+    return DriveRow(
         drive["id"],
         drive["path"],
         state,
-        " ".join(map(notice_text, notices_in(drive, "reason_notice", [drive["reason"]]))),
-        " ".join(map(notice_text, notices_in(drive, "repair_notices", [drive.get("mended", "")]))),
+        " ".join(map(notice_text, parse_notices(drive, "reason_notice", [drive["reason"]]))),
+        " ".join(
+            map(notice_text, parse_notices(drive, "repair_notices", [drive.get("mended", "")]))
+        ),
         drive["capacity_bytes"],
         drive["free_bytes"],
         drive["shards"],
         drive["share"],
         drive["busy"],
-        tuple(_of_drive(drive, gone)),
+        tuple(_drive_actions(drive, gone)),
     )
 
 
-def _of_drive(drive: Mapping[str, Any], gone: Sequence[tuple[str, str]]) -> list[Action]:
-    this, is_there = (drive["id"],), drive["condition"] in THERE
+def _drive_actions(drive: Mapping[str, Any], gone: Sequence[tuple[str, str]]) -> list[DriveAction]:
+    this, is_there = (drive["id"],), drive["condition"] in _ONLINE_CONDITIONS
     match drive["state"]:
         case "new":
             return [
-                Action("add", this),
-                *(Action("replace", (old,), drive["id"], name) for old, name in gone),
+                DriveAction("add", this),
+                *(DriveAction("replace", (old,), drive["id"], name) for old, name in gone),
             ]
         case "draining":
-            return [Action("remove", this) if not drive["shards"] else Action("add", this)]
+            return [
+                DriveAction("remove", this) if not drive["shards"] else DriveAction("add", this)
+            ]
         case "out":
-            return [Action("add" if is_there else "remove", this)]
+            return [DriveAction("add" if is_there else "remove", this)]
     if is_there:
-        return [Action("drain", this), Action("lose", this)]
+        return [DriveAction("drain", this), DriveAction("lose", this)]
     if drive["made_here"]:
         return []  # The store refills directories created by `--drives` automatically.
     # Adopting needs the drive's node to be online, to check for a new drive.
-    adopted = [Action("adopt", this)] if drive["condition"] in ("missing", "failed") else []
-    return [*adopted, Action("out", this)]
+    adopted = [DriveAction("adopt", this)] if drive["condition"] in ("missing", "failed") else []
+    return [*adopted, DriveAction("out", this)]
 
 
-def _of_machine(drives: Sequence[Mapping[str, Any]], is_cluster: bool) -> tuple[Action, ...]:
+def _machine_actions(
+    drives: Sequence[Mapping[str, Any]], is_cluster: bool
+) -> tuple[DriveAction, ...]:
     used = tuple(drive["id"] for drive in drives if drive["state"] == "up")
     if not is_cluster or not used:
         return ()
-    return Action("drain", used), Action("lose", used)
+    return DriveAction("drain", used), DriveAction("lose", used)
 
 
-def names_of(machines: Iterable[Machine], wanted: Sequence[str]) -> str:
+def drive_names(machines: Iterable[MachineView], wanted: Sequence[str]) -> str:
     """Join the display names of some drives, using a machine's name if all its drives are
     included.
     """

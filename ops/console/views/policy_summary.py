@@ -4,45 +4,49 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from ops.text.language import has_text, say
+from ops.text.language import has_text, translate
 
-_EVERYTHING = ("*", "s3:*")
+_ALL_ACTIONS = ("*", "s3:*")
 
 
-def policy_words(document: str) -> list[str]:
+def describe_policy(document: str) -> list[str]:
     """Return one sentence for each statement of a policy, or an empty list if it is malformed."""
     try:
         statements = json.loads(document)["Statement"]
-        return [_sentence(each) for each in _listed(statements)]
+        return [_describe_statement(each) for each in _as_list(statements)]
     except (ValueError, LookupError, TypeError, AttributeError):
         return []
 
 
-def _sentence(statement: Mapping[str, Any]) -> str:
+def _describe_statement(statement: Mapping[str, Any]) -> str:
     allows = statement["Effect"] == "Allow"
-    is_turned = "NotAction" in statement or "NotResource" in statement
-    if is_turned:
-        return say("policies.negated")
-    actions = [_action(str(each)) for each in _listed(statement["Action"])]
-    places = [_place(str(each)) for each in _listed(statement["Resource"])]
-    said = say(
+    is_negated = "NotAction" in statement or "NotResource" in statement
+    if is_negated:
+        return translate("policies.negated")
+    actions = [_describe_action(str(each)) for each in _as_list(statement["Action"])]
+    resources = [_describe_resource(str(each)) for each in _as_list(statement["Resource"])]
+    text = translate(
         "policies.allows" if allows else "policies.denies",
         what=", ".join(actions),
-        where=", ".join(places),
+        where=", ".join(resources),
     )
-    return f"{said} {say('policies.conditions')}" if statement.get("Condition") else said
+    return f"{text} {translate('policies.conditions')}" if statement.get("Condition") else text
 
 
-def _action(name: str) -> str:
-    if name in _EVERYTHING:
-        return say("policies.everything")
+def _describe_action(name: str) -> str:
+    if name in _ALL_ACTIONS:
+        return translate("policies.everything")
     key = f"simulator.{name.removeprefix('s3:')}"
-    return say(key) if has_text(key) and name.startswith("s3:") else name
+    return translate(key) if has_text(key) and name.startswith("s3:") else name
 
 
-def _place(resource: str) -> str:
-    return say("policies.everywhere") if resource == "*" else resource.removeprefix("arn:aws:s3:::")
+def _describe_resource(resource: str) -> str:
+    return (
+        translate("policies.everywhere")
+        if resource == "*"
+        else resource.removeprefix("arn:aws:s3:::")
+    )
 
 
-def _listed(value: Any) -> list[Any]:
+def _as_list(value: Any) -> list[Any]:
     return value if isinstance(value, list) else [value]

@@ -7,16 +7,16 @@ TEXT_SIZE_BYTES_MAX: Final = 1 << 16
 """The maximum number of bytes that a text preview shows."""
 _IMAGES: Final = ("png", "jpeg", "gif", "webp", "avif", "svg+xml", "bmp", "x-icon")
 _VIDEOS: Final = ("mp4", "webm", "ogg", "quicktime")
-_SOUNDS: Final = ("mpeg", "mp4", "ogg", "wav", "x-wav", "webm", "aac", "flac")
+_AUDIO: Final = ("mpeg", "mp4", "ogg", "wav", "x-wav", "webm", "aac", "flac")
 _TEXTS: Final = ("json", "xml", "javascript", "x-sh", "yaml", "x-yaml", "toml", "sql", "x-ndjson")
 _KINDS: Final = {
     **{f"image/{name}": "image" for name in _IMAGES},
     **{f"video/{name}": "video" for name in _VIDEOS},
-    **{f"audio/{name}": "audio" for name in _SOUNDS},
+    **{f"audio/{name}": "audio" for name in _AUDIO},
     **{f"application/{name}": "text" for name in _TEXTS},
     "application/pdf": "pdf",
 }
-_MORE_TEXTS: Final = (".log", ".md", ".yaml", ".yml", ".toml", ".ini", ".conf", ".cfg", ".tf")
+_TEXT_EXTENSIONS: Final = (".log", ".md", ".yaml", ".yml", ".toml", ".ini", ".conf", ".cfg", ".tf")
 _TYPES: Final = MimeTypes()
 
 
@@ -30,20 +30,20 @@ class Preview(NamedTuple):
     media_type: str = ""
 
 
-def preview_of(key: str, content_type: str) -> Preview:
+def choose_preview(key: str, content_type: str) -> Preview:
     """Choose a preview from an object's content type, or from its extension if the type is
     generic.
     """
     media_type = content_type.partition(";")[0].strip().lower()
     if media_type in ("", "application/octet-stream", "binary/octet-stream"):
         media_type = _TYPES.guess_type(key.rpartition("/")[2], strict=True)[0] or ""
-        if key.lower().endswith(_MORE_TEXTS):
+        if key.lower().endswith(_TEXT_EXTENSIONS):
             media_type = "text/plain"
     kind = _KINDS.get(media_type, "text" if media_type.startswith("text/") else "")
     return Preview(kind, media_type if kind else "")
 
 
-def text_in(body: bytes) -> str | None:
+def decode_text(body: bytes) -> str | None:
     """Decode the start of an object as text, or return None if it is binary.
 
     A character that is cut off at the end is dropped.

@@ -4,14 +4,14 @@ from collections.abc import Mapping, Sequence
 from math import cos, pi, sin
 from typing import Final, NamedTuple
 
-from ops.console.views.drives import Machine
-from ops.text.language import number_text, say
+from ops.console.views.drives import MachineView
+from ops.text.language import number_text, translate
 
 RADIUS: Final = 90
-INNER: Final = 74
+INNER_RADIUS: Final = 74
 """The radius at which the lines to an example object's shards end."""
-_GAP_OF_MACHINES: Final = 0.006
-_GAP_OF_DRIVES: Final = 0.002
+_MACHINE_GAP: Final = 0.006
+_DRIVE_GAP: Final = 0.002
 """The gap between two drives' arcs, as a fraction of the full circle."""
 
 
@@ -19,9 +19,9 @@ class Arc(NamedTuple):
     """One drive's segment of the ring chart, as SVG path data with a tooltip."""
 
     path: str
-    colour: int
+    color: int
     title: str
-    is_gone: bool = False
+    is_unavailable: bool = False
 
 
 class Ring(NamedTuple):
@@ -31,32 +31,32 @@ class Ring(NamedTuple):
     files: tuple[str, ...]
 
 
-def ring_of(machines: Sequence[Machine], files: Sequence[Sequence[str]]) -> Ring:
+def draw_ring(machines: Sequence[MachineView], files: Sequence[Sequence[str]]) -> Ring:
     """Build the ring chart. `files` lists, for each example object, the drives that hold its
     shards.
     """
     arcs: list[Arc] = []
-    middles: dict[str, float] = {}
-    at = 0.0
+    midpoints: dict[str, float] = {}
+    start = 0.0
     for machine in machines:
         for drive in machine.drives:
             if not drive.share:
                 continue
             last = drive is machine.drives[-1]
-            gap = _GAP_OF_MACHINES if last else _GAP_OF_DRIVES
-            end = at + drive.share
-            share = say("percent", number=number_text(drive.share * 100, ".1f"))
+            gap = _MACHINE_GAP if last else _DRIVE_GAP
+            end = start + drive.share
+            share = translate("percent", number=number_text(drive.share * 100, ".1f"))
             title = f"{machine.name} {drive.path}: {share}".strip()
-            if drive.is_gone:
-                title += f", {say(f'drive_states.{drive.state}')}"
-            path = _arc(at, max(end - gap, at + drive.share / 2))
-            arcs.append(Arc(path, machine.colour, title, drive.is_gone))
-            middles[drive.id] = at + drive.share / 2
-            at = end
-    return Ring(tuple(arcs), tuple(_lines(middles, file) for file in files))
+            if drive.is_unavailable:
+                title += f", {translate(f'drive_states.{drive.state}')}"
+            path = _arc_path(start, max(end - gap, start + drive.share / 2))
+            arcs.append(Arc(path, machine.color, title, drive.is_unavailable))
+            midpoints[drive.id] = start + drive.share / 2
+            start = end
+    return Ring(tuple(arcs), tuple(_shard_lines(midpoints, file) for file in files))
 
 
-def _arc(begin: float, end: float) -> str:
+def _arc_path(begin: float, end: float) -> str:
     """Return SVG path data for an arc. A full circle is shortened, because SVG would not draw
     it.
     """
@@ -64,11 +64,13 @@ def _arc(begin: float, end: float) -> str:
     return f"M{_point(begin, RADIUS)}A{RADIUS} {RADIUS} 0 {int(end - begin > 0.5)} 1 {_point(end, RADIUS)}"
 
 
-def _lines(middles: Mapping[str, float], drives: Sequence[str]) -> str:
-    return "".join(f"M0 0L{_point(middles[drive], INNER)}" for drive in drives if drive in middles)
+def _shard_lines(midpoints: Mapping[str, float], drives: Sequence[str]) -> str:
+    return "".join(
+        f"M0 0L{_point(midpoints[drive], INNER_RADIUS)}" for drive in drives if drive in midpoints
+    )
 
 
-def _point(part: float, radius: int) -> str:
+def _point(fraction: float, radius: int) -> str:
     """Return the SVG coordinates at a fraction of the circle, measured clockwise from the top."""
-    angle = 2 * pi * part - pi / 2
+    angle = 2 * pi * fraction - pi / 2
     return f"{radius * cos(angle):.1f} {radius * sin(angle):.1f}"

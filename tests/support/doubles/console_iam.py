@@ -6,7 +6,7 @@ from typing import Any
 
 from gateway.domain.identity.iam import IamError
 from gateway.iam.operator_actions import run_operator_action
-from ops.console.store import Refused
+from ops.console.store import ConsoleError
 from tests.support.doubles.metadata_doubles import Rig
 
 
@@ -19,14 +19,14 @@ class Iam:
 
     async def iam(self, action: str, **parameters: str) -> Any:
         if action == self.refused:
-            raise Refused(403, "AccessDenied", "")
+            raise ConsoleError(403, "AccessDenied", "")
         try:
             return as_texts(
                 await run_operator_action(self.rig.metadata, "root", action, parameters)
             )
         except IamError as refused:
             code, status = refused.code.value
-            raise Refused(status, code, refused.message, refused.message) from refused
+            raise ConsoleError(status, code, refused.message, refused.message) from refused
 
 
 def as_texts(result: Any) -> Any:

@@ -7,18 +7,18 @@ import zipfile
 from types import SimpleNamespace
 from typing import Any
 
-from ops.console.archive import archive
-from ops.console.bulk import Job
-from ops.console.store import Store
+from ops.console.archive import stream_zip
+from ops.console.bulk import BulkJob
+from ops.console.store import StoreClient
 
 
-class Folder(Store):
+class Folder(StoreClient):
     """A store with a folder that somebody made, and a file in it."""
 
     def __init__(self) -> None:
         pass
 
-    async def ask(
+    async def request(
         self, method: str, bucket: Any = None, key: Any = None, *_: Any, **__: Any
     ) -> Any:
         if key is not None:
@@ -34,7 +34,7 @@ class Folder(Store):
 def test_who_unpacks_a_folder_can_open_it() -> None:
     async def download() -> bytes:
         return b"".join(
-            [piece async for piece in archive(Folder(), Job("download", "b", (), ("a/",)))]
+            [piece async for piece in stream_zip(Folder(), BulkJob("download", "b", (), ("a/",)))]
         )
 
     with zipfile.ZipFile(io.BytesIO(asyncio.run(download()))) as file:

@@ -8,7 +8,7 @@ import pytest
 from fastapi import Request, Response
 
 from ops.console.pages.identity import IdentityPages
-from ops.console.store import Refused
+from ops.console.store import ConsoleError
 from tests.support.doubles.console_iam import Iam, run
 
 DENY = '{"Version":"2012-10-17","Statement":{"Effect":"Deny","Action":"*","Resource":"*"}}'
@@ -39,7 +39,7 @@ def test_who_keeps_a_key_keeps_what_is_forbidden() -> None:
         await store.iam("CreateUser", UserName="u")
         await store.iam("CreateAccessKey", UserName="u")
         await store.iam("PutUserPolicy", UserName="u", PolicyName="p", PolicyDocument=DENY)
-        with pytest.raises(Refused):
+        with pytest.raises(ConsoleError):
             await delete(store, "user", "u")
         assert (await store.iam("ListUserPolicies", UserName="u"))["PolicyNames"] == ["p"]
         store.refused = ""
@@ -91,7 +91,7 @@ def test_a_policy_that_somebody_has_keeps_its_versions() -> None:
         arn, versions = await with_versions(store)
         await store.iam("CreateUser", UserName="u")
         await store.iam("AttachUserPolicy", UserName="u", PolicyArn=arn)
-        with pytest.raises(Refused, match="still in use"):
+        with pytest.raises(ConsoleError, match="still in use"):
             await delete(store, "policy", arn)
         assert len(await versions()) == 5
         await store.iam("DetachUserPolicy", UserName="u", PolicyArn=arn)

@@ -9,9 +9,9 @@ import msgspec
 import pytest
 
 from ops.console.app import Console
-from ops.console.pages.login import COOKIE
-from ops.console.session import Session, Sessions
-from ops.console.store import Place, Store
+from ops.console.pages.login import SESSION_COOKIE
+from ops.console.session import Session, SessionCookies
+from ops.console.store import StoreClient, StoreEndpoints
 from tests.support.doubles.health_inputs import document, machine
 from tests.support.doubles.metadata_doubles import SeededRandomness, TestClock
 
@@ -53,15 +53,19 @@ def page(address: str, language: str = "en", *drives: dict[str, Any], **told: An
                            "notices": [NOTICE]},
     }  # fmt: skip
 
-    async def administer(self: Store, method: str, path: str, *_: object, **__: object) -> Any:
+    async def admin_request(
+        self: StoreClient, method: str, path: str, *_: object, **__: object
+    ) -> Any:
         return answers.get(path, {})
 
     async def asked() -> str:
         clock = TestClock()
-        sessions = Sessions(bytes(32), clock, SeededRandomness(0))
-        cookie = sessions.begin(Session("AKIA", "secret", 0, operates=True))
-        app = Console(Place("http://store", "http://store", "us-east-1"), sessions, clock).app()
-        headers = {"accept-language": language, "cookie": f"{COOKIE}={cookie}"}
+        sessions = SessionCookies(bytes(32), clock, SeededRandomness(0))
+        cookie = sessions.begin(Session("AKIA", "secret", 0, is_operator=True))
+        app = Console(
+            StoreEndpoints("http://store", "http://store", "us-east-1"), sessions, clock
+        ).create_app()
+        headers = {"accept-language": language, "cookie": f"{SESSION_COOKIE}={cookie}"}
         async with httpx.AsyncClient(
             transport=httpx.ASGITransport(app), base_url="http://console", headers=headers
         ) as browser:
@@ -70,7 +74,7 @@ def page(address: str, language: str = "en", *drives: dict[str, Any], **told: An
         return answer.text
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Store, "administer", administer)
+        patch.setattr(StoreClient, "admin_request", admin_request)
         text = asyncio.run(asked()).partition("<main")[2]
     return re.sub(r"\s+", " ", re.sub(r"<(?!a )[^>]*>", "", text))
 
@@ -126,26 +130,32 @@ class _OldSession(msgspec.Struct, array_like=True):
 
 
 def test_a_session_of_version_0_1_0_gets_its_menus(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def answered(self: Store, *_: object, **__: object) -> dict[str, Any]:
+    async def answered(self: StoreClient, *_: object, **__: object) -> dict[str, Any]:
         return {"Arn": "arn:aws:iam::000000000000:root"}
 
-    for name in ("buckets", "administer", "iam"):
-        monkeypatch.setattr(Store, name, answered)
+    for name in ("list_buckets", "admin_request", "iam"):
+        monkeypatch.setattr(StoreClient, name, answered)
 
     async def visit() -> None:
         clock = TestClock()
-        sessions = Sessions(bytes(32), clock, SeededRandomness(0))
+        sessions = SessionCookies(bytes(32), clock, SeededRandomness(0))
         old = _OldSession("AKIA", "secret", clock.now_ms() + 60_000)
-        cookies = {COOKIE: sessions._seal(old, b"console session")}
-        app = Console(Place("http://store", "http://store", "us-east-1"), sessions, clock).app()
+        cookies = {SESSION_COOKIE: sessions._seal(old, b"console session")}
+        app = Console(
+            StoreEndpoints("http://store", "http://store", "us-east-1"), sessions, clock
+        ).create_app()
         async with httpx.AsyncClient(
             transport=httpx.ASGITransport(app), base_url="http://console", cookies=cookies
         ) as browser:
             answer = await browser.get("/buckets/new?a=b")
         assert (answer.status_code, answer.headers["location"]) == (303, "/buckets/new?a=b")
-        renewed = sessions.find(answer.cookies[COOKIE])
+        renewed = sessions.find(answer.cookies[SESSION_COOKIE])
         assert renewed is not None
-        assert (renewed.operates, renewed.manages, renewed.is_root) == (True, True, True)
+        assert (renewed.is_operator, renewed.can_manage_users, renewed.is_root) == (
+            True,
+            True,
+            True,
+        )
         assert renewed.expires_ms == old.expires_ms
 
     asyncio.run(visit())

@@ -14,10 +14,10 @@ from ops.admin.drives.views import DriveView
 from ops.admin.errors import Notice
 from ops.config.serve import DriveSetting
 from ops.console.errors import notice_text
-from ops.console.views.drives import machines_of, names_of
-from ops.console.views.ring import ring_of
+from ops.console.views.drives import drive_names, group_by_machine
+from ops.console.views.ring import draw_ring
 from ops.store.directory import StoreDirectoryError, require_usable_drive
-from ops.text.language import FIRST, say, speak
+from ops.text.language import DEFAULT_LANGUAGE, set_language, translate
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.ids import DriveId, Epoch, Slot
 from placement.map_changes import MapChangeError, drain
@@ -57,12 +57,12 @@ def told(*drives: dict[str, Any], is_cluster: bool = True) -> dict[str, Any]:
 def test_what_can_be_done_with_a_drive_of_a_cluster(
     drive: dict[str, Any], changes: list[str]
 ) -> None:
-    (machine,) = machines_of(told(drive))
+    (machine,) = group_by_machine(told(drive))
     assert [action.change for action in machine.drives[0].actions] == changes
 
 
 def test_a_new_drive_may_replace_one_that_is_gone() -> None:
-    _, new = machines_of(told({"condition": "away"}, {"host": "b", "state": "new"}))
+    _, new = group_by_machine(told({"condition": "away"}, {"host": "b", "state": "new"}))
     taken, replacing = new.drives[0].actions
     assert (taken.change, replacing.change) == ("add", "replace")
     assert (replacing.drives, replacing.new) == (("0" * 32,), f"{1:032x}")
@@ -71,19 +71,19 @@ def test_a_new_drive_may_replace_one_that_is_gone() -> None:
 
 def test_on_one_machine_a_lost_drive_is_replaced_in_its_place() -> None:
     gone = {"condition": "missing", "host": "", "zone": ""}
-    (machine,) = machines_of(told(gone, {**gone, "condition": "up"}, is_cluster=False))
+    (machine,) = group_by_machine(told(gone, {**gone, "condition": "up"}, is_cluster=False))
     changes = [[action.change for action in drive.actions] for drive in machine.drives]
     assert changes == [["adopt", "out"], ["drain", "lose"]]
     assert machine.actions == ()
     made_here = [{"id": "0" * 32, "path": "/d", "made_here": True}]
-    (machine,) = machines_of(told(gone, is_cluster=False), made_here)
+    (machine,) = group_by_machine(told(gone, is_cluster=False), made_here)
     assert machine.drives[0].actions == (), "it is filled again by itself"
 
 
 def test_drives_that_are_away_have_the_path_that_is_remembered() -> None:
     remembered = [{"id": "0" * 32, "path": "m:9100:/mnt/d1"}]
-    machines = machines_of(told({"path": "", "condition": "away"}, {"host": "b"}), remembered)
-    assert names_of(machines, ["0" * 32]) == "a"
+    machines = group_by_machine(told({"path": "", "condition": "away"}, {"host": "b"}), remembered)
+    assert drive_names(machines, ["0" * 32]) == "a"
     assert machines[0].drives[0].path == "/mnt/d1"
 
 
@@ -100,14 +100,23 @@ def test_states_say_what_is_so_now() -> None:
         {"id": f"{2:032x}", "path": "/d", "busy": 3.5},
         {"id": f"{3:032x}", "path": "/d", "shards": 590},
     ]
-    (machine,) = machines_of(drives, remembered)
+    (machine,) = group_by_machine(drives, remembered)
     _, _, well, missing = machine.drives
     assert [drive.state for drive in machine.drives] == ["emptied", "draining", "up", "missing"]
-    assert machine.serving == 2
-    assert (well.reason, well.mended, well.busy) == ("", say("drive_notices.index_rebuilt"), 3.5)
+    assert machine.online_count == 2
+    assert (well.reason, well.repairs, well.busy) == (
+        "",
+        translate("drive_notices.index_rebuilt"),
+        3.5,
+    )
     assert (missing.capacity, missing.shards) == (0, 590)
-    assert [arc.is_gone for arc in ring_of([machine], ()).arcs] == [False, False, False, True]
-    (machine,) = machines_of({**drives, "is_moving": True})
+    assert [arc.is_unavailable for arc in draw_ring([machine], ()).arcs] == [
+        False,
+        False,
+        False,
+        True,
+    ]
+    (machine,) = group_by_machine({**drives, "is_moving": True})
     assert machine.drives[0].state == "draining", "shards may still come back"
 
 
@@ -142,7 +151,7 @@ def test_what_the_store_says_of_drives_is_notice_text(tmp_path: Path) -> None:
         said.append(Notice(not_done.value.code, str(not_done.value), not_done.value.values))
     repairs = "; ".join([IDENTITY_REPAIRED, INDEX_REBUILT, INDEX_REBUILDING])
     said += dataclasses.replace(seen[5], mended=repairs).to_info(0.0).repair_notices
-    speak("de", "")
+    set_language("de", "")
     try:
         assert [each for each in said if notice_text(each) == each.message] == []
         assert "bleiben 5" in notice_text(said[0])
@@ -150,15 +159,15 @@ def test_what_the_store_says_of_drives_is_notice_text(tmp_path: Path) -> None:
             "/a ist schon in Gebrauch."
         )
     finally:
-        speak(FIRST, "")
+        set_language(DEFAULT_LANGUAGE, "")
     assert notice_text(Notice("unknown", "anything else")) == "anything else"
 
 
 def test_the_ring_is_closed_and_shows_files() -> None:
-    machines = machines_of(told({}, {}, {"host": TAG}, {"host": TAG, "share": 0.0}))
-    ring = ring_of(machines, [["0" * 32, f"{2:032x}", "unknown"]])
-    assert [arc.colour for arc in ring.arcs] == [0, 1, 1]
+    machines = group_by_machine(told({}, {}, {"host": TAG}, {"host": TAG, "share": 0.0}))
+    ring = draw_ring(machines, [["0" * 32, f"{2:032x}", "unknown"]])
+    assert [arc.color for arc in ring.arcs] == [0, 1, 1]
     assert ring.files[0].count("M0 0L") == 2
-    (alone,) = ring_of(machines_of(told({})), ()).arcs
+    (alone,) = draw_ring(group_by_machine(told({})), ()).arcs
     begin, end = re.findall(r"(-?[\d.]+ -?[\d.]+)(?:A|$)", alone.path)
     assert begin != end, "else it would not be seen"

@@ -4,8 +4,8 @@ import pytest
 
 from gateway.domain.identity.iam import IamErrorCode
 from gateway.s3.errors import ErrorCode
-from ops.console.errors import explained
-from ops.text.language import FIRST, has_text, languages, speak
+from ops.console.errors import describe_error
+from ops.text.language import DEFAULT_LANGUAGE, has_text, languages, set_language
 
 NOT_MET = {
     *("InvalidToken", "AuthorizationHeaderMalformed", "AuthorizationQueryParametersError"),
@@ -33,13 +33,13 @@ def test_every_error_that_people_meet_has_a_text() -> None:
 
 @pytest.mark.parametrize("spoken", sorted(languages()))
 def test_a_name_that_cannot_be_is_explained_without_the_words_of_the_api(spoken: str) -> None:
-    speak(spoken, "")
+    set_language(spoken, "")
     try:
-        told = explained(
+        told = describe_error(
             "ValidationError", "1 validation error detected: Value 'a b' at 'userName' failed"
         )
         assert "+=,.@_-" in told
         assert "validation" not in told
-        assert "X." in explained("Unheard", "X.")
+        assert "X." in describe_error("Unheard", "X.")
     finally:
-        speak(FIRST, "")
+        set_language(DEFAULT_LANGUAGE, "")

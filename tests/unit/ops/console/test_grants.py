@@ -5,9 +5,9 @@ import re
 
 import pytest
 
-from ops.console.access_grants import Grant, as_folder, folder_policy, grant_name, granted
-from ops.console.pages.principals import HolderPages
-from ops.console.store import Refused
+from ops.console.access_grants import Grant, folder_policy, folder_prefix, grant_name, parse_grant
+from ops.console.pages.principals import PrincipalPages
+from ops.console.store import ConsoleError
 from tests.support.doubles.metadata_doubles import TestClock
 
 
@@ -27,10 +27,10 @@ def test_who_may_only_store_cannot_list() -> None:
 
 def test_folders_are_understood_as_people_write_them() -> None:
     for typed in ("a/b", "/a/b/", " a/b/* "):
-        assert as_folder(typed) == "a/b/"
+        assert folder_prefix(typed) == "a/b/"
     for typed in ("", "/", "*", "/*"):
-        assert as_folder(typed) == ""
-    assert as_folder("a*") == "a*/"
+        assert folder_prefix(typed) == ""
+    assert folder_prefix("a*") == "a*/"
 
 
 def test_each_folder_has_a_policy_of_its_own() -> None:
@@ -47,18 +47,18 @@ def test_a_policy_tells_what_it_was_made_of() -> None:
         Grant("b", "a*$/b/", "write", "2026-01-31"),
         Grant("b", "a/", "store"),
     ):
-        assert granted(folder_policy(*grant)) == grant
+        assert parse_grant(folder_policy(*grant)) == grant
     for other in ("", "[]", '{"Statement": [{"Resource": "*"}]}'):
-        assert granted(other) is None
+        assert parse_grant(other) is None
 
 
 def test_access_until_a_day_needs_that_day() -> None:
     clock = TestClock()
-    pages = HolderPages(None, clock)  # type: ignore[arg-type]
-    today = pages._day()
-    for day in ("", pages._day(-1)):
-        with pytest.raises(Refused, match="today or later"):
-            pages._until({"days": ["until"], "until": [day]})
-    assert pages._until({"days": ["until"], "until": [today]}) == today
-    assert pages._until({"days": ["ever"], "until": [today]}) == ""
-    assert pages._until({"days": ["7"], "until": [""]}) == pages._day(7)
+    pages = PrincipalPages(None, clock)  # type: ignore[arg-type]
+    today = pages._date_in_days()
+    for day in ("", pages._date_in_days(-1)):
+        with pytest.raises(ConsoleError, match="today or later"):
+            pages._last_valid_day({"days": ["until"], "until": [day]})
+    assert pages._last_valid_day({"days": ["until"], "until": [today]}) == today
+    assert pages._last_valid_day({"days": ["ever"], "until": [today]}) == ""
+    assert pages._last_valid_day({"days": ["7"], "until": [""]}) == pages._date_in_days(7)

@@ -5,8 +5,8 @@ from typing import Any
 from ops.admin.shared_disks import shared_disk_warning, space_of
 from ops.admin.status import StatusResponse, disk_of
 from ops.console.runbooks import RUNBOOK_DIRECTORY, render_markdown, runbook
-from ops.console.views.attention import full_text, jobs_of
-from ops.console.views.graphs import graph_of, graphs_of
+from ops.console.views.graphs import draw_graph, traffic_graphs
+from ops.console.views.overview import active_jobs, forecast_text
 from placement.ids import DriveId
 from storage_node.interface import DriveCondition, DriveReport
 
@@ -21,20 +21,20 @@ def status(*states: str, **told: Any) -> dict[str, Any]:
 
 
 def test_a_graph_stays_within_its_picture() -> None:
-    graph = graph_of("Requests", [0.0, 5.0, 2.5], str)
-    assert (graph.now, graph.most) == ("2.5", "5.0")
+    graph = draw_graph("Requests", [0.0, 5.0, 2.5], str)
+    assert (graph.now, graph.peak) == ("2.5", "5.0")
     assert graph.path == "M-1 100V100L0 100 1 0 2 50H3V100Z"
-    assert graph_of("Nothing", [0.0], str).path == "M-1 100V100L0 100H1V100Z"
+    assert draw_graph("Nothing", [0.0], str).path == "M-1 100V100L0 100H1V100Z"
 
 
 def test_rates_are_told_in_units_that_people_read() -> None:
     names = ("requests", "failures", "received_bytes", "sent_bytes", "half_seconds", "most_seconds")
     told = zip(names, (1234.0, 1 / 30, 2e6, 0.0, 0.0042, 0.0), strict=True)
-    graphs = graphs_of({"rates": {name: [value] for name, value in told}})
+    graphs = traffic_graphs({"rates": {name: [value] for name, value in told}})
     assert [graph.now for graph in graphs] == [
         *("1,234/s", "2/min", "2 MB/s", "0 B/s", "4.2 ms", "–"),
     ]
-    assert graphs_of({}) == [], "of an earlier version of the store"
+    assert traffic_graphs({}) == [], "of an earlier version of the store"
 
 
 def test_folders_of_one_disk_are_no_safety() -> None:
@@ -73,16 +73,16 @@ def test_machines_have_disks_of_their_own() -> None:
 
 
 def test_the_forecast_is_rough() -> None:
-    assert full_text(36 * 86_400) == "full in about 5 weeks"
-    assert full_text(5 * 3600) == "full in about 5 hours"
-    assert full_text(None) == ""
+    assert forecast_text(36 * 86_400) == "full in about 5 weeks"
+    assert forecast_text(5 * 3600) == "full in about 5 hours"
+    assert forecast_text(None) == ""
 
 
 def test_work_that_rests_is_left_out() -> None:
     repair = {"unit": "objects", "per_second": 2.0, "left": 600, "eta_seconds": 300.0}
     resting = {"unit": "bytes", "per_second": 0.0, "left": 0, "eta_seconds": 0.0}
-    (job,) = jobs_of(status("up", duties={"repair": repair, "moves": resting}))
-    assert (job.pace, job.left, job.until) == (
+    (job,) = active_jobs(status("up", duties={"repair": repair, "moves": resting}))
+    assert (job.rate, job.left, job.until) == (
         "2 objects per second",
         "600 objects left",
         "5 minutes",

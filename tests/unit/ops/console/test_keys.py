@@ -1,19 +1,19 @@
 """Access keys as the console shows them."""
 
 from ops.console.app import Console
-from ops.console.session import Sessions
-from ops.console.store import Place
+from ops.console.session import SessionCookies
+from ops.console.store import StoreEndpoints
 from tests.support.doubles.metadata_doubles import SeededRandomness, TestClock
 
 
 def test_the_last_day_of_a_key_is_the_same_in_every_time_zone() -> None:
     clock = TestClock()
-    sessions = Sessions(bytes(32), clock, SeededRandomness(0))
-    console = Console(Place("http://h", "", "us-east-1"), sessions, clock)
+    sessions = SessionCookies(bytes(32), clock, SeededRandomness(0))
+    console = Console(StoreEndpoints("http://h", "", "us-east-1"), sessions, clock)
     parts = console._templates.get_template("identity_parts.html")
     key = {"AccessKeyId": "AKIA", "Status": "Active", "CreateDate": "2099-01-01T12:00:00Z"}
     # console.js writes times as the reader's: at noon it is the same day nearly everywhere.
-    shown = parts.module.keys_of(  # type: ignore[attr-defined]
+    shown = parts.module.key_table(  # type: ignore[attr-defined]
         [{**key, "ExpirationDate": "2099-01-31T23:59:59Z"}], "u", "user", "u"
     )
     assert "valid through <time data-day>2099-01-31T12:00:00Z</time>" in shown

@@ -9,7 +9,14 @@ import pytest
 from jinja2 import Environment
 
 from ops.text import language
-from ops.text.language import FIRST, Text, languages, preferred, say, speak
+from ops.text.language import (
+    DEFAULT_LANGUAGE,
+    Text,
+    languages,
+    negotiate_language,
+    set_language,
+    translate,
+)
 from placement.cluster_map import DriveState
 from storage_node.interface import DriveCondition
 
@@ -22,7 +29,7 @@ SOURCES += [
 OF_NO_LANGUAGE = {"Ostraka", "ms", "groups", "storage", "https://login.example.com/realms/main"}
 """Names and examples."""
 PLACEHOLDER = re.compile(r"\{(\w+)\}")
-SHOWN_ATTRIBUTES = {"title", "placeholder", "aria-label", "alt", "data-ask"}
+SHOWN_ATTRIBUTES = {"title", "placeholder", "aria-label", "alt", "data-confirm"}
 
 
 def shape(text: Text) -> tuple[bool, set[str]]:
@@ -31,9 +38,9 @@ def shape(text: Text) -> tuple[bool, set[str]]:
     return is_pair, set(PLACEHOLDER.findall("".join(text)))
 
 
-@pytest.mark.parametrize("code", [code for code in languages() if code != FIRST])
+@pytest.mark.parametrize("code", [code for code in languages() if code != DEFAULT_LANGUAGE])
 def test_languages_have_the_same_texts_and_placeholders(code: str) -> None:
-    first, other = languages()[FIRST], languages()[code]
+    first, other = languages()[DEFAULT_LANGUAGE], languages()[code]
     assert set(other) ^ set(first) == set(), "these are in one file only"
     differing = [key for key in first if shape(first[key]) != shape(other[key])]
     assert differing == []
@@ -42,8 +49,8 @@ def test_languages_have_the_same_texts_and_placeholders(code: str) -> None:
 def test_texts_are_there_and_used() -> None:
     """A key is named in full, or begins as a name says that goes on: "state." ~ name."""
     written = "".join(path.read_text() for path in SOURCES)
-    keys = set(languages()[FIRST])
-    assert set(re.findall(r"""\bsay\(\s*["']([\w.-]+)["']\s*[,)]""", written)) - keys == set()
+    keys = set(languages()[DEFAULT_LANGUAGE])
+    assert set(re.findall(r"""\btranslate\(\s*["']([\w.-]+)["']\s*[,)]""", written)) - keys == set()
     named = set(re.findall(r"""["']([\w.-]+)["']""", written))
     begun = tuple(re.findall(r"""["'`]([\w-]+\.(?:[\w-]+_)?)(?:["'] ~|\$?\{)""", written))
     unused = {key for key in keys - named if not key.startswith(("language.", *begun))}
@@ -52,7 +59,9 @@ def test_texts_are_there_and_used() -> None:
 
 def test_every_state_of_a_drive_has_a_text() -> None:
     states = {state.value for state in (*DriveCondition, *DriveState)}
-    assert {state for state in states if f"drive_states.{state}" not in languages()[FIRST]} == set()
+    assert {
+        state for state in states if f"drive_states.{state}" not in languages()[DEFAULT_LANGUAGE]
+    } == set()
 
 
 class Shown(HTMLParser):
@@ -86,7 +95,9 @@ def own_texts(template: str) -> list[str]:
 
 
 def test_words_in_templates_are_found() -> None:
-    found = own_texts('<a title="Go">{{ say("x") }} on</a>{{ "not yet" if x else ("a" ~ "s") }}')
+    found = own_texts(
+        '<a title="Go">{{ translate("x") }} on</a>{{ "not yet" if x else ("a" ~ "s") }}'
+    )
     assert found == ["Go", "on", "not yet"]
 
 
@@ -130,22 +141,22 @@ def test_code_has_no_texts_of_its_own() -> None:
 
 
 def test_browsers_get_the_language_they_ask_for() -> None:
-    assert preferred("de-AT,de;q=0.9,en;q=0.8") == "de"
-    assert preferred("fr, en;q=0.5, de;q=0.7") == "de"
-    assert preferred("de;q=0, fr") == FIRST
+    assert negotiate_language("de-AT,de;q=0.9,en;q=0.8") == "de"
+    assert negotiate_language("fr, en;q=0.5, de;q=0.7") == "de"
+    assert negotiate_language("de;q=0, fr") == DEFAULT_LANGUAGE
     for odd in ("", "*", ";q=1", "de;q=x,,;", "de" * 9999):
-        assert preferred(odd) in languages()
+        assert negotiate_language(odd) in languages()
 
 
 def test_a_text_has_its_values_and_numbers(monkeypatch: pytest.MonkeyPatch) -> None:
     texts = {"files": ["{count} file in {where}", "{count} files in {where}"]}
     signs = {"language.thousands": ".", "language.decimal": ","}
     monkeypatch.setattr(language, "languages", lambda: {"xx": {**texts, **signs}})
-    speak("xx", "")
+    set_language("xx", "")
     try:
-        assert say("files", count=1, where="{count}") == "1 file in {count}"
-        assert say("files", count=1200, where="a") == "1.200 files in a"
+        assert translate("files", count=1, where="{count}") == "1 file in {count}"
+        assert translate("files", count=1200, where="a") == "1.200 files in a"
         assert language.number_text(1234.5, ",.1f") == "1.234,5"
     finally:
         monkeypatch.undo()
-        speak(FIRST, "")
+        set_language(DEFAULT_LANGUAGE, "")

@@ -8,19 +8,19 @@ from urllib.parse import urlencode
 import pytest
 from fastapi import Request
 
-from ops.console.forms import mark_of
-from ops.console.pages.objects import ObjectPages, lock_in, version_in
-from ops.console.store import Refused, Store
+from ops.console.forms import fingerprint
+from ops.console.pages.objects import ObjectPages, lock_values, object_state
+from ops.console.store import ConsoleError, StoreClient
 from tests.support.doubles.metadata_doubles import TestClock
 
 
-class Locked(Store):
+class Locked(StoreClient):
     """`changes` are the documents that were put, and whether they may end a retention in governance mode."""
 
     def __init__(self) -> None:
         self.changes: list[tuple[str, str, bool]] = []
 
-    async def ask(self, method: str, *about: Any, **told: Any) -> Any:
+    async def request(self, method: str, *about: Any, **told: Any) -> Any:
         ((name, _),), body = about[2], about[3].decode().partition('/">')[2]
         self.changes.append((name, body, "x-amz-bypass-governance-retention" in told["headers"]))
         return SimpleNamespace(headers={}, body=b"")
@@ -49,7 +49,7 @@ LOCKED = (
 def test_of_a_lock_only_that_changes_which_somebody_changed(
     shown: dict[str, str], typed: dict[str, str], changes: list[tuple[str, str, bool]]
 ) -> None:
-    lock = lock_in(shown)
+    lock = lock_values(shown)
     form = {"bucket": "b", "key": "k", **{f"was_{name}": lock[name] for name in lock}, **lock}
 
     async def receive() -> dict[str, Any]:
@@ -62,33 +62,35 @@ def test_of_a_lock_only_that_changes_which_somebody_changed(
     assert store.changes == changes
 
 
-@pytest.mark.parametrize(("path", "more"), [("/object/lock", lock_in({})), ("/object/tags", ())])
+@pytest.mark.parametrize(
+    ("path", "more"), [("/object/lock", lock_values({})), ("/object/tags", ())]
+)
 def test_what_was_stored_since_the_page_was_opened_is_left_alone(path: str, more: object) -> None:
     class Replaced(Locked):
         version = ""
 
-        async def head(self, *_: str) -> dict[str, str]:
+        async def head_object(self, *_: str) -> dict[str, str]:
             return {"x-amz-version-id": self.version}
 
-        async def tags(self, *_: str) -> tuple[()]:
+        async def get_tags(self, *_: str) -> tuple[()]:
             return ()
 
     async def corrected(*about: Any) -> None:
         raise about[-1]
 
-    seen = mark_of(version_in({"x-amz-version-id": "1"}, more))
+    seen = fingerprint(object_state({"x-amz-version-id": "1"}, more))
     form = {"bucket": "b", "key": "k", "hold": "on", "name": "a", "value": "b", "seen": seen}
 
     async def receive() -> dict[str, Any]:
         return {"type": "http.request", "body": urlencode(form).encode()}
 
     pages: Any = ObjectPages(None, TestClock())  # type: ignore[arg-type]
-    pages._corrected = corrected
+    pages._render_with_error = corrected
     page = next(page for _, route, page in pages.routes() if route == path)
     request = Request({"type": "http", "method": "POST", "headers": []}, receive)
     store = Replaced()
     store.version = "2"
-    with pytest.raises(Refused, match="Someone else changed this"):
+    with pytest.raises(ConsoleError, match="Someone else changed this"):
         asyncio.run(page(request, store))
     assert not store.changes
     store.version = "1"

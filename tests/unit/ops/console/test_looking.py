@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
-from ops.console import search as looking
-from ops.console.responses import Folder, Listed
-from ops.console.search import Looked, View, look
+from ops.console import search
+from ops.console.responses import FolderPage, ListedObject
+from ops.console.search import FolderView, SearchResult, search_folder
 from tests.support.doubles.metadata_doubles import TestClock
 
 KEYS = [f"f/{number:03}{'-Invoice' if number % 3 == 0 else ''}.txt" for number in range(100)]
@@ -16,44 +16,46 @@ KEYS = [f"f/{number:03}{'-Invoice' if number % 3 == 0 else ''}.txt" for number i
 class Files:
     """A folder of a store, which tells four names at a time."""
 
-    async def folder(self, bucket: str, prefix: str, token: str, **asked: Any) -> Folder:
+    async def list_folder(self, bucket: str, prefix: str, token: str, **asked: Any) -> FolderPage:
         """As Store.folder does."""
         assert asked["is_flat"] or not token.startswith("/")
         found = [key for key in KEYS if key.startswith(prefix) and key > token]
         some = found[: asked["limit"] if asked["limit"] < 500 else 4]
         files = (
-            Listed(key, KEYS.index(key) * 37 % 100, f"2026-01-01T00:00:{KEYS.index(key) % 60:02}")
+            ListedObject(
+                key, KEYS.index(key) * 37 % 100, f"2026-01-01T00:00:{KEYS.index(key) % 60:02}"
+            )
             for key in some
         )
-        return Folder((), tuple(files), some[-1] if len(found) > len(some) else "")
+        return FolderPage((), tuple(files), some[-1] if len(found) > len(some) else "")
 
 
-def looked(view: View, token: str = "") -> Looked:
-    return asyncio.run(look(Files(), TestClock(), view, token))  # type: ignore[arg-type]
+def looked(view: FolderView, token: str = "") -> SearchResult:
+    return asyncio.run(search_folder(Files(), TestClock(), view, token))  # type: ignore[arg-type]
 
 
 @pytest.fixture
 def few(monkeypatch: pytest.MonkeyPatch) -> None:
     """A page shows five files, and has no time for a second look."""
-    monkeypatch.setattr(looking, "PAGE_KEYS", 5)
-    monkeypatch.setattr(looking, "LOOK_SECONDS", 0)
+    monkeypatch.setattr(search, "PAGE_KEYS", 5)
+    monkeypatch.setattr(search, "SCAN_SECONDS", 0)
 
 
 def test_what_begins_with_the_text_is_found_before_the_rest() -> None:
-    found = looked(View("b", "f/", "09"))
+    found = looked(FolderView("b", "f/", "09"))
     keys = [file.key for file in found.folder.objects]
     assert keys == [*(key for key in KEYS if key[2:4] == "09"), "f/009-Invoice.txt"]
-    assert (found.names, found.folder.following) == (100, "")
+    assert (found.keys_searched, found.folder.next_token) == (100, "")
 
 
 @pytest.mark.usefixtures("few")
 @pytest.mark.parametrize("text", ["invoice", "0", "f", "x"])
 def test_a_search_goes_on_until_every_name_was_seen(text: str) -> None:
-    view, token, names, found = View("b", "f/", text), "", 0, set()
+    view, token, names, found = FolderView("b", "f/", text), "", 0, set()
     while True:
         page = looked(view, token)
         assert len(page.folder.objects) <= 5
-        names, token = names + page.names, page.folder.following
+        names, token = names + page.keys_searched, page.folder.next_token
         found |= {file.key for file in page.folder.objects}
         if not token:
             break
@@ -62,25 +64,25 @@ def test_a_search_goes_on_until_every_name_was_seen(text: str) -> None:
 
 @pytest.mark.usefixtures("few")
 def test_the_first_ones_of_an_order_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert looked(View("b", "f/", order="size")).names == 4
-    monkeypatch.setattr(looking, "LOOK_SECONDS", 1)
-    view = View("b", "f/", order="size")
-    for order, sizes in ((view, [99, 98, 97, 96, 95]), (view.ordered("size"), [0, 1, 2, 3, 4])):
+    assert looked(FolderView("b", "f/", order="size")).keys_searched == 4
+    monkeypatch.setattr(search, "SCAN_SECONDS", 1)
+    view = FolderView("b", "f/", order="size")
+    for order, sizes in ((view, [99, 98, 97, 96, 95]), (view.sorted_by("size"), [0, 1, 2, 3, 4])):
         found = looked(order)
         assert [file.size_bytes for file in found.folder.objects] == sizes
-        assert (found.names, found.is_cut) == (100, True)
-    newest = looked(view.ordered("changed")).folder.objects
+        assert (found.keys_searched, found.is_truncated) == (100, True)
+    newest = looked(view.sorted_by("changed")).folder.objects
     assert {file.modified[-2:] for file in newest} == {"59", "58", "57", "56", "55"}
 
 
 def test_the_address_of_a_view_names_what_is_not_usual() -> None:
-    view = View("b", "f/", "a&b")
-    assert view.address() == "/objects?bucket=b&prefix=f%2F&find=a%26b"
+    view = FolderView("b", "f/", "a&b")
+    assert view.url() == "/objects?bucket=b&prefix=f%2F&find=a%26b"
     assert (
-        view.ordered("size")
-        .ordered("size")
-        .address("t", 7)
+        view.sorted_by("size")
+        .sorted_by("size")
+        .url("t", 7)
         .endswith("&sort=size&rising=on&token=t&seen=7")
     )
-    assert view.ordered("size").ordered("changed").rising is False
-    assert View("b", order="size", deep=True).address().endswith("&sort=size&deep=on")
+    assert view.sorted_by("size").sorted_by("changed").ascending is False
+    assert FolderView("b", order="size", recursive=True).url().endswith("&sort=size&deep=on")

@@ -8,19 +8,19 @@ from urllib.parse import unquote, urlencode
 from fastapi import Request
 
 from ops.console.pages.buckets import BucketPages
-from ops.console.store import Refused, Store
+from ops.console.store import ConsoleError, StoreClient
 from tests.support.doubles.metadata_doubles import TestClock
 
 
-class OnlyNew(Store):
+class OnlyNew(StoreClient):
     """Lets buckets be made, and nothing else."""
 
     def __init__(self) -> None:
         self.made: list[str] = []
 
-    async def ask(self, method: str, *about: Any, **told: Any) -> Any:
+    async def request(self, method: str, *about: Any, **told: Any) -> Any:
         if method != "PUT" or told.get("query"):
-            raise Refused(403, "AccessDenied", "No.")
+            raise ConsoleError(403, "AccessDenied", "No.")
         self.made += about
         return SimpleNamespace(headers={}, body=b"")
 

@@ -8,12 +8,12 @@ from urllib.parse import unquote, urlencode
 import pytest
 from fastapi import Request
 
-from ops.console.archive import name_inside
-from ops.console.copies import Named
+from ops.console.archive import entry_name
+from ops.console.copies import ObjectRef
 from ops.console.pages.browse import BrowsePages
-from ops.console.pages.objects import question_of
-from ops.console.store import Refused, Store
-from ops.console.views.previews import Preview, preview_of, text_in
+from ops.console.pages.objects import delete_prompt
+from ops.console.store import ConsoleError, StoreClient
+from ops.console.views.previews import Preview, choose_preview, decode_text
 from tests.support.doubles.metadata_doubles import TestClock
 
 
@@ -30,15 +30,15 @@ from tests.support.doubles.metadata_doubles import TestClock
     ],
 )
 def test_files_stay_where_they_are_unpacked(key: str, name: str) -> None:
-    assert name_inside(key) == name
+    assert entry_name(key) == name
 
 
 def test_a_download_is_called_as_its_folder() -> None:
-    class Listed(Store):
+    class Listed(StoreClient):
         def __init__(self) -> None:
             pass
 
-        async def folder(self, *_: Any, **__: Any) -> Any:
+        async def list_folder(self, *_: Any, **__: Any) -> Any:
             return None
 
     async def receive() -> dict[str, Any]:
@@ -65,7 +65,7 @@ def test_a_download_is_called_as_its_folder() -> None:
     ],
 )
 def test_objects_are_shown_as_what_they_are(key: str, content_type: str, preview: Preview) -> None:
-    assert preview_of(key, content_type) == preview
+    assert choose_preview(key, content_type) == preview
 
 
 @pytest.mark.parametrize(
@@ -80,28 +80,28 @@ def test_objects_are_shown_as_what_they_are(key: str, content_type: str, preview
 def test_who_deletes_a_file_is_told_which_and_whether_it_can_come_back(
     version: str, headers: dict[str, str], told: str
 ) -> None:
-    question = question_of(Named("bucket", "a/b", version), headers)
+    question = delete_prompt(ObjectRef("bucket", "a/b", version), headers)
     assert "a/b" in question
     assert told in question
     assert ("restored" in question) == ("restored" in told)
 
 
 def test_a_text_may_be_cut_within_a_character() -> None:
-    assert text_in("añ€".encode()[:-1]) == "añ"
-    assert text_in("é".encode("latin-1") + b"t") == "ét"
-    assert text_in(b"\x00\x01") is None
-    assert text_in(b"\x80\x01\x02") is None
+    assert decode_text("añ€".encode()[:-1]) == "añ"
+    assert decode_text("é".encode("latin-1") + b"t") == "ét"
+    assert decode_text(b"\x00\x01") is None
+    assert decode_text(b"\x80\x01\x02") is None
 
 
 @pytest.mark.parametrize(("stored", "is_deleted"), [('"1"', True), ('"2"', False)])
 def test_only_the_file_that_was_shown_is_deleted(stored: str, is_deleted: bool) -> None:
-    class Replaced(Store):
+    class Replaced(StoreClient):
         def __init__(self) -> None:
             self.stored = stored
 
-        async def ask(self, method: str, *_: Any, **told: Any) -> Any:
+        async def request(self, method: str, *_: Any, **told: Any) -> Any:
             if told["headers"] != {"if-match": self.stored}:
-                raise Refused(412, "PreconditionFailed", "")
+                raise ConsoleError(412, "PreconditionFailed", "")
             self.stored = ""
             return SimpleNamespace(headers={"x-amz-delete-marker": "true"})
 
@@ -113,9 +113,9 @@ def test_only_the_file_that_was_shown_is_deleted(stored: str, is_deleted: bool) 
     about = {"type": "http", "method": "POST", "headers": [], "path_params": {"action": "delete"}}
     store = Replaced()
     if is_deleted:
-        answer = asyncio.run(pages._act(Request(about, receive), store))
+        answer = asyncio.run(pages._run_bulk_action(Request(about, receive), store))
         assert "Deleted k." in unquote(answer.headers["set-cookie"])
     else:
-        with pytest.raises(Refused, match="k was replaced"):
-            asyncio.run(pages._act(Request(about, receive), store))
+        with pytest.raises(ConsoleError, match="k was replaced"):
+            asyncio.run(pages._run_bulk_action(Request(about, receive), store))
     assert bool(store.stored) != is_deleted

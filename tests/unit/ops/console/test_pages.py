@@ -4,22 +4,22 @@ import pytest
 
 from ops.config.errors import ConfigError
 from ops.config.gateway import check_base_url
-from ops.console.forms import own_page
-from ops.console.responses import folder_in, setting_in
-from ops.console.session import SESSION_SECONDS, Session, Sessions
-from ops.console.store import Place
+from ops.console.forms import local_path
+from ops.console.responses import format_setting, parse_folder
+from ops.console.session import SESSION_SECONDS, Session, SessionCookies
+from ops.console.store import StoreEndpoints
 from tests.support.doubles.metadata_doubles import SeededRandomness, TestClock
 
 
 def test_a_session_ends_and_opens_with_its_key_only() -> None:
     clock, randomness = TestClock(), SeededRandomness(0)
-    sessions = Sessions(bytes(32), clock, randomness)
+    sessions = SessionCookies(bytes(32), clock, randomness)
     cookie = sessions.begin(Session("AKIA", "secret", 0))
     found = sessions.find(cookie)
     assert found is not None
     assert (found.access_key, found.secret_key) == ("AKIA", "secret")
     assert "secret" not in repr(found)
-    assert Sessions(b"k" * 32, clock, randomness).find(cookie) is None
+    assert SessionCookies(b"k" * 32, clock, randomness).find(cookie) is None
     for broken in ("", "é", cookie[:-4], cookie[4:], "AAAA"):
         assert sessions.find(broken) is None
     clock.wall_ms += SESSION_SECONDS * 1000
@@ -28,9 +28,9 @@ def test_a_session_ends_and_opens_with_its_key_only() -> None:
 
 def test_after_signing_in_people_stay_with_the_console() -> None:
     own = "/objects?bucket=b&prefix=a%20b/#c"
-    assert own_page(own) == own
+    assert local_path(own) == own
     for elsewhere in ("//h/x", "/\\h/x", "/\t/h/x", "\n//h/x", " / /h/x", "/\r\\\t/h/x"):
-        assert own_page(elsewhere) == "/h/x"
+        assert local_path(elsewhere) == "/h/x"
 
 
 @pytest.mark.parametrize(
@@ -44,7 +44,7 @@ def test_after_signing_in_people_stay_with_the_console() -> None:
     ],
 )  # fmt: skip
 def test_documents_have_a_line_for_each_part(body: bytes, shown: str) -> None:
-    assert setting_in(body) == shown
+    assert format_setting(body) == shown
 
 
 def test_keys_are_read_as_they_are_listed() -> None:
@@ -53,8 +53,8 @@ def test_keys_are_read_as_they_are_listed() -> None:
         b"<Contents><Key>%01</Key><LastModified>now</LastModified><Size>3</Size></Contents>"
         b"<NextContinuationToken>t</NextContinuationToken></ListBucketResult>"
     )
-    folder = folder_in(body)
-    assert (folder.prefixes, folder.following) == (("a b+/",), "t")
+    folder = parse_folder(body)
+    assert (folder.prefixes, folder.next_token) == (("a b+/",), "t")
     assert (folder.objects[0].key, folder.objects[0].size_bytes) == ("\x01", 3)
 
 
@@ -69,8 +69,8 @@ def test_keys_are_read_as_they_are_listed() -> None:
 def test_links_lead_to_where_the_browser_finds_the_store(
     endpoint: str, host: str, public: str
 ) -> None:
-    assert Place(endpoint, "", "us-east-1").public_endpoint(host) == public
-    fixed = Place(endpoint, "", "us-east-1", public_endpoint="https://s3.example")
+    assert StoreEndpoints(endpoint, "", "us-east-1").public_endpoint(host) == public
+    fixed = StoreEndpoints(endpoint, "", "us-east-1", public_endpoint="https://s3.example")
     assert fixed.public_endpoint(host) == "https://s3.example"
 
 

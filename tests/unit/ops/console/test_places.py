@@ -8,18 +8,18 @@ from fastapi import Request, Response
 
 from ops.console.app import Console
 from ops.console.pages.objects import ObjectPages
-from ops.console.session import Sessions
-from ops.console.store import Place, Store
+from ops.console.session import SessionCookies
+from ops.console.store import StoreClient, StoreEndpoints
 from tests.support.doubles.metadata_doubles import SeededRandomness, TestClock
 
 
-class Parts(Store):
+class Parts(StoreClient):
     """Three parts, of which a page has two."""
 
     def __init__(self) -> None:
         pass
 
-    async def administer(self, *_: Any, query: Any = (), **__: Any) -> Any:
+    async def admin_request(self, *_: Any, query: Any = (), **__: Any) -> Any:
         blob = {"size_bytes": 1, "scheme": "2+1", "tolerance": 1, "shards": []}
         is_last = bool(dict(query)["after"])
         return {"blobs": [blob] * (1 if is_last else 2), "after": "" if is_last else "x.2"}
@@ -27,9 +27,9 @@ class Parts(Store):
 
 def test_parts_keep_their_numbers_on_the_next_page() -> None:
     clock = TestClock()
-    sessions = Sessions(bytes(32), clock, SeededRandomness(0))
-    templates = Console(Place("http://h", "", "us-east-1"), sessions, clock)._templates
-    common = {"session": None, "note": "", "at": "/object/places", "back": "/"}
+    sessions = SessionCookies(bytes(32), clock, SeededRandomness(0))
+    templates = Console(StoreEndpoints("http://h", "", "us-east-1"), sessions, clock)._templates
+    common = {"session": None, "note": "", "current_path": "/object/places", "back": "/"}
     shown = ""
 
     def show(_: Request, template: str, status: int = 200, **told: Any) -> Response:
@@ -42,7 +42,7 @@ def test_parts_keep_their_numbers_on_the_next_page() -> None:
     query = "bucket=b&key=k"
     while query:
         about = {"type": "http", "method": "GET", "headers": [], "query_string": query.encode()}
-        asyncio.run(pages._places(Request(about), Parts()))
+        asyncio.run(pages._shards(Request(about), Parts()))
         numbers += re.findall(r"Part (\d):", shown)
         query = "".join(re.findall(r'"/object/places\?([^"]+)"', shown)).replace("&amp;", "&")
     assert numbers == ["1", "2", "3"]

@@ -6,15 +6,15 @@ from typing import Any
 import pytest
 
 from ops.console.access_grants import folder_policy
-from ops.console.views.policy_summary import policy_words
+from ops.console.views.policy_summary import describe_policy
 
 
 def words(**statement: Any) -> list[str]:
-    return policy_words(json.dumps({"Statement": [statement]}))
+    return describe_policy(json.dumps({"Statement": [statement]}))
 
 
 def test_a_policy_is_told_in_words() -> None:
-    assert policy_words(folder_policy("b", "f/", "read", "2027-01-31")) == [
+    assert describe_policy(folder_policy("b", "f/", "read", "2027-01-31")) == [
         "Allowed on b/f/*: Read object, Read version. Conditions apply.",
         "Allowed on b: List objects. Conditions apply.",
     ]
@@ -31,4 +31,4 @@ def test_a_policy_is_told_in_words() -> None:
 
 @pytest.mark.parametrize("text", ["", "{}", "[]", "1", '{"Statement": [1]}', '{"Statement": {}}'])
 def test_what_is_no_policy_has_no_words(text: str) -> None:
-    assert policy_words(text) == []
+    assert describe_policy(text) == []

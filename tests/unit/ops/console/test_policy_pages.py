@@ -12,9 +12,9 @@ from fastapi.responses import HTMLResponse
 
 from ops.console.app import Console
 from ops.console.pages.identity import IdentityPages
-from ops.console.pages.principals import HolderPages
-from ops.console.session import Sessions
-from ops.console.store import Place
+from ops.console.pages.principals import PrincipalPages
+from ops.console.session import SessionCookies
+from ops.console.store import StoreEndpoints
 from tests.support.doubles.console_iam import Iam, run
 from tests.support.doubles.metadata_doubles import SeededRandomness, TestClock
 
@@ -32,7 +32,7 @@ def trust(name: str) -> str:
 class Listing(Iam):
     """With the name of no bucket."""
 
-    async def buckets(self, **_: Any) -> tuple[tuple[()], str]:
+    async def list_buckets(self, **_: Any) -> tuple[tuple[()], str]:
         return (), ""
 
 
@@ -41,21 +41,23 @@ class Browser:
 
     def __init__(self, store: Listing) -> None:
         clock = TestClock()
-        sessions = Sessions(bytes(32), clock, SeededRandomness(0))
-        self._templates = Console(Place("http://h", "", "us-east-1"), sessions, clock)._templates
+        sessions = SessionCookies(bytes(32), clock, SeededRandomness(0))
+        self._templates = Console(
+            StoreEndpoints("http://h", "", "us-east-1"), sessions, clock
+        )._templates
         self._store = store
-        pages = HolderPages(self._show, clock), IdentityPages(self._show)
+        pages = PrincipalPages(self._show, clock), IdentityPages(self._show)
         self._routes = {(way, path): page for one in pages for way, path, page in one.routes()}
         self.page = ""
 
     def _show(
         self, request: Request, template: str, status: int = 200, **told: Any
     ) -> HTMLResponse:
-        common = {"session": None, "note": "", "at": "/identity", "back": "/"}
+        common = {"session": None, "note": "", "current_path": "/identity", "back": "/"}
         self.page = self._templates.get_template(f"{template}.html").render(common | told)
         return HTMLResponse(status_code=status)
 
-    async def ask(self, method: str, path: str, **form: str) -> int:
+    async def request(self, method: str, path: str, **form: str) -> int:
         text = urlencode(form).encode()
 
         async def receive() -> dict[str, Any]:
@@ -92,13 +94,15 @@ def test_who_saves_a_policy_replaces_nothing_unseen(
         await store.iam("CreateRole", RoleName="r", AssumeRolePolicyDocument=trust("a"))
         await store.iam("CreatePolicy", PolicyName="m", PolicyDocument=policy("a"))
         browser = Browser(store)
-        assert await browser.ask("GET", page, **about) == 200
+        assert await browser.request("GET", page, **about) == 200
         seen = browser.seen(about)
-        assert await browser.ask("POST", action, **about, text=written("theirs"), seen=seen) == 303
+        assert (
+            await browser.request("POST", action, **about, text=written("theirs"), seen=seen) == 303
+        )
         mine = {**about, "text": written("mine")}
-        assert await browser.ask("POST", action, **mine, seen=seen) == 409
+        assert await browser.request("POST", action, **mine, seen=seen) == 409
         assert ("Someone else changed this" in browser.page, "mine" in browser.page) == (True, True)
-        assert await browser.ask("POST", action, **mine, seen=browser.seen(about)) == 303
+        assert await browser.request("POST", action, **mine, seen=browser.seen(about)) == 303
 
     run(scenario)
 
@@ -110,9 +114,9 @@ def test_what_was_typed_stays_when_somebody_deleted_the_policy() -> None:
         browser = Browser(store)
         about = {"kind": "user", "name": "u", "policy": "p"}
         typed = {**about, "text": policy("mine")}
-        assert await browser.ask("POST", "/identity/document", **typed, seen="of-former") == 409
+        assert await browser.request("POST", "/identity/document", **typed, seen="of-former") == 409
         assert "mine" in browser.page
         seen = browser.seen(about)
-        assert await browser.ask("POST", "/identity/document", **typed, seen=seen) == 303
+        assert await browser.request("POST", "/identity/document", **typed, seen=seen) == 303
 
     run(scenario)

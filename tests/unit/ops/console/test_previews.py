@@ -8,10 +8,10 @@ import httpx
 import pytest
 
 from ops.console.app import Console
-from ops.console.pages.login import COOKIE
-from ops.console.responses import Versions
-from ops.console.session import Session, Sessions
-from ops.console.store import Place, Store
+from ops.console.pages.login import SESSION_COOKIE
+from ops.console.responses import VersionPage
+from ops.console.session import Session, SessionCookies
+from ops.console.store import StoreClient, StoreEndpoints
 from ops.console.views.previews import TEXT_SIZE_BYTES_MAX
 from tests.support.doubles.metadata_doubles import SeededRandomness, TestClock
 
@@ -26,22 +26,22 @@ def test_a_text_that_is_not_all_there_says_so(
         "last-modified": "Thu, 01 Jan 2026 00:00:00 GMT",
     }
 
-    async def ask(*_: Any, **told: Any) -> Any:
+    async def request(*_: Any, **told: Any) -> Any:
         return SimpleNamespace(headers=headers, body=b"x" * TEXT_SIZE_BYTES_MAX)
 
     async def answer(found: Any) -> Any:
         return found
 
-    monkeypatch.setattr(Store, "ask", ask)
-    monkeypatch.setattr(Store, "tags", lambda *_: answer(()))
-    monkeypatch.setattr(Store, "versions", lambda *_: answer(Versions((), "")))
-    monkeypatch.setattr(Store, "setting", lambda *_: answer(""))
+    monkeypatch.setattr(StoreClient, "request", request)
+    monkeypatch.setattr(StoreClient, "get_tags", lambda *_: answer(()))
+    monkeypatch.setattr(StoreClient, "list_versions", lambda *_: answer(VersionPage((), "")))
+    monkeypatch.setattr(StoreClient, "get_setting", lambda *_: answer(""))
 
     async def look() -> str:
         clock = TestClock()
-        sessions = Sessions(bytes(32), clock, SeededRandomness(0))
-        app = Console(Place("http://h", "", "us-east-1"), sessions, clock).app()
-        cookies = {COOKIE: sessions.begin(Session("AKIA", "secret", 0, is_root=True))}
+        sessions = SessionCookies(bytes(32), clock, SeededRandomness(0))
+        app = Console(StoreEndpoints("http://h", "", "us-east-1"), sessions, clock).create_app()
+        cookies = {SESSION_COOKIE: sessions.begin(Session("AKIA", "secret", 0, is_root=True))}
         transport = httpx.ASGITransport(app)
         async with httpx.AsyncClient(
             transport=transport, base_url="http://console", cookies=cookies

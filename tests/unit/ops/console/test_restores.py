@@ -8,17 +8,17 @@ from typing import Any
 import pytest
 
 from ops.console import bulk
-from ops.console.bulk import Job, step
-from ops.console.store import Store
+from ops.console.bulk import BulkJob, run_step
+from ops.console.store import StoreClient
 
 
-class Versions(Store):
+class Versions(StoreClient):
     """A store with a bucket's versions, each a key, an id and whether it is a delete marker."""
 
     def __init__(self, *versions: tuple[str, str, bool]) -> None:
         self.stored = list(versions)
 
-    async def ask(self, method: str, *_: Any, **told: Any) -> Any:
+    async def request(self, method: str, *_: Any, **told: Any) -> Any:
         if method == "POST":
             gone = re.findall("<VersionId>(.+?)<", told["body"].decode())
             self.stored = [each for each in self.stored if each[1] not in gone]
@@ -26,7 +26,7 @@ class Versions(Store):
         query = dict(told["query"])
         return SimpleNamespace(body=self._page(query, int(query["max-keys"])).encode())
 
-    def _page(self, query: dict[str, str], most: int) -> str:
+    def _page(self, query: dict[str, str], peak: int) -> str:
         key, version = query.get("key-marker", ""), query.get("version-id-marker", "")
         left = [
             each
@@ -34,7 +34,7 @@ class Versions(Store):
             if each[0] > key or (version and each[0] == key and each[1] > version)
         ]
         listed, latest = "", {each[0]: each[1] for each in reversed(self.stored)}
-        for name, number, is_marker in left[:most]:
+        for name, number, is_marker in left[:peak]:
             kind = "DeleteMarker" if is_marker else "Version"
             is_latest = str(latest[name] == number).lower()
             listed += (
@@ -42,36 +42,36 @@ class Versions(Store):
                 f"<IsLatest>{is_latest}</IsLatest><LastModified>2026-01-01T00:00:00.000Z"
                 f"</LastModified></{kind}>"
             )
-        if left[most:]:
-            name, number, _ = left[most - 1]
+        if left[peak:]:
+            name, number, _ = left[peak - 1]
             listed += f"<NextKeyMarker>{name}</NextKeyMarker>"
             listed += f"<NextVersionIdMarker>{number}</NextVersionIdMarker>"
         return f"<ListVersionsResult>{listed}</ListVersionsResult>"
 
 
 def test_all_of_a_folder_comes_back_wherever_a_page_ends(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bulk, "DELETED_A_STEP", 4)
+    monkeypatch.setattr(bulk, "DELETES_PER_STEP", 4)
     store = Versions(
         *(("f/a", "1", False), ("f/b", "2", True), ("f/b", "3", False)),
         *(("f/c", "4", True), ("f/c", "5", False), ("f/d", "6", True), ("f/d", "7", False)),
     )
 
     async def restore() -> None:
-        job = Job("restore", "b", folders=("f/",))
-        done = await step(store, job, "")
-        while done.following:
-            done = await step(store, job, done.following)
+        job = BulkJob("restore", "b", folders=("f/",))
+        done = await run_step(store, job, "")
+        while done.next_cursor:
+            done = await run_step(store, job, done.next_cursor)
 
     asyncio.run(restore())
     assert [each[1] for each in store.stored] == ["1", "3", "5", "7"]
 
 
 def test_an_emptied_bucket_has_no_unfinished_uploads() -> None:
-    class Uploads(Store):
+    class Uploads(StoreClient):
         def __init__(self) -> None:
             self.left = list(range(5))
 
-        async def ask(self, method: str, *_: Any, **told: Any) -> Any:
+        async def request(self, method: str, *_: Any, **told: Any) -> Any:
             if method == "DELETE":
                 self.left.pop(0)
             if "uploads" not in dict(told.get("query", ())):
@@ -84,5 +84,5 @@ def test_an_emptied_bucket_has_no_unfinished_uploads() -> None:
             return SimpleNamespace(body=body.encode())
 
     store = Uploads()
-    asyncio.run(step(store, Job("empty", "b", folders=("",)), "0//"))
+    asyncio.run(run_step(store, BulkJob("empty", "b", folders=("",)), "0//"))
     assert not store.left

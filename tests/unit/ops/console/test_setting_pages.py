@@ -9,27 +9,27 @@ from fastapi import Request, Response
 
 from ops.console.app import Console
 from ops.console.pages.settings import SettingPages
-from ops.console.session import Sessions
-from ops.console.store import Place, Store
+from ops.console.session import SessionCookies
+from ops.console.store import StoreClient, StoreEndpoints
 from tests.support.doubles.metadata_doubles import SeededRandomness, TestClock
 
 TAG = "<Tagging><TagSet><Tag><Key>{}</Key><Value></Value></Tag></TagSet></Tagging>"
 
 
-class Bucket(Store):
+class Bucket(StoreClient):
     """Its documents."""
 
     def __init__(self) -> None:
         self.texts = {"tagging": TAG.format("first")}
 
     @property
-    def operates(self) -> bool:
+    def is_operator(self) -> bool:
         return False
 
-    async def versioning(self, bucket: str) -> str:
+    async def get_versioning(self, bucket: str) -> str:
         return ""
 
-    async def setting(self, bucket: str, name: str) -> str:
+    async def get_setting(self, bucket: str, name: str) -> str:
         return self.texts.get(name, "")
 
     async def set_setting(self, bucket: str, name: str, text: str) -> None:
@@ -42,9 +42,9 @@ LOCKED = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled
 @pytest.mark.parametrize("lock", ["", LOCKED])
 def test_an_object_lock_is_not_switched_on_unasked(lock: str) -> None:
     clock = TestClock()
-    sessions = Sessions(bytes(32), clock, SeededRandomness(0))
-    templates = Console(Place("http://h", "", "us-east-1"), sessions, clock)._templates
-    common = {"session": None, "note": "", "at": "/settings", "back": "/"}
+    sessions = SessionCookies(bytes(32), clock, SeededRandomness(0))
+    templates = Console(StoreEndpoints("http://h", "", "us-east-1"), sessions, clock)._templates
+    common = {"session": None, "note": "", "current_path": "/settings", "back": "/"}
     store = Bucket()
     store.texts["object-lock"] = lock
     page = ""
@@ -71,7 +71,7 @@ def test_who_saves_a_setting_replaces_nothing_unseen() -> None:
     routes = {method: page for method, path, page in pages.routes() if path == "/settings"}
     store = Bucket()
 
-    async def ask(method: str, **form: str) -> int:
+    async def request(method: str, **form: str) -> int:
         async def receive() -> dict[str, Any]:
             return {"type": "http.request", "body": urlencode(form).encode()}
 
@@ -80,14 +80,14 @@ def test_who_saves_a_setting_replaces_nothing_unseen() -> None:
         return status
 
     async def meet() -> None:
-        await ask("GET")
+        await request("GET")
         seen = shown["tagging"].seen
         store.texts["tagging"] = TAG.format("of-somebody-else")
         mine = {"bucket": "b", "name": "tagging", "text": TAG.format("mine")}
-        assert await ask("POST", **mine, seen=seen) == 409
+        assert await request("POST", **mine, seen=seen) == 409
         assert "of-somebody-else" in store.texts["tagging"]
         assert ("mine" in shown["tagging"].text, shown["tagging"].error[:7]) == (True, "Someone")
-        assert await ask("POST", **mine, seen=shown["tagging"].seen) == 303
+        assert await request("POST", **mine, seen=shown["tagging"].seen) == 303
         assert "mine" in store.texts["tagging"]
 
     asyncio.run(meet())

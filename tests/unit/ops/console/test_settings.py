@@ -4,9 +4,15 @@ import re
 
 import pytest
 
-from ops.console.documents import Fields, document_of, fields_of
-from ops.console.responses import setting_in
-from ops.console.setting_forms import SHAPES, audience_of, field_blamed, policy_for, typed
+from ops.console.documents import FormValues, document_to_values, values_to_document
+from ops.console.responses import format_setting
+from ops.console.setting_forms import (
+    FORM_SCHEMAS,
+    audience_policy,
+    find_error_field,
+    policy_audience,
+    values_from_form,
+)
 
 DOCUMENTS = {
     "lifecycle": "<Rule><ID>a</ID><Filter><Prefix>logs/</Prefix></Filter><Expiration><Days>30</Days>"
@@ -29,11 +35,11 @@ DOCUMENTS = {
 
 @pytest.mark.parametrize("name", DOCUMENTS)
 def test_a_form_gives_the_document_that_it_was_made_of(name: str) -> None:
-    shape = SHAPES[name]
+    shape = FORM_SCHEMAS[name]
     text = f"<{shape.root}>{DOCUMENTS[name]}</{shape.root}>"
-    fields = fields_of(text, shape)
+    fields = document_to_values(text, shape)
     assert fields is not None
-    made = document_of(fields, shape)
+    made = values_to_document(fields, shape)
     assert made.partition("?>")[2].strip().partition(">")[2] == text.partition(">")[2]
 
 
@@ -50,26 +56,26 @@ def test_a_form_gives_the_document_that_it_was_made_of(name: str) -> None:
     ],
 )
 def test_what_a_form_cannot_show_stays_a_document(name: str, inside: str) -> None:
-    shape = SHAPES[name]
-    assert fields_of(f"<{shape.root}>{inside}</{shape.root}>", shape) is None
-    assert fields_of("no document", shape) is None
+    shape = FORM_SCHEMAS[name]
+    assert document_to_values(f"<{shape.root}>{inside}</{shape.root}>", shape) is None
+    assert document_to_values("no document", shape) is None
 
 
 def test_empty_rows_and_those_to_remove_are_left_out() -> None:
-    shape = SHAPES["lifecycle"]
+    shape = FORM_SCHEMAS["lifecycle"]
     form = {
         "1:ID": ["gone"], "1:remove": ["on"],
         "2:Expiration.Days": ["7"],
         "3:ID": [""], "3:Status": ["on"],
         "bucket": ["b"], "x:y": ["z"],
     }  # fmt: skip
-    fields = typed(form, shape)
-    made = document_of(fields, shape)
+    fields = values_from_form(form, shape)
+    made = values_to_document(fields, shape)
     assert made.count("<Rule>") == 1
     assert "<Filter><Prefix></Prefix></Filter>" in made
     assert "<Status>Disabled</Status>" in made
-    assert document_of(Fields({}, ()), shape) == ""
-    assert "Enabled" in document_of(Fields({}, ()), SHAPES["object-lock"])
+    assert values_to_document(FormValues({}, ()), shape) == ""
+    assert "Enabled" in values_to_document(FormValues({}, ()), FORM_SCHEMAS["object-lock"])
 
 
 @pytest.mark.parametrize(
@@ -87,22 +93,22 @@ def test_empty_rows_and_those_to_remove_are_left_out() -> None:
 )
 def test_names_keep_the_blanks_at_their_ends(name: str, inside: str) -> None:
     """Forms leave blanks out that are typed by mistake. Here a rule would then delete more files."""
-    shape = SHAPES[name]
-    stored = setting_in(f"<{shape.root}>{inside}</{shape.root}>".encode())
+    shape = FORM_SCHEMAS[name]
+    stored = format_setting(f"<{shape.root}>{inside}</{shape.root}>".encode())
     assert inside in re.sub(r"\n *", "", stored)
-    assert fields_of(stored, shape) is None
+    assert document_to_values(stored, shape) is None
 
 
 def test_errors_find_their_field() -> None:
-    fields = SHAPES["lifecycle"].rows
+    fields = FORM_SCHEMAS["lifecycle"].rows
     message = "'Days' for Expiration action must be a positive integer"
-    assert field_blamed(message, fields, {}) == "Expiration.Days"
-    assert field_blamed("No bucket logs-2", fields, {"ID": ["logs-2"]}) == "ID"
-    assert field_blamed("Try again.", fields, {"ID": ["x"]}) == ""
+    assert find_error_field(message, fields, {}) == "Expiration.Days"
+    assert find_error_field("No bucket logs-2", fields, {"ID": ["logs-2"]}) == "ID"
+    assert find_error_field("Try again.", fields, {"ID": ["x"]}) == ""
 
 
 def test_choices_of_who_may_read_are_policies() -> None:
     for audience in ("nobody", "read", "list"):
-        assert audience_of("b", policy_for("b", audience)) == audience
-    assert policy_for("b", "") == "", "what nobody chose lets nobody in"
-    assert audience_of("b", '{"Statement": []}') == "own"
+        assert policy_audience("b", audience_policy("b", audience)) == audience
+    assert audience_policy("b", "") == "", "what nobody chose lets nobody in"
+    assert policy_audience("b", '{"Statement": []}') == "own"

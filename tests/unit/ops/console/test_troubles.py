@@ -8,9 +8,9 @@ import httpx
 import pytest
 
 from ops.console.app import Console
-from ops.console.pages.login import COOKIE
-from ops.console.session import Session, Sessions
-from ops.console.store import Place
+from ops.console.pages.login import SESSION_COOKIE
+from ops.console.session import Session, SessionCookies
+from ops.console.store import StoreEndpoints
 from tests.support.doubles.metadata_doubles import SeededRandomness, TestClock
 
 PAGES = ("/", "/objects?bucket=b", "/object?bucket=b&key=k", "/settings?bucket=b", "/store")
@@ -38,10 +38,10 @@ async def visit(answer: bytes | None, look: Callable[[httpx.AsyncClient], Awaita
     if answer is None:
         server.close()
     clock = TestClock()
-    sessions = Sessions(bytes(32), clock, SeededRandomness(0))
-    place = Place(f"http://127.0.0.1:{port}", f"http://127.0.0.1:{port}", "us-east-1")
-    transport = httpx.ASGITransport(Console(place, sessions, clock).app())
-    cookies = {COOKIE: sessions.begin(Session("AKIA", "secret", 0))}
+    sessions = SessionCookies(bytes(32), clock, SeededRandomness(0))
+    place = StoreEndpoints(f"http://127.0.0.1:{port}", f"http://127.0.0.1:{port}", "us-east-1")
+    transport = httpx.ASGITransport(Console(place, sessions, clock).create_app())
+    cookies = {SESSION_COOKIE: sessions.begin(Session("AKIA", "secret", 0))}
     async with (
         server,
         httpx.AsyncClient(
@@ -59,7 +59,7 @@ def test_pages_say_what_is_wrong_with_the_store(answer: bytes | None, status: in
         for page in PAGES:
             shown = await client.get(page)
             assert (page, shown.status_code) == (page, 200 if page == "/" else status)
-            assert 'class="refused"' in shown.text
+            assert 'class="error"' in shown.text
         form = {"access_key": "AKIA", "secret_key": "s"}
         assert (await client.post("/login", data=form)).status_code == status
         assert (await client.put("/objects?bucket=b&key=k", content=b"x")).status_code == status

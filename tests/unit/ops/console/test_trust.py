@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from ops.console.pages.roles import demand_somebody, typed_trust
-from ops.console.store import Refused
-from ops.console.trust import Trust, trust_in, trust_policy
+from ops.console.pages.roles import require_principal, trust_from_form
+from ops.console.store import ConsoleError
+from ops.console.trust import Trust, parse_trust, trust_policy
 
 PROVIDER = "arn:aws:iam::123456789012:oidc-provider/idp.example.com/realms/main"
 
@@ -22,7 +22,7 @@ PROVIDER = "arn:aws:iam::123456789012:oidc-provider/idp.example.com/realms/main"
     ],
 )
 def test_a_form_says_what_its_document_does(trust: Trust) -> None:
-    assert trust_in(trust_policy(trust)) == trust
+    assert parse_trust(trust_policy(trust)) == trust
 
 
 def test_a_provider_is_trusted_for_one_program_only() -> None:
@@ -42,7 +42,7 @@ def test_a_provider_is_trusted_for_one_program_only() -> None:
     ],
 )
 def test_other_documents_stay_documents(text: str) -> None:
-    assert trust_in(text) is None
+    assert parse_trust(text) is None
 
 
 @pytest.mark.parametrize(("claim", "value"), [("groups", ""), ("", "storage")])
@@ -53,7 +53,7 @@ def test_half_a_condition_does_not_let_everybody_in(claim: str, value: str) -> N
         "claim": [claim],
         "value": [value],
     }
-    with pytest.raises(Refused, match="leave both empty"):
-        demand_somebody(typed_trust(form))
-    demand_somebody(typed_trust({**form, "claim": [""], "value": [""]}))
-    demand_somebody(typed_trust({**form, "claim": ["groups"], "value": ["storage"]}))
+    with pytest.raises(ConsoleError, match="leave both empty"):
+        require_principal(trust_from_form(form))
+    require_principal(trust_from_form({**form, "claim": [""], "value": [""]}))
+    require_principal(trust_from_form({**form, "claim": ["groups"], "value": ["storage"]}))

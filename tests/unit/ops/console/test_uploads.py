@@ -9,24 +9,24 @@ import pytest
 from fastapi import Request
 
 from ops.console.pages.uploads import UploadPages
-from ops.console.store import Refused, Store
+from ops.console.store import ConsoleError, StoreClient
 
 PARTS = {"1": '"a"', "2": '"b"'}
 
 
-class Done(Store):
+class Done(StoreClient):
     """A store that has made an object of the parts, and lists them no more. It says so again to who names
     the same ones."""
 
     def __init__(self) -> None:
         pass
 
-    async def ask(self, method: str, *about: Any, **_: Any) -> Any:
+    async def request(self, method: str, *about: Any, **_: Any) -> Any:
         if method == "POST" and all(
             f"&quot;{tag[1]}&quot;" in about[3].decode() for tag in PARTS.values()
         ):
             return SimpleNamespace(body=b"<CompleteMultipartUploadResult/>")
-        raise Refused(404, "NoSuchUpload", "")
+        raise ConsoleError(404, "NoSuchUpload", "")
 
 
 def complete(form: dict[str, str]) -> int:
@@ -41,5 +41,5 @@ def complete(form: dict[str, str]) -> int:
 
 def test_an_upload_that_is_asked_for_again_is_done() -> None:
     assert complete(PARTS) == 204
-    with pytest.raises(Refused):
+    with pytest.raises(ConsoleError):
         complete({})

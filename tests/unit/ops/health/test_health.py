@@ -14,7 +14,7 @@ from ops.admin.status import StatusResponse
 from ops.build import EARLIER_RELEASE
 from ops.canary.result import CanaryResult, StepResult
 from ops.cli.admin.status import print_status, with_target
-from ops.console.views.attention import summary_of
+from ops.console.views.overview import summarize_health
 from ops.health.assess import assess
 from ops.health.inputs import EmptyDirectory, Etcd, EtcdMember, LastSeen, LocalMetadata
 from ops.health.keeper_facts import KeeperFacts, keeper_facts_of
@@ -25,7 +25,7 @@ from ops.health.result import Tolerance
 from ops.health.text import headline_of
 from ops.keeper.job_status import JobStatuses
 from ops.keeper.repair.drive_last_seen import LastSeenDrive
-from ops.text.language import languages, speak
+from ops.text.language import languages, set_language
 from placement.hashing import Placement
 from placement.ids import Partition
 from placement.metastore.etcd.maintenance import Alarm, AlarmKind, MemberStatus
@@ -291,11 +291,11 @@ def test_the_console_translates_by_code():
     status = document(cluster("uu uu nn"))
     later = {"code": "of_a_later_release", "severity": "warning", "message": "Something new."}
     status["health"]["problems"] = [*status["health"]["problems"], later]
-    speak("de", "")
+    set_language("de", "")
     try:
-        findings = summary_of(status).findings
+        findings = summarize_health(status).problems
     finally:
-        speak("en", "")
+        set_language("en", "")
     assert findings[0].sentence.startswith("Der Knoten m3:9100 ist offline")
     assert findings[-1].sentence == "Something new."
 

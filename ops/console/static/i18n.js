@@ -1,19 +1,19 @@
-// The texts of scripts, in the language of the page.
+// Translations and formatting for scripts, in the page's language.
 const texts = JSON.parse(document.getElementById("texts").textContent);
 const language = document.documentElement.lang;
 
-/** For dates and numbers: as the reader writes them, if that is the page's language. */
+/** The locale for dates and numbers: the browser's regional variant of the page's language, if it has one. */
 export const locale = navigator.languages.find((each) => each.split("-")[0] === language) ?? language;
 
-const shown = (value) => (typeof value === "number" ? value.toLocaleString(locale) : value);
+const formatValue = (value) => (typeof value === "number" ? value.toLocaleString(locale) : value);
 
-/** The text, with a value in place of each {name}. `count` decides between one and many. */
-export function say(key, values = {}) {
+/** Return the text for a key with its {placeholders} filled in. `count` selects singular or plural. */
+export function translate(key, values = {}) {
   const text = typeof texts[key] === "string" ? texts[key] : texts[key][values.count === 1 ? 0 : 1];
-  return text.replace(/\{(\w+)\}/g, (_, name) => shown(values[name]));
+  return text.replace(/\{(\w+)\}/g, (_, name) => formatValue(values[name]));
 }
 
-/** A size as people read it, and as the pages write it. */
+/** Format a number of bytes in the same way as the server does. */
 export function sizeText(bytes) {
   const units = ["B", "kB", "MB", "GB", "TB", "PB"];
   let size = bytes;
@@ -24,9 +24,9 @@ export function sizeText(bytes) {
   return `${size.toLocaleString(locale, { maximumSignificantDigits: 3 })} ${units[0]}`;
 }
 
-/** Writes the times in a part of a page as its reader does. */
-export function showTimes(part) {
-  for (const time of part.querySelectorAll("time:not([datetime])")) {
+/** Convert the time elements under `root` to the user's time zone and locale. */
+export function showTimes(root) {
+  for (const time of root.querySelectorAll("time:not([datetime])")) {
     const date = new Date(time.textContent);
     if (isNaN(date)) continue;
     time.dateTime = time.title = time.textContent;

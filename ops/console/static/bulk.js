@@ -1,5 +1,5 @@
-// Work on many objects: the form is sent again and again, each time for the next step, with the progress shown.
-import { say } from "./say.js";
+// Runs a bulk action by submitting its form once for each step, and shows the progress in a dialog.
+import { translate } from "./i18n.js";
 
 for (const all of document.querySelectorAll("input.all")) {
   const form = all.form;
@@ -7,20 +7,20 @@ for (const all of document.querySelectorAll("input.all")) {
   const count = form.querySelector(".count");
   all.addEventListener("change", () => { for (const box of boxes()) box.checked = all.checked; });
   form.addEventListener("change", () => {
-    const ticked = boxes().filter((box) => box.checked).length;
-    all.checked = ticked > 0 && ticked === boxes().length;
-    all.indeterminate = ticked > 0 && !all.checked;
-    if (count) count.textContent = say("scripts.selected", { count: ticked });
+    const selected = boxes().filter((box) => box.checked).length;
+    all.checked = selected > 0 && selected === boxes().length;
+    all.indeterminate = selected > 0 && !all.checked;
+    if (count) count.textContent = translate("scripts.selected", { count: selected });
   });
 }
 
-for (const form of document.querySelectorAll("form.steps")) {
+for (const form of document.querySelectorAll("form.bulk")) {
   form.addEventListener("submit", (event) => {
     const button = event.submitter;
     if (!button || "plain" in button.dataset) return;
     event.preventDefault();
     const fields = new FormData(form);
-    if (button.name) { // it stands for one thing, whatever is ticked
+    if (button.name) { // A row's own button acts on that row and ignores the selection.
       fields.delete("key");
       fields.delete("folder");
       fields.set(button.name, button.value);
@@ -29,16 +29,16 @@ for (const form of document.querySelectorAll("form.steps")) {
   });
 }
 
-async function run(address, fields, title) {
+async function run(url, fields, title) {
   const dialog = document.body.appendChild(document.createElement("dialog"));
   const heading = dialog.appendChild(document.createElement("h2"));
-  const said = dialog.appendChild(document.createElement("p"));
-  said.setAttribute("role", "status");
+  const status = dialog.appendChild(document.createElement("p"));
+  status.setAttribute("role", "status");
   dialog.appendChild(document.createElement("progress"));
   const failures = dialog.appendChild(document.createElement("ul"));
   const button = dialog.appendChild(document.createElement("button"));
   heading.textContent = title;
-  button.textContent = say("scripts.stop");
+  button.textContent = translate("scripts.stop");
   let stopped = false;
   let failed = 0;
   button.onclick = () => { stopped = true; };
@@ -49,12 +49,12 @@ async function run(address, fields, title) {
   let done = 0;
   try {
     do {
-      const answer = await fetch(address, { method: "POST", body, headers: { Accept: "application/json" } });
-      if (!answer.ok) throw new Error(await answer.text());
-      const step = await answer.json();
+      const response = await fetch(url, { method: "POST", body, headers: { Accept: "application/json" } });
+      if (!response.ok) throw new Error(await response.text());
+      const step = await response.json();
       done += step.done;
       failed += step.failed;
-      said.textContent = say(failed ? "scripts.done_and_failed" : "scripts.done", { count: done, failed });
+      status.textContent = translate(failed ? "scripts.done_and_failed" : "scripts.done", { count: done, failed });
       for (const reason of step.reasons.slice(0, Math.max(0, 20 - failures.childElementCount))) {
         failures.appendChild(document.createElement("li")).textContent = reason;
       }
@@ -67,7 +67,7 @@ async function run(address, fields, title) {
   }
   if (!failed) return location.reload();
   dialog.querySelector("progress").remove();
-  button.textContent = say("scripts.close");
+  button.textContent = translate("scripts.close");
   button.onclick = dialog.oncancel = () => location.reload();
   button.focus();
 }

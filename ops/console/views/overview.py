@@ -9,11 +9,11 @@ from ops.admin.status import StatusResponse
 from ops.health.problems import Code
 from ops.health.result import Health, Problem, Severity, State
 from ops.health.text import amount_text, headline_of, message_of, tolerance_text
-from ops.text.language import say
+from ops.text.language import translate
 from ops.text.units import duration_text, size_text
 
-LOW_SPACE: Final = 0.15
-WORK: Final = (
+LOW_SPACE_FRACTION: Final = 0.15
+JOB_NAMES: Final = (
     *("repair", "re-encoding", "moves", "garbage", "sweep", "lifecycle", "replication"),
     *("notifications", "inventories", "scrub"),
 )
@@ -28,86 +28,102 @@ _DRIVE_CHANGES: Final[dict[str, str]] = {
 """For these problems the console offers a button instead of a command."""
 
 
-class Finding(NamedTuple):
+class ProblemView(NamedTuple):
     """A localized health problem. `change` names a drive change on `drives` that would fix it."""
 
-    sentence: str
+    text: str
     runbook: str = ""
     command: str = ""
     change: str = ""
     drives: tuple[str, ...] = ()
 
 
-class Summary(NamedTuple):
+class HealthSummary(NamedTuple):
     """The store's health, for the top of a page. `notes` are problems that need no action."""
 
     state: str
     headline: str
     tolerance: str
-    findings: list[Finding]
-    notes: list[Finding]
+    problems: list[ProblemView]
+    notes: list[ProblemView]
 
 
-class Job(NamedTuple):
+class JobProgress(NamedTuple):
     """The progress of a background job, as display texts that are "" if unknown.
 
     `part` is the completed fraction, or None if it is unknown.
     """
 
     title: str
-    pace: str
+    rate: str
     left: str
     until: str
     part: float | None = None
 
 
-def summary_of(status: Mapping[str, Any]) -> Summary:
+def summarize_health(status: Mapping[str, Any]) -> HealthSummary:
     """Build a localized health summary from the admin API's status document."""
     health = StatusResponse.from_json(status).known_health()
-    findings = [_finding(one) for one in health.problems if one.severity is not Severity.INFO]
+    problems = [
+        _problem_view(problem)
+        for problem in health.problems
+        if problem.severity is not Severity.INFO
+    ]
     free, capacity = space_of(StatusResponse.from_json(status))
-    if capacity and free / capacity < LOW_SPACE:
-        sentence = say("warnings.low_space", size=size_text(free))
-        findings.append(Finding(sentence, "OstrakaCapacityLow"))
-    notes = [_finding(one) for one in health.problems if one.severity is Severity.INFO]
-    return Summary(_state_of(health), headline_of(health), tolerance_text(health), findings, notes)
+    if capacity and free / capacity < LOW_SPACE_FRACTION:
+        text = translate("warnings.low_space", size=size_text(free))
+        problems.append(ProblemView(text, "OstrakaCapacityLow"))
+    notes = [
+        _problem_view(problem) for problem in health.problems if problem.severity is Severity.INFO
+    ]
+    return HealthSummary(
+        _display_state(health), headline_of(health), tolerance_text(health), problems, notes
+    )
 
 
-def _finding(problem: Problem) -> Finding:
+def _problem_view(problem: Problem) -> ProblemView:
     command = shlex.join(problem.command)
     if command and problem.machine:
-        command += f"  # {say('health.on_machine', machine=problem.machine)}"
+        command += f"  # {translate('health.on_machine', machine=problem.machine)}"
     drives = tuple(drive.id for drive in problem.drives)
     change = _DRIVE_CHANGES.get(problem.code, "")
-    return Finding(message_of(problem), problem.runbook, command, change, drives)
+    return ProblemView(message_of(problem), problem.runbook, command, change, drives)
 
 
-def _state_of(health: Health) -> str:
+def _display_state(health: Health) -> str:
     """Return the state, or "busy" if the store is degraded only by routine background work."""
     is_routine = all(problem.severity is Severity.INFO for problem in health.problems)
     return "busy" if health.state is State.DEGRADED and is_routine else health.state.value
 
 
-def jobs_of(status: Mapping[str, Any]) -> list[Job]:
+def active_jobs(status: Mapping[str, Any]) -> list[JobProgress]:
     """Return the background jobs that are running or have work waiting."""
     jobs = []
-    for name in WORK:
-        duty = status["duties"].get(name, {})
-        pace, left = duty.get("per_second") or 0.0, duty.get("left") or 0
-        if pace < 2 and not left:
+    for name in JOB_NAMES:
+        progress = status["duties"].get(name, {})
+        rate, left = progress.get("per_second") or 0.0, progress.get("left") or 0
+        if rate < 2 and not left:
             continue
-        unit = duty.get("unit", "")
-        until = duration_text(duty["eta_seconds"]) if duty.get("eta_seconds") else ""
-        told = say("home.rate", amount=_amount(pace, unit)) if pace >= 2 else ""
-        still = say("home.left", amount=_amount(left, unit)) if left else ""
-        jobs.append(Job(say(f"background_jobs.{name}"), told, still, until, duty.get("part")))
+        unit = progress.get("unit", "")
+        until = duration_text(progress["eta_seconds"]) if progress.get("eta_seconds") else ""
+        rate_text = translate("home.rate", amount=_format_amount(rate, unit)) if rate >= 2 else ""
+        left_text = translate("home.left", amount=_format_amount(left, unit)) if left else ""
+        jobs.append(
+            JobProgress(
+                translate(f"background_jobs.{name}"),
+                rate_text,
+                left_text,
+                until,
+                progress.get("part"),
+            )
+        )
     return jobs
 
 
-def _amount(count: float, unit: str) -> str:
+def _format_amount(count: float, unit: str) -> str:
     return size_text(count) if unit == "bytes" else amount_text(count, unit)
 
 
-def full_text(seconds: float | None) -> str:
+def forecast_text(seconds: float | None) -> str:
     """Format the forecast of when the drives will be full, or return "" if there is none."""
-    return "" if seconds is None else say("home.full_in", time=duration_text(seconds))
+    return "" if seconds is None else translate("home.full_in", time=duration_text(seconds))
