@@ -27,7 +27,7 @@ from ops.text.language import translate
 DELETES_PER_STEP: Final = 1000
 COPIES_PER_STEP: Final = 64
 CONCURRENCY: Final = 8
-FAILURES_SHOWN_MAX: Final = 20
+REASONS_MAX: Final = 20
 ACTIONS: Final = ("delete", "restore", "copy", "move", "empty")
 """The bulk actions that `BulkJob.action` can name."""
 _INVALID_IN_XML: Final = re.compile("[\0-\x08\x0b\x0c\x0e-\x1f\ufffe\uffff]")
@@ -64,7 +64,7 @@ class StepResult:
         """Count a key as failed, and keep its error for display."""
         self.failed += 1
         self.first_error = self.first_error or error
-        if len(self.reasons) < FAILURES_SHOWN_MAX:
+        if len(self.reasons) < REASONS_MAX:
             self.reasons.append(f"{key}: {error}")
 
     def merge(self, later: "StepResult") -> None:
@@ -97,7 +97,7 @@ class _Cursor(NamedTuple):
 async def run_step(store: StoreClient, job: BulkJob, cursor: str) -> StepResult:
     """Run one step of a bulk job from `cursor`. An empty cursor starts with the job's keys.
 
-    Raises Refused if a folder cannot be listed.
+    Raises ConsoleError if a folder cannot be listed.
     """
     result = StepResult()
     if not cursor:
@@ -239,7 +239,8 @@ async def _for_each(
 ) -> None:
     """Run `action` on the items with limited concurrency, counting successes and failures.
 
-    One item's Refused does not stop the others. CredentialsOver stops all of them and is raised.
+    One item's ConsoleError does not stop the others. CredentialsInvalid stops all of them and is
+    raised.
     """
     pending = list(items)[::-1]
 

@@ -31,7 +31,7 @@ async def copy_object(
 ) -> None:
     """Copy an object with its metadata and tags.
 
-    Raises Refused if the target already exists, unless `replace` is set.
+    Raises ConsoleError if the target already exists, unless `replace` is set.
     """
     precondition = {} if replace else {"if-none-match": "*"}
     source_headers = await store.head_object(*source)
@@ -48,7 +48,10 @@ async def copy_object(
 
 
 async def move_object(store: StoreClient, source: ObjectRef, target: ObjectRef) -> None:
-    """Move an object, by renaming it if possible. Raises Refused if the target already exists."""
+    """Move an object, by renaming it if possible.
+
+    Raises ConsoleError if the target already exists.
+    """
     is_folder = source.key.endswith("/") or target.key.endswith("/")  # Folders cannot be renamed.
     if source.bucket == target.bucket and not is_folder:
         headers = {"x-amz-rename-source": "/" + quote(source.key), "if-none-match": "*"}
@@ -177,7 +180,7 @@ def _copy_source(source: ObjectRef) -> str:
 
 
 def _require_success(body: bytes) -> None:
-    """Raise Refused if a 200 response contains an error, as it can after a long operation."""
+    """Raise ConsoleError if a 200 response contains an error, as it can after a long operation."""
     code, message = responses.parse_error(body)
     if code or message:
         raise ConsoleError(409 if code == "PreconditionFailed" else 500, code, message)

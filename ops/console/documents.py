@@ -1,7 +1,7 @@
 """Converts between the XML documents of bucket settings and form fields.
 
-A document that its form cannot represent must be edited as text, and `document_to_values` returns None for
-it.
+A document that its form cannot represent must be edited as text, and `document_to_values` returns
+None for it.
 """
 
 from collections.abc import Iterator, Mapping, Sequence

@@ -24,7 +24,10 @@ Form = dict[str, list[str]]
 
 
 async def read_form(request: Request) -> Form:
-    """Parse a URL-encoded request body into lists of values. Raises Refused if it is too large."""
+    """Parse a URL-encoded request body into lists of values.
+
+    Raises ConsoleError if it is too large.
+    """
     body = b""
     async for chunk in request.stream():
         body += chunk
@@ -47,7 +50,7 @@ def fingerprint(text: str) -> str:
 
 
 async def require_unchanged(form: Form, load_current: Callable[[], Awaitable[str]]) -> None:
-    """Raise Refused if the value that a form edits has changed since its page was rendered."""
+    """Raise ConsoleError if the value that a form edits has changed since its page was rendered."""
     if "seen" in form and form_value(form, "seen") != fingerprint(await load_current()):
         raise ConsoleError(409, "", translate("setting.conflict"))
 
@@ -67,7 +70,7 @@ def with_note(response: Response, note: str) -> Response:
 
 
 async def gather_permitted(*requests: Awaitable[Any]) -> list[Any]:
-    """Run requests concurrently, returning a Refused in place of each result that is denied.
+    """Run requests concurrently, returning a ConsoleError in place of each result that is denied.
 
     This lets a page omit the sections that the user cannot see. The error is raised instead if all
     requests fail, or if one fails with a server error.

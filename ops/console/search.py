@@ -23,8 +23,8 @@ class FolderView(NamedTuple):
     """The filter and sort options of a folder listing.
 
     The listing shows keys that start with `prefix` and contain `text` after it. `order` is "" (by
-    name) or one of ORDERS, with the largest or newest first unless `ascending` is set. With `recursive`, a
-    sorted listing includes subfolders.
+    name) or one of ORDERS, with the largest or newest first unless `ascending` is set. With
+    `recursive`, a sorted listing includes subfolders.
     """
 
     bucket: str
@@ -72,8 +72,8 @@ class FolderView(NamedTuple):
 class SearchResult(NamedTuple):
     """The matches that one request found after examining `keys_searched` keys.
 
-    `is_truncated` means that some matches were dropped. `is_full` means that the page is full and more
-    matches belong on the next page.
+    `is_truncated` means that some matches were dropped. `is_full` means that the page is full and
+    more matches belong on the next page.
     """
 
     folder: FolderPage

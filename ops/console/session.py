@@ -22,11 +22,11 @@ T = TypeVar("T")
 class Session(msgspec.Struct, frozen=True, array_like=True):
     """A signed-in user's credentials and permissions, as stored in the session cookie.
 
-    `expires_ms` is Unix time. `token` is the session token of temporary credentials. `is_operator` is
-    whether the admin API accepts the credentials, or None in a cookie from version 0.1.0. `can_manage_users`
-    is whether they can list IAM users, and `is_root` whether they are the account's root
-    credentials. `person` is the name given by an identity provider, and `name` is the IAM user
-    name.
+    `expires_ms` is Unix time. `token` is the session token of temporary credentials. `is_operator`
+    is whether the admin API accepts the credentials, or None in a cookie from version 0.1.0.
+    `can_manage_users` is whether they can list IAM users, and `is_root` whether they are the
+    account's root credentials. `person` is the name given by an identity provider, and `name` is
+    the IAM user name.
     """
 
     access_key: str

@@ -233,7 +233,7 @@ def _public_statement(action: str, resource: str) -> dict[str, Any]:
 
 
 def policy_audience(bucket: str, policy: str) -> str:
-    """Return the access preset that a bucket policy equals, or OWN_POLICY for any other policy."""
+    """Return the access preset that a bucket policy equals, or CUSTOM_POLICY for any other policy."""
     if not policy:
         return "nobody"
     with contextlib.suppress(ValueError):

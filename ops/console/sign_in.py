@@ -51,7 +51,7 @@ class ProviderEndpoints(NamedTuple):
 
 
 class SignIn:
-    """Signs users in with one OpenID Connect provider. Failures raise Refused with advice."""
+    """Signs users in with one OpenID Connect provider. Failures raise ConsoleError with advice."""
 
     def __init__(
         self, settings: SignInSettings, endpoints: StoreEndpoints, randomness: Randomness

@@ -99,7 +99,7 @@ class StoreEndpoints:
 class StoreClient:
     """A client for the store that serves one browser request and must be closed afterward.
 
-    Every call can raise Refused. All except admin requests can also raise CredentialsOver.
+    Every call can raise ConsoleError. All except admin requests can also raise CredentialsInvalid.
     """
 
     def __init__(
@@ -432,7 +432,7 @@ def _require_names(*names: str | None) -> None:
 
 
 def parse_response(parser: Callable[[bytes], T], body: bytes) -> T:
-    """Apply a parser to a response body, raising Refused (502) if the body is malformed."""
+    """Apply a parser to a response body, raising ConsoleError (502) if the body is malformed."""
     try:
         return parser(body)
     except (S3Error, KeyError, ValueError) as error:

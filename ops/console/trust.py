@@ -9,9 +9,10 @@ _PROVIDER: Final = ":oidc-provider/"
 class Trust(NamedTuple):
     """Describes who may assume a role.
 
-    If `kind` is "account", `principal` is the ID of an account whose users may do so. If it is "person",
-    `principal` is the ARN of a user or role. If it is "provider", `principal` is the ARN of an OpenID Connect
-    provider and `client` its client ID, and an optional `claim` in the token must match `value`.
+    If `kind` is "account", `principal` is the ID of an account whose users may do so. If it is
+    "person", `principal` is the ARN of a user or role. If it is "provider", `principal` is the ARN
+    of an OpenID Connect provider and `client` its client ID, and an optional `claim` in the token
+    must match `value`.
     """
 
     kind: str

@@ -145,9 +145,8 @@ class BrowsePages:
         job = _parse_job("download", await read_form(request))
         if not job.keys and not job.folders:
             raise ConsoleError(400, "", translate("objects.none_selected"))
-        await store.list_folder(
-            job.bucket, job.base, ""
-        )  # Show an error page if listing is denied.
+        # Show an error page if listing is denied.
+        await store.list_folder(job.bucket, job.base, "")
         name = (breadcrumbs(job.base) or [(job.bucket, "")])[-1][0]
         ascii_name = "".join(char if char.isascii() and char.isalnum() else "_" for char in name)
 
@@ -183,7 +182,7 @@ class BrowsePages:
             if result.next_cursor:
                 result.merge(await run_step(store, job, result.next_cursor))
         if first_error := result.first_error:
-            if result.failed + result.count == 1:
+            if result.failed + result.done == 1:
                 raise first_error
             message = translate(
                 f"bulk.{action}_failed",
@@ -248,7 +247,7 @@ def _parse_job(action: str, form: Form) -> BulkJob:
 def _step_response(form: Form, job: BulkJob, result: StepResult) -> Response:
     """Return a step's result as JSON for bulk.js, which resubmits the form until no cursor is left.
 
-    The final message includes the count of earlier steps, from the form field `result`.
+    The final message includes the count of earlier steps, from the form field `done`.
     """
     response = JSONResponse(
         {

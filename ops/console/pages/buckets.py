@@ -218,7 +218,7 @@ def growth_text(grown_bytes: int | None) -> str:
 
 
 async def _result_or_none(request: Awaitable[Any]) -> Any:
-    """Await a request, and return None if it fails with Refused."""
+    """Await a request, and return None if it fails with ConsoleError."""
     try:
         return await request
     except ConsoleError:

@@ -1,10 +1,12 @@
 """The drives page, and the pages that preview and apply a change to drives."""
 
 import asyncio
-from typing import Any, Final
+from typing import Final
 
+import msgspec
 from fastapi import Request, Response
 
+from ops.admin.drives.models import DriveList
 from ops.admin.shared_disks import shared_disk_warning
 from ops.admin.status import StatusResponse
 from ops.console.errors import notice_text, parse_notices
@@ -47,26 +49,26 @@ class DrivePages:
     def _render_drives(
         self,
         request: Request,
-        drive_list: dict[str, Any],
-        status: dict[str, Any],
-        folder: str = "",
+        drive_list: DriveList,
+        status: StatusResponse,
+        new_path: str = "",
         error: ConsoleError | None = None,
     ) -> Response:
         """Render the drives page. `error` explains why the path entered for a new drive was
         rejected.
         """
-        machines = group_by_machine(drive_list, status["drives"])
+        machines = group_by_machine(drive_list, status.drives)
         return self._render(
             request,
             "drives",
             200 if error is None else error.status,
-            folder=folder,
+            new_path=new_path,
             error=error,
             machines=machines,
-            ring=draw_ring(machines, drive_list["examples"]),
+            ring=draw_ring(machines, drive_list.examples),
             drive_list=drive_list,
             summary=summarize_health(status),
-            warning=shared_disk_warning(StatusResponse.from_json(status)),
+            warning=shared_disk_warning(status),
         )
 
     async def _plan(self, request: Request, store: StoreClient) -> Response:
@@ -82,12 +84,12 @@ class DrivePages:
         try:
             plan = await store.admin_request("POST", "v1/drive-plans", change_request)
         except ConsoleError as error:
-            folder = query.get("drive", "")
-            is_known = folder in {drive["id"] for drive in drive_list["drives"]}
-            if change != "add" or is_known or drive_list["is_cluster"]:
+            new_path = query.get("drive", "")
+            is_known = new_path in {drive.id for drive in drive_list.drives}
+            if change != "add" or is_known or drive_list.is_cluster:
                 raise
-            return self._render_drives(request, drive_list, status, folder, error)
-        machines = group_by_machine(drive_list, status["drives"])
+            return self._render_drives(request, drive_list, status, new_path, error)
+        machines = group_by_machine(drive_list, status.drives)
         return self._render(
             request,
             "drive_plan",
@@ -99,7 +101,7 @@ class DrivePages:
             warnings=[
                 notice_text(each)
                 for each in parse_notices(plan, "notices", plan["warnings"])
-                if each.message not in drive_list["warnings"]
+                if each.message not in drive_list.warnings
             ],
             duration=duration_text(max(plan["seconds"], 60)),
             is_preview_only=change not in APPLICABLE_CHANGES,
@@ -122,11 +124,11 @@ class DrivePages:
         return redirect("/drives", translate(f"drive_results.{change}"))
 
 
-async def _fetch_drives_and_status(store: StoreClient) -> tuple[dict[str, Any], dict[str, Any]]:
+async def _fetch_drives_and_status(store: StoreClient) -> tuple[DriveList, StatusResponse]:
     drive_list, status = await asyncio.gather(
         store.admin_request("GET", "v1/drives"), store.admin_request("GET", "v1/status")
     )
-    return drive_list, status
+    return msgspec.convert(drive_list, DriveList), StatusResponse.from_json(status)
 
 
 def _with_planned_shares(

@@ -270,9 +270,8 @@ async def _simulate(
         entry = "ContextEntries.member.1"
         parameters |= {f"{entry}.ContextKeyName": "s3:prefix", f"{entry}.ContextKeyType": "string"}
         parameters[f"{entry}.ContextKeyValues.member.1"] = folder_prefix(key) or "/"
-    with contextlib.suppress(
-        ConsoleError
-    ):  # If the bucket policy is unreadable, simulate without it.
+    # If the bucket policy is unreadable, simulate without it.
+    with contextlib.suppress(ConsoleError):
         if policy := await store.get_setting(bucket, "policy"):
             parameters["ResourcePolicy"] = policy
     response = await store.iam("SimulatePrincipalPolicy", PolicySourceArn=source, **parameters)

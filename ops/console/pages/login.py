@@ -97,7 +97,7 @@ class LoginPages:
     async def _create_session(self, session: Session) -> str:
         """Verify credentials, detect their permissions, and return the session cookie's value.
 
-        Raises Refused if the credentials are invalid.
+        Raises ConsoleError if the credentials are invalid.
         """
         store = StoreClient(self._endpoints, session, self._clock)
         try:

@@ -128,9 +128,8 @@ class PrincipalPages:
             "",
             *(policy for policy, _, _ in inline_policies),
         ):
-            inline_policies.append(
-                (failed.policy, "", None)
-            )  # Keep the input even if the policy was deleted.
+            # Keep the input even if the policy was deleted.
+            inline_policies.append((failed.policy, "", None))
         return self._render(
             request,
             "principal",
@@ -193,7 +192,7 @@ class PrincipalPages:
     def _last_valid_day(self, form: Form) -> str:
         """Return the last valid day of a grant, or "" for no expiry.
 
-        Raises Refused if the user chose a custom date that is missing or in the past.
+        Raises ConsoleError if the user chose a custom date that is missing or in the past.
         """
         days = form_value(form, "days")
         if days.isdecimal():
@@ -375,7 +374,10 @@ async def _user_grants(store: StoreClient, user: str) -> list[Grant]:
 
 
 async def require_bucket(store: StoreClient, name: str) -> None:
-    """Raise Refused if a bucket does not exist. A bucket that denies access counts as existing."""
+    """Raise ConsoleError if a bucket does not exist.
+
+    A bucket that denies access counts as existing.
+    """
     try:
         await store.get_versioning(name)
     except ConsoleError as error:

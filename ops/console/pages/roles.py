@@ -156,7 +156,8 @@ def trust_from_form(form: Form) -> Trust:
 
 
 def require_principal(trust: Trust) -> None:
-    """Raise Refused unless the form names a principal, and has either a complete claim or none.
+    """Raise ConsoleError unless the form names a principal, and has either a complete claim or
+    none.
 
     An incomplete claim could otherwise admit all of a provider's users.
     """

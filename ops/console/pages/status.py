@@ -43,18 +43,19 @@ class OperatorPages:
         """
         requested_span = request.query_params.get("span")
         span = requested_span if requested_span in SPANS else SPANS[0]
-        status, history = await asyncio.gather(
+        document, history = await asyncio.gather(
             store.admin_request("GET", "v1/status"), _fetch_history(store, span)
         )
-        free, capacity = space_of(StatusResponse.from_json(status))
+        status = StatusResponse.from_json(document)
+        free, capacity = space_of(status)
         summary = summarize_health(status)
         return self._render(
             request,
             "home_status" if "part" in request.query_params else "home",
             summary=summary,
-            warning=shared_disk_warning(StatusResponse.from_json(status)),
+            warning=shared_disk_warning(status),
             problems=[(each, runbook(each.runbook)) for each in summary.problems],
-            jobs=active_jobs(status),
+            jobs=active_jobs(document),
             free=free,
             capacity=capacity,
             full_in=forecast_text(history.get("full_in_seconds")),

@@ -1,9 +1,13 @@
 """Prepares machines and drives for display, with the actions that each one allows."""
 
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from collections.abc import Iterable, Sequence
+from typing import Final, NamedTuple
 
-from ops.console.errors import notice_text, parse_notices
+from msgspec.structs import replace
+
+from ops.admin.drives.models import DriveInfo, DriveList
+from ops.admin.status import DriveStatus
+from ops.console.errors import notice_text
 
 _ONLINE_CONDITIONS: Final = ("up", "recovering", "full")
 _LOST_CONDITIONS: Final = ("missing", "failed", "away")
@@ -75,106 +79,104 @@ class MachineView(NamedTuple):
 
 
 def group_by_machine(
-    told: Mapping[str, Any], remembered: Iterable[Mapping[str, Any]] = ()
+    drive_list: DriveList, statuses: Iterable[DriveStatus] = ()
 ) -> list[MachineView]:
     """Group the admin API's drive list by machine, sorted by zone and host.
 
-    `remembered` is the drive list of the status document, which has the last known values of
-    offline drives.
+    `statuses` come from the status document, which has the last known values of offline drives.
     """
-    known = {drive["id"]: drive for drive in remembered}
-    by_host: dict[tuple[str, str], list[dict[str, Any]]] = {}
-    for drive in told["drives"]:
-        seen = known.get(drive["id"], {})
-        path = drive["path"] or str(seen.get("path", "")).rpartition(":")[2] or drive["id"][:12]
-        shown = {**drive, "path": path, "made_here": seen.get("made_here", False)}
-        shown["busy"] = seen.get("busy", 0.0)
-        if (
-            drive["condition"] in _LOST_CONDITIONS
-        ):  # Any free space at that path belongs to another disk.
-            shown |= {"capacity_bytes": 0, "shards": seen.get("shards", drive["shards"])}
-        by_host.setdefault((drive["zone"], drive["host"]), []).append(shown)
-    gone = [
-        (drive["id"], f"{host} {drive['path']}")
-        for (_, host), drives in by_host.items()
+    status_by_id = {status.id: status for status in statuses}
+    by_host: dict[tuple[str, str], list[DriveInfo]] = {}
+    for drive in drive_list.drives:
+        completed = _with_last_known(drive, status_by_id.get(drive.id))
+        by_host.setdefault((drive.zone, drive.host), []).append(completed)
+    lost = [
+        drive
+        for drives in by_host.values()
         for drive in drives
-        if drive["state"] == "out" or drive["condition"] in _LOST_CONDITIONS
+        if drive.state == "out" or drive.condition in _LOST_CONDITIONS
     ]
     return [
         MachineView(
             host,
             number % COLOR_COUNT,
-            tuple(_drive_row(drive, gone, is_moving=told["is_moving"]) for drive in drives),
-            _machine_actions(drives, told["is_cluster"]),
+            tuple(
+                _drive_row(drive, status_by_id.get(drive.id), lost, is_moving=drive_list.is_moving)
+                for drive in drives
+            ),
+            _machine_actions(drives) if drive_list.is_cluster else (),
         )
         for number, ((_, host), drives) in enumerate(sorted(by_host.items()))
     ]
 
 
+def _with_last_known(drive: DriveInfo, status: DriveStatus | None) -> DriveInfo:
+    """Fill in the path and shard count that an offline drive cannot report itself."""
+    path = drive.path or (status.path.rpartition(":")[2] if status else "") or drive.id[:12]
+    if drive.condition not in _LOST_CONDITIONS:
+        return replace(drive, path=path)
+    # Any capacity reported for that path belongs to another disk.
+    return replace(drive, path=path, capacity_bytes=0, shards=(status or drive).shards)
+
+
 def _drive_row(
-    drive: Mapping[str, Any], gone: Sequence[tuple[str, str]], *, is_moving: bool
+    drive: DriveInfo, status: DriveStatus | None, lost: Sequence[DriveInfo], *, is_moving: bool
 ) -> DriveRow:
-    state = drive["condition"] if drive["state"] == "up" else drive["state"]
-    if state == "draining" and drive["condition"] == "up" and not (drive["shards"] or is_moving):
+    state = drive.condition if drive.state == "up" else drive.state
+    if state == "draining" and drive.condition == "up" and not (drive.shards or is_moving):
         state = "emptied"
+    # Gateways of earlier releases send only English texts, without notices.
     return DriveRow(
-        drive["id"],
-        drive["path"],
+        drive.id,
+        drive.path,
         state,
-        " ".join(map(notice_text, parse_notices(drive, "reason_notice", [drive["reason"]]))),
-        " ".join(
-            map(notice_text, parse_notices(drive, "repair_notices", [drive.get("mended", "")]))
-        ),
-        drive["capacity_bytes"],
-        drive["free_bytes"],
-        drive["shards"],
-        drive["share"],
-        drive["busy"],
-        tuple(_drive_actions(drive, gone)),
+        notice_text(drive.reason_notice) if drive.reason_notice else drive.reason,
+        " ".join(map(notice_text, drive.repair_notices)) or drive.mended,
+        drive.capacity_bytes,
+        drive.free_bytes,
+        drive.shards,
+        drive.share,
+        status.busy if status else 0.0,
+        tuple(_drive_actions(drive, lost, is_self_created=bool(status and status.made_here))),
     )
 
 
-def _drive_actions(drive: Mapping[str, Any], gone: Sequence[tuple[str, str]]) -> list[DriveAction]:
-    this, is_there = (drive["id"],), drive["condition"] in _ONLINE_CONDITIONS
-    match drive["state"]:
+def _drive_actions(
+    drive: DriveInfo, lost: Sequence[DriveInfo], *, is_self_created: bool
+) -> list[DriveAction]:
+    ids, is_online = (drive.id,), drive.condition in _ONLINE_CONDITIONS
+    match drive.state:
         case "new":
-            return [
-                DriveAction("add", this),
-                *(DriveAction("replace", (old,), drive["id"], name) for old, name in gone),
-            ]
+            replacements = (
+                DriveAction("replace", (old.id,), drive.id, f"{old.host} {old.path}")
+                for old in lost
+            )
+            return [DriveAction("add", ids), *replacements]
         case "draining":
-            return [
-                DriveAction("remove", this) if not drive["shards"] else DriveAction("add", this)
-            ]
+            return [DriveAction("add" if drive.shards else "remove", ids)]
         case "out":
-            return [DriveAction("add" if is_there else "remove", this)]
-    if is_there:
-        return [DriveAction("drain", this), DriveAction("lose", this)]
-    if drive["made_here"]:
+            return [DriveAction("add" if is_online else "remove", ids)]
+    if is_online:
+        return [DriveAction("drain", ids), DriveAction("lose", ids)]
+    if is_self_created:
         return []  # The store refills directories created by `--drives` automatically.
     # Adopting needs the drive's node to be online, to check for a new drive.
-    adopted = [DriveAction("adopt", this)] if drive["condition"] in ("missing", "failed") else []
-    return [*adopted, DriveAction("out", this)]
+    adopt = [DriveAction("adopt", ids)] if drive.condition in ("missing", "failed") else []
+    return [*adopt, DriveAction("out", ids)]
 
 
-def _machine_actions(
-    drives: Sequence[Mapping[str, Any]], is_cluster: bool
-) -> tuple[DriveAction, ...]:
-    used = tuple(drive["id"] for drive in drives if drive["state"] == "up")
-    if not is_cluster or not used:
-        return ()
-    return DriveAction("drain", used), DriveAction("lose", used)
+def _machine_actions(drives: Sequence[DriveInfo]) -> tuple[DriveAction, ...]:
+    in_use = tuple(drive.id for drive in drives if drive.state == "up")
+    return (DriveAction("drain", in_use), DriveAction("lose", in_use)) if in_use else ()
 
 
-def drive_names(machines: Iterable[MachineView], wanted: Sequence[str]) -> str:
-    """Join the display names of some drives, using a machine's name if all its drives are
-    included.
-    """
+def drive_names(machines: Iterable[MachineView], drive_ids: Sequence[str]) -> str:
+    """Join the display names of drives. A machine's name stands for all of its drives."""
     names = []
     for machine in machines:
-        some = [drive for drive in machine.drives if drive.id in wanted]
-        if machine.name and len(some) == len(machine.drives):
+        selected = [drive for drive in machine.drives if drive.id in drive_ids]
+        if machine.name and len(selected) == len(machine.drives):
             names.append(machine.name)
         else:
-            names += [f"{machine.name} {drive.path}".strip() for drive in some]
+            names += [f"{machine.name} {drive.path}".strip() for drive in selected]
     return ", ".join(names)

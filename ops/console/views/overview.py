@@ -31,7 +31,7 @@ _DRIVE_CHANGES: Final[dict[str, str]] = {
 class ProblemView(NamedTuple):
     """A localized health problem. `change` names a drive change on `drives` that would fix it."""
 
-    text: str
+    message: str
     runbook: str = ""
     command: str = ""
     change: str = ""
@@ -61,15 +61,15 @@ class JobProgress(NamedTuple):
     part: float | None = None
 
 
-def summarize_health(status: Mapping[str, Any]) -> HealthSummary:
+def summarize_health(status: StatusResponse) -> HealthSummary:
     """Build a localized health summary from the admin API's status document."""
-    health = StatusResponse.from_json(status).known_health()
+    health = status.known_health()
     problems = [
         _problem_view(problem)
         for problem in health.problems
         if problem.severity is not Severity.INFO
     ]
-    free, capacity = space_of(StatusResponse.from_json(status))
+    free, capacity = space_of(status)
     if capacity and free / capacity < LOW_SPACE_FRACTION:
         text = translate("warnings.low_space", size=size_text(free))
         problems.append(ProblemView(text, "OstrakaCapacityLow"))

@@ -61,7 +61,8 @@ def _arc_path(begin: float, end: float) -> str:
     it.
     """
     end = min(end, begin + 0.999)
-    return f"M{_point(begin, RADIUS)}A{RADIUS} {RADIUS} 0 {int(end - begin > 0.5)} 1 {_point(end, RADIUS)}"
+    is_large = int(end - begin > 0.5)
+    return f"M{_point(begin, RADIUS)}A{RADIUS} {RADIUS} 0 {is_large} 1 {_point(end, RADIUS)}"
 
 
 def _shard_lines(midpoints: Mapping[str, float], drives: Sequence[str]) -> str:

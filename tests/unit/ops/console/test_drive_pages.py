@@ -39,7 +39,7 @@ def page(address: str, language: str = "en", *drives: dict[str, Any], **told: An
     status = {"state": "ok", "tolerance": 2, "scheme": "4+2", "epoch": 0, "duties": {}, "moving": False,
               "repairs_pending": 0, "drives": drives, **told}  # fmt: skip
     status["health"] = document(inputs_of(drives, moving=status["moving"]))["health"]
-    places = {"node": "", "host": "", "zone": ""}
+    places = {"slot": 0, "node": "", "host": "", "zone": ""}
     by_map = [
         {**one, **places, "state": one["map_state"], "condition": one["state"], "share": 1 / 7}
         for one in drives

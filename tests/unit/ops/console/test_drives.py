@@ -5,13 +5,16 @@ import re
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
 from ops.admin.drives.edits import require_empty
+from ops.admin.drives.models import DriveList
 from ops.admin.drives.out import find_lost_drives, out_warnings
 from ops.admin.drives.plans import map_warnings
 from ops.admin.drives.views import DriveView
 from ops.admin.errors import Notice
+from ops.admin.status import DriveStatus
 from ops.config.serve import DriveSetting
 from ops.console.errors import notice_text
 from ops.console.views.drives import drive_names, group_by_machine
@@ -27,11 +30,15 @@ from storage_node.interface import IDENTITY_REPAIRED, INDEX_REBUILDING, INDEX_RE
 TAG = "<img src=x onerror=…>"
 
 
-def told(*drives: dict[str, Any], is_cluster: bool = True) -> dict[str, Any]:
+def told(*drives: dict[str, Any], is_cluster: bool = True) -> DriveList:
     """As the admin port answers."""
-    usual = {"node": "n:1", "host": "a", "zone": "z", "path": "/d", "state": "up", "reason": "",
+    usual = {"slot": 0, "node": "n:1", "host": "a", "zone": "z", "path": "/d", "state": "up", "reason": "",
              "condition": "up", "capacity_bytes": 9, "free_bytes": 4, "shards": 3}  # fmt: skip
-    return {
+    document = {
+        "examples": [],
+        "warnings": [],
+        "scheme": {"k": 4, "m": 2},
+        "epoch": 1,
         "is_cluster": is_cluster,
         "is_moving": False,
         "drives": [
@@ -39,6 +46,13 @@ def told(*drives: dict[str, Any], is_cluster: bool = True) -> dict[str, Any]:
             for number, drive in enumerate(drives)
         ],
     }
+    return msgspec.convert(document, DriveList)
+
+
+def last_known(number: int, path: str = "/d", **values: Any) -> DriveStatus:
+    return DriveStatus(
+        id=f"{number:032x}", path=path, state="up", capacity_bytes=0, free_bytes=0, **values
+    )
 
 
 @pytest.mark.parametrize(
@@ -75,13 +89,13 @@ def test_on_one_machine_a_lost_drive_is_replaced_in_its_place() -> None:
     changes = [[action.change for action in drive.actions] for drive in machine.drives]
     assert changes == [["adopt", "out"], ["drain", "lose"]]
     assert machine.actions == ()
-    made_here = [{"id": "0" * 32, "path": "/d", "made_here": True}]
+    made_here = [last_known(0, made_here=True)]
     (machine,) = group_by_machine(told(gone, is_cluster=False), made_here)
     assert machine.drives[0].actions == (), "it is filled again by itself"
 
 
 def test_drives_that_are_away_have_the_path_that_is_remembered() -> None:
-    remembered = [{"id": "0" * 32, "path": "m:9100:/mnt/d1"}]
+    remembered = [last_known(0, "m:9100:/mnt/d1")]
     machines = group_by_machine(told({"path": "", "condition": "away"}, {"host": "b"}), remembered)
     assert drive_names(machines, ["0" * 32]) == "a"
     assert machines[0].drives[0].path == "/mnt/d1"
@@ -97,8 +111,8 @@ def test_states_say_what_is_so_now() -> None:
         {"condition": "missing", "shards": 0, "reason": "the folder was replaced by another"},
     )
     remembered = [
-        {"id": f"{2:032x}", "path": "/d", "busy": 3.5},
-        {"id": f"{3:032x}", "path": "/d", "shards": 590},
+        last_known(2, busy=3.5),
+        last_known(3, shards=590),
     ]
     (machine,) = group_by_machine(drives, remembered)
     _, _, well, missing = machine.drives
@@ -116,7 +130,7 @@ def test_states_say_what_is_so_now() -> None:
         False,
         True,
     ]
-    (machine,) = group_by_machine({**drives, "is_moving": True})
+    (machine,) = group_by_machine(msgspec.structs.replace(drives, is_moving=True))
     assert machine.drives[0].state == "draining", "shards may still come back"
 
 

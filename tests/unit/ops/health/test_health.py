@@ -293,11 +293,11 @@ def test_the_console_translates_by_code():
     status["health"]["problems"] = [*status["health"]["problems"], later]
     set_language("de", "")
     try:
-        findings = summarize_health(status).problems
+        findings = summarize_health(StatusResponse.from_json(status)).problems
     finally:
         set_language("en", "")
-    assert findings[0].sentence.startswith("Der Knoten m3:9100 ist offline")
-    assert findings[-1].sentence == "Something new."
+    assert findings[0].message.startswith("Der Knoten m3:9100 ist offline")
+    assert findings[-1].message == "Something new."
 
 
 def test_a_gateway_of_an_earlier_release_can_be_asked(capsys):
