@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from types import SimpleNamespace
 from typing import Any
 
 from gateway.http.message import HttpRequest
@@ -190,3 +191,13 @@ async def whole(request: HttpRequest) -> S3Response:
 
 async def ignore(request: HttpRequest) -> S3Response:
     return S3Response(403, body=b"no")
+
+
+def finished_request(**fields: Any) -> HttpRequest:
+    request = HttpRequest(
+        "GET", b"/b/k?X-Amz-Signature=0123", {"authorization": "s3cret"}, SimpleNamespace(),
+        secure=False, remote="192.0.2.7", received_monotonic=0.0, request_id="ID1",
+    )  # fmt: skip
+    for name, value in {"operation": "GetObject", "bucket": "b", "status": 200, **fields}.items():
+        setattr(request, name, value)
+    return request

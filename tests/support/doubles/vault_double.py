@@ -5,6 +5,8 @@ import json
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
+from gateway.kms.interface import DataKey
+
 TOKEN = "s.token-of-the-store"
 
 
@@ -82,3 +84,16 @@ class _Handler(BaseHTTPRequestHandler):
         if bound != body.get("associated_data", ""):
             return 400, b'{"errors":["cipher: message authentication failed"]}\n'
         return 200, _response_body({"plaintext": plain})
+
+
+class Elsewhere:
+    """A fallback key service that unwraps the keys that Vault did not wrap."""
+
+    async def new_data_key(self, key_id: str, context: bytes) -> DataKey:
+        raise AssertionError("new keys must come from Vault")
+
+    async def wrap_data_key(self, key_id: str, key: bytes, context: bytes) -> bytes:
+        raise AssertionError("new keys must come from Vault")
+
+    async def unwrap_data_key(self, key_id: str, wrapped: bytes, context: bytes) -> bytes:
+        return b"elsewhere"

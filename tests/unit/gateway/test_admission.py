@@ -3,7 +3,6 @@
 import asyncio
 import json
 import time
-from collections.abc import Awaitable, Callable
 from contextlib import nullcontext
 from datetime import UTC, datetime
 from pathlib import Path
@@ -24,8 +23,7 @@ from gateway.authorization import (
 from gateway.http.message import HttpRequest
 from gateway.iam.operator_actions import run_operator_action
 from gateway.metadata.errors import NotBucketOwner
-from gateway.metadata.identities.policies import pack_policy
-from gateway.metadata.records import BucketRecord, ObjectRecord
+from gateway.metadata.records import ObjectRecord
 from gateway.metrics import RequestCounts
 from gateway.operations.registry import OPERATIONS
 from gateway.s3.errors import ErrorCode, S3Error
@@ -33,14 +31,12 @@ from gateway.s3.message import NO_FAST_PATH, Principal, S3Response
 from gateway.s3.payload import BytesBody
 from gateway.s3.signature import UNSIGNED_PAYLOAD
 from gateway.s3.signing import SigningCredentials, authorization_header, presign_target
+from tests.support.doubles.authorization import Unreadable, answer_of, open_up, run
 from tests.support.doubles.gateway_app import context_of, s3_request
 from tests.support.doubles.metadata_doubles import OWNER, Rig, stored
 from tests.support.doubles.multipart_service import Service, text_of
 from tests.support.doubles.post_forms import FORM_TYPE, form, signed_v2, signed_v4
 
-OPEN = b"""{"Version":"2012-10-17","Statement":{"Effect":"Allow","Principal":"*",
-"Action":["s3:GetObject","s3:PutObject","s3:PutBucketTagging"],
-"Resource":["arn:aws:s3:::bucket","arn:aws:s3:::bucket/pub/*"]}}"""
 YOUNG_AND_OF_VERSION_4 = b"""{"Version":"2012-10-17","Statement":[
 {"Effect":"Deny","Principal":"*","Action":"s3:PutObject","Resource":"arn:aws:s3:::bucket/*",
 "Condition":{"NumericGreaterThan":{"s3:signatureAge":"600000"}}},
@@ -49,53 +45,12 @@ YOUNG_AND_OF_VERSION_4 = b"""{"Version":"2012-10-17","Statement":[
 OTHER = Principal("222222222222", "b" * 64, "other", "", "AKIAOTHER")
 
 
-async def answer_of(gateway: Gateway, http: HttpRequest) -> S3Response:
-    answer = gateway(http)
-    return answer if isinstance(answer, S3Response) else await answer
-
-
-class Unreadable:
-    """A body that fails the test if it is read."""
-
-    def __init__(self, size_bytes: int | None = 10) -> None:
-        self.size_bytes = size_bytes
-        self.touched = False
-
-    async def read_into(self, buffer: memoryview) -> int:
-        self.touched = True
-        return 0
-
-    async def read_all(self, limit_bytes: int) -> bytes:
-        self.touched = True
-        return b""
-
-    def take_now(self) -> bytes | None:
-        self.touched = True
-        return b""
-
-
-def run(scenario: Callable[[Rig], Awaitable[None]]) -> None:
-    async def main() -> None:
-        rig = Rig()
-        await rig.ready()
-        await scenario(rig)
-
-    asyncio.run(main())
-
-
 async def put(rig: Rig, key: str, **changes: Any) -> None:
     entry, previous = await rig.metadata.lookup("bucket", key, OWNER)
     record: ObjectRecord = msgspec.structs.replace(rig.record(), **changes)
     await rig.metadata.commits.commit(
         entry, entry.object_key(key), record, stored=stored(record), previous=previous
     )
-
-
-async def open_up(rig: Rig, policy: bytes = OPEN) -> None:
-    def change(record: BucketRecord) -> BucketRecord:
-        return msgspec.structs.replace(record, policy=pack_policy(policy))
-
-    await rig.metadata.change_bucket("bucket", OWNER, change)
 
 
 def test_owners_root_skips_authorization_in_a_bucket_without_settings() -> None:

@@ -22,10 +22,10 @@ from gateway.operations.registry import OPERATIONS
 from gateway.s3.chunked import AwsChunkedDecoder
 from gateway.s3.message import S3Request
 from tests.support.doubles import object_store
+from tests.support.doubles.authorization import Unreadable, answer_of, open_up, run
+from tests.support.doubles.chunked_bodies import DATA, FORMS, encode, payload_of
 from tests.support.doubles.gateway_app import context_of
 from tests.support.doubles.metadata_doubles import Rig
-from tests.unit.gateway import test_admission as admission
-from tests.unit.gateway.s3.test_chunked import DATA, FORMS, encode, payload_of
 
 
 @dataclass
@@ -80,7 +80,7 @@ def test_chunked_body_is_freed(form: str, here: bool) -> None:
 
 def test_authorized_request_is_freed() -> None:
     async def scenario(rig: Rig) -> None:
-        await admission.open_up(rig)
+        await open_up(rig)
         gateway = Gateway(context_of(rig), OPERATIONS, domains=(), counts=RequestCounts())
 
         async def ask(method: str, target: bytes) -> int:
@@ -88,17 +88,17 @@ def test_authorized_request_is_freed() -> None:
                 method,
                 target,
                 {"host": "h", "content-length": "0"},
-                admission.Unreadable(0),
+                Unreadable(0),
                 False,
                 "",
                 0.0,
                 "id",
             )
-            return (await admission.answer_of(gateway, http)).status
+            return (await answer_of(gateway, http)).status
 
         with left_of(RequestAuthorizer, S3Request) as left:
             assert await ask("GET", b"/bucket/pub/missing") == 403
             assert await ask("PUT", b"/bucket/k") == 403
         assert left.count == 0
 
-    admission.run(scenario)
+    run(scenario)

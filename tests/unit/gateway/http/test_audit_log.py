@@ -11,8 +11,8 @@ from gateway.http_client.webhook import DeliveryFailed, Webhook
 from gateway.s3.message import ObjectAccess
 from ops.admin.api.audited_names import named_in, signer_of
 from placement.runtime.clock import SystemClock
+from tests.support.doubles.http_doubles import finished_request
 from tests.support.waiting import eventually_async
-from tests.unit.gateway.http.test_request_watch import finished
 
 
 class Kept:
@@ -29,10 +29,10 @@ class Kept:
         pass
 
 
-def told(**noted: Any) -> list[dict[str, Any]]:
+def told(**fields: Any) -> list[dict[str, Any]]:
     kept = Kept()
     arns = {"KEY1": "arn:aws:iam::1:user/ada"}
-    AuditLog(kept, SystemClock(), lambda key: arns.get(key, "")).write(finished(**noted))
+    AuditLog(kept, SystemClock(), lambda key: arns.get(key, "")).write(finished_request(**fields))
     assert all(line.isascii() and line.count("\n") == 1 for line in kept.lines)
     return [json.loads(line) for line in kept.lines]
 

@@ -1,11 +1,7 @@
 """Requests that operators watch: `ostraka admin trace` and `top`."""
 
-from types import SimpleNamespace
-from typing import Any
-
 import msgspec
 
-from gateway.http.message import HttpRequest
 from gateway.http.request_watch import (
     BUFFERED_REQUESTS_MAX,
     STATS_ENTRIES_MAX,
@@ -18,6 +14,7 @@ from gateway.http.request_watch import (
 )
 from ops.cli.admin.requests import drives_since, request_line
 from ops.monitoring.metrics import DriveCounts
+from tests.support.doubles.http_doubles import finished_request
 
 
 class Hands:
@@ -36,16 +33,6 @@ class Hands:
         return self.now_ns() // 1_000_000
 
 
-def finished(**noted: Any) -> HttpRequest:
-    request = HttpRequest(
-        "GET", b"/b/k?X-Amz-Signature=0123", {"authorization": "s3cret"}, SimpleNamespace(),
-        secure=False, remote="192.0.2.7", received_monotonic=0.0, request_id="ID1",
-    )  # fmt: skip
-    for name, value in {"operation": "GetObject", "bucket": "b", "status": 200, **noted}.items():
-        setattr(request, name, value)
-    return request
-
-
 def test_watcher_gets_matching_requests_once_without_secrets() -> None:
     watch = RequestWatch(Hands())  # type: ignore[arg-type]
     slow = TracePoll(
@@ -55,10 +42,10 @@ def test_watcher_gets_matching_requests_once_without_secrets() -> None:
     for question in (slow, every):
         assert watch.collect(question).requests == []
     assert watch.is_on
-    watch.note(finished(key="a/1", status=503, total_seconds=0.2))
-    watch.note(finished(key="a/2", status=503, total_seconds=0.05))
-    watch.note(finished(key="b/3", status=503, total_seconds=0.2))
-    watch.note(finished(key="a/4", status=200, total_seconds=0.2))
+    watch.note(finished_request(key="a/1", status=503, total_seconds=0.2))
+    watch.note(finished_request(key="a/2", status=503, total_seconds=0.05))
+    watch.note(finished_request(key="b/3", status=503, total_seconds=0.2))
+    watch.note(finished_request(key="a/4", status=200, total_seconds=0.2))
     assert [seen.key for seen in watch.collect(slow).requests] == ["a/1"]
     seen = watch.collect(every).requests
     assert [one.key for one in seen] == ["a/1", "a/2", "b/3", "a/4"]
@@ -74,11 +61,11 @@ def test_watch_is_bounded_and_expires() -> None:
         watch.collect(TracePoll(str(number)))
     last = TracePoll(str(WATCHERS_MAX + 4))
     for _ in range(BUFFERED_REQUESTS_MAX + 3):
-        watch.note(finished())
+        watch.note(finished_request())
     sight = watch.collect(last)
     assert (len(sight.requests), sight.lost) == (BUFFERED_REQUESTS_MAX, 3)
     hands.now += WATCHER_TIMEOUT_SECONDS + 1
-    watch.note(finished())
+    watch.note(finished_request())
     assert not watch.is_on, "after polling stops, nothing is recorded"
 
 
@@ -87,8 +74,10 @@ def test_counts_are_by_operation_and_bucket_and_bounded() -> None:
     question = TracePoll("top", counts=True)
     watch.collect(question)
     for number in range(STATS_ENTRIES_MAX + 10):
-        watch.note(finished(bucket=f"b{number}", status=404 if number == 0 else 200, bytes_out=5))
-    watch.note(finished(bucket="b0", total_seconds=2.0))
+        watch.note(
+            finished_request(bucket=f"b{number}", status=404 if number == 0 else 200, bytes_out=5)
+        )
+    watch.note(finished_request(bucket="b0", total_seconds=2.0))
     places = {
         (operation, bucket): place for operation, bucket, place in watch.collect(question).stats
     }

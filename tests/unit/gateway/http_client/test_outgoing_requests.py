@@ -19,8 +19,8 @@ from ops.cli.admin.main import admin
 from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.runtime.tls import server_context
 from tests.support.doubles.certificates import certificate_for_loopback
+from tests.support.doubles.vault_double import Elsewhere
 from tests.support.doubles.web_token_maker import TokenMaker
-from tests.unit.gateway.kms.test_vault import Elsewhere
 
 
 class Server(ThreadingHTTPServer):

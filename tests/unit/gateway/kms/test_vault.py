@@ -13,7 +13,6 @@ import pytest
 from gateway.http_client import client
 from gateway.kms import vault
 from gateway.kms.interface import (
-    DataKey,
     KeyNotFound,
     KeyServiceDenied,
     KeyServiceUnavailable,
@@ -22,20 +21,7 @@ from gateway.kms.interface import (
 from gateway.kms.settings import VaultSettings
 from gateway.kms.vault import VaultTransit
 from placement.runtime.clock import SystemRandomness
-from tests.support.doubles.vault_double import TOKEN, FakeVault
-
-
-class Elsewhere:
-    """A fallback key service that unwraps the keys that Vault did not wrap."""
-
-    async def new_data_key(self, key_id: str, context: bytes) -> DataKey:
-        raise AssertionError("new keys must come from Vault")
-
-    async def wrap_data_key(self, key_id: str, key: bytes, context: bytes) -> bytes:
-        raise AssertionError("new keys must come from Vault")
-
-    async def unwrap_data_key(self, key_id: str, wrapped: bytes, context: bytes) -> bytes:
-        return b"elsewhere"
+from tests.support.doubles.vault_double import TOKEN, Elsewhere, FakeVault
 
 
 class HandClock:

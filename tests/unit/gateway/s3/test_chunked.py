@@ -1,79 +1,35 @@
 """Decoding of aws-chunked bodies: whole, in pieces and damaged."""
 
 import asyncio
-import hashlib
-import hmac
-import random
 import tracemalloc
-from base64 import b64encode
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gateway.s3.checksums import ChecksumAlgorithm, compute_checksum
+from gateway.s3.checksums import ChecksumAlgorithm
 from gateway.s3.chunked import AwsChunkedDecoder
 from gateway.s3.errors import ErrorCode, S3Error
-from gateway.s3.payload import BytesBody, Payload, make_payload
+from gateway.s3.payload import make_payload
 from gateway.s3.signature import (
     STREAMING_SIGNED,
     STREAMING_SIGNED_TRAILER,
     STREAMING_UNSIGNED_TRAILER,
     VerifiedSignature,
 )
-
-FORMS = [STREAMING_SIGNED, STREAMING_SIGNED_TRAILER, STREAMING_UNSIGNED_TRAILER]
-KEY = b"k" * 32
-SCOPE = "20250101/us-east-1/s3/aws4_request"
-STAMP = "20250101T000000Z"
-SEED = "a" * 64
-TRAILER = "x-amz-checksum-crc32"
-EMPTY = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
-
-
-def encode(
-    data: bytes, form: str, chunk: int = 8192, *, odd: bool = False, checksum: str | None = None
-) -> bytes:
-    """Encode an aws-chunked body.
-
-    With `odd`, imitate minio-go, which adds a newline to the trailer and a final line break.
-    """
-    signed = form != STREAMING_UNSIGNED_TRAILER
-    previous = SEED
-    out = b""
-    pieces = [data[i : i + chunk] for i in range(0, len(data), chunk)]
-    for piece in [*pieces, b""]:
-        head = f"{len(piece):x}"
-        if signed:
-            text = "\n".join(
-                [
-                    "AWS4-HMAC-SHA256-PAYLOAD",
-                    STAMP,
-                    SCOPE,
-                    previous,
-                    EMPTY,
-                    hashlib.sha256(piece).hexdigest(),
-                ]
-            )
-            previous = hmac.new(KEY, text.encode(), "sha256").hexdigest()
-            head += f";chunk-signature={previous}"
-        out += head.encode() + b"\r\n" + piece + (b"\r\n" if piece else b"")
-    if form == STREAMING_SIGNED:
-        return out + b"\r\n"
-    if checksum is None:
-        checksum = b64encode(compute_checksum(ChecksumAlgorithm.CRC32, data)).decode()
-    line = f"{TRAILER}:{checksum}"
-    out += (line + ("\n" if odd else "")).encode() + b"\r\n"
-    if signed:
-        digest = hashlib.sha256(f"{line}\n".encode()).hexdigest()
-        text = f"AWS4-HMAC-SHA256-TRAILER\n{STAMP}\n{SCOPE}\n{previous}\n{digest}"
-        signature = hmac.new(KEY, text.encode(), "sha256").hexdigest()
-        out += f"x-amz-trailer-signature:{signature}\r\n".encode()
-    return out + b"\r\n"
-
-
-def verified(form: str) -> VerifiedSignature:
-    return VerifiedSignature(form, True, KEY, SEED, STAMP, SCOPE)
+from tests.support.doubles.chunked_bodies import (
+    DATA,
+    FORMS,
+    KEY,
+    SCOPE,
+    STAMP,
+    TRAILER,
+    Trickle,
+    encode,
+    headers_for,
+    payload_of,
+    verified,
+)
 
 
 def decoder_for(size: int, form: str) -> AwsChunkedDecoder:
@@ -97,9 +53,6 @@ def decode(raw: bytes, size: int, form: str, step: int | None = None) -> bytes:
     decoder.finish()
     assert produced == size
     return bytes(target)
-
-
-DATA = random.Random(1).randbytes(20_000)
 
 
 @pytest.mark.parametrize("form", FORMS)
@@ -266,32 +219,6 @@ def test_trailers_are_checked() -> None:
 def test_random_bytes_end_in_an_s3_error(raw: bytes, form: str, size: int) -> None:
     with pytest.raises(S3Error):
         decode(raw, size, form)
-
-
-class Trickle:
-    """A raw body that has not arrived yet."""
-
-    def __init__(self, data: bytes) -> None:
-        self.size_bytes: int | None = len(data)
-        self._body = BytesBody(data)
-
-    async def read_into(self, buffer: memoryview) -> int:
-        return await self._body.read_into(buffer)
-
-    def take_now(self) -> bytes | None:
-        return None
-
-
-def headers_for(size: int, form: str) -> dict[str, str]:
-    headers = {"x-amz-decoded-content-length": str(size)}
-    if form != STREAMING_SIGNED:
-        headers["x-amz-trailer"] = TRAILER
-    return headers
-
-
-def payload_of(raw: bytes, size: int, form: str, *, here: bool) -> Payload:
-    body = BytesBody(raw) if here else Trickle(raw)
-    return make_payload(headers_for(size, form), body, verified(form))
 
 
 @given(

@@ -13,7 +13,7 @@ from gateway.metadata.errors import NoSuchBucket
 from gateway.metadata.store import Metadata
 from gateway.s3.errors import ErrorCode, S3Error
 from tests.support.doubles.metadata_doubles import OWNER
-from tests.unit.gateway.operations.objects.test_objects_operations import (
+from tests.support.doubles.object_service import (
     Service,
     bytes_of,
     headers_of,

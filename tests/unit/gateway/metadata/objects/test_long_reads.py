@@ -13,7 +13,7 @@ from gateway.s3.message import ResponseStream
 from ops.keeper.gc.garbage import GRACE_SECONDS
 from placement.buffer import Buffer
 from placement.metastore.interface import Range, Txn, prefix_end
-from tests.unit.ops.keeper.gc.test_write_windows import GROUP, RECORD_KEY, Scene, a_record
+from tests.support.doubles.garbage_collection import GROUP, RECORD_KEY, Scene, a_record
 
 RECORD = msgspec.structs.replace(a_record(), size_bytes=1000)
 

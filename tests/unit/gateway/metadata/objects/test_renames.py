@@ -24,7 +24,7 @@ from tests.support.doubles.commits import (
     references,
 )
 from tests.support.doubles.metadata_doubles import OWNER, Rig
-from tests.unit.gateway.metadata.objects.test_version_commits import (
+from tests.support.doubles.versioned_bucket import (
     ENABLED,
     SUSPENDED,
     check,

@@ -3,8 +3,6 @@
 import asyncio
 import base64
 import hashlib
-from collections.abc import Awaitable, Callable
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -17,67 +15,15 @@ from gateway.objects.errors import BlobDamaged
 from gateway.objects.manifest import encode_parts
 from gateway.operations.objects import copy_object
 from gateway.s3.errors import ErrorCode, S3Error
-from gateway.s3.message import S3Response
 from placement.ids import GroupId
 from placement.metastore.interface import DeleteRange, Put, Txn
 from storage_node.formats.shard import decode_envelope
 from storage_node.interface import Outcome
-from tests.support.doubles import multipart_service
 from tests.support.doubles.metadata_doubles import OWNER
 from tests.support.doubles.multipart_service import STRIPE
+from tests.support.doubles.object_service import Run, Service, bytes_of, headers_of, run
 
-
-class Service(multipart_service.Service):
-    """A test service with helpers for single-part object requests."""
-
-    async def put(self, key: str, body: bytes, **headers: str) -> S3Response:
-        return await self.call("PutObject", "PUT", key, body, **headers)
-
-    async def get(self, key: str, **headers: str) -> S3Response:
-        return await self.call("GetObject", "GET", key, **headers)
-
-    async def head(self, key: str, **headers: str) -> S3Response:
-        return await self.call("HeadObject", "HEAD", key, **headers)
-
-    async def record(self, key: str = "key") -> ObjectRecord:
-        found = await super().record(key)
-        assert found is not None
-        return found
-
-    def shards(self) -> int:
-        return sum(len(drive.shards) for drive in self.node.drives.values())
-
-
-async def bytes_of(response: S3Response) -> bytes:
-    if isinstance(response.body, bytes):
-        return response.body
-    parts = [bytes(part) async for group in response.body.chunks() for part in group]
-    body = b"".join(parts)
-    assert len(body) == response.body.size_bytes
-    return body
-
-
-def headers_of(response: S3Response) -> dict[str, str]:
-    return {name.lower(): value for name, value in response.headers}
-
-
-@pytest.fixture
-def run(tmp_path: Path) -> Callable[[Callable[[Service], Awaitable[None]]], None]:
-    def runner(scenario: Callable[[Service], Awaitable[None]]) -> None:
-        async def main() -> None:
-            service = Service(tmp_path)
-            await service.start()
-            try:
-                await scenario(service)
-            finally:
-                await service.close()
-
-        asyncio.run(main())
-
-    return runner
-
-
-Run = Callable[[Callable[[Service], Awaitable[None]]], None]
+__all__ = ["run"]
 
 
 @pytest.mark.parametrize("size", [0, 5, 20_000, 5 * STRIPE + 1])

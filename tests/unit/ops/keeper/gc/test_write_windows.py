@@ -1,75 +1,21 @@
 """Write windows bound late first commits."""
 
 import asyncio
-from typing import Any
 
 from gateway.metadata import keys
-from gateway.metadata.records import GarbageRecord, ObjectRecord, decode
 from gateway.metadata.transactions.blob_groups import garbage_write
 from gateway.metadata.transactions.write_windows import is_open, window_compare, window_of
-from ops.keeper.gc.garbage import GRACE_SECONDS, RETENTION_SECONDS, GarbageCollector
+from ops.keeper.gc.garbage import GRACE_SECONDS, RETENTION_SECONDS
 from ops.keeper.gc.write_windows import WINDOW_SECONDS, WriteWindowManager
 from placement.metastore.interface import (
     DeleteRange,
     Put,
-    Range,
     Txn,
     TxnResult,
     absent,
     exists,
-    prefix_end,
 )
-from placement.metastore.memory import MemoryMetastore
-from placement.runtime.clock import SystemClock
-
-RECORD_KEY = keys.object_(b"b" * 8, b"k")  # type: ignore[arg-type]
-GROUP = b"g" * 16
-
-
-class HandClock(SystemClock):
-    """Monotonic time that the test moves."""
-
-    def __init__(self) -> None:
-        self.at = 100.0
-
-    def monotonic(self) -> float:
-        return self.at
-
-
-class Scene:
-    """The garbage duty over a store in memory."""
-
-    def __init__(self) -> None:
-        self.clock = HandClock()
-        self.metastore = MemoryMetastore(SystemClock())
-        nodes: Any = {}
-        objects: Any = None
-        self.garbage = GarbageCollector(self.metastore, objects, nodes, self.clock)
-
-    async def numbers(self) -> list[int]:
-        """The windows that are open."""
-        found = await self.metastore.range(Range(keys.WINDOWS, prefix_end(keys.WINDOWS)))
-        return [keys.window_number(kv.key) for kv in found.kvs]
-
-    async def entry(self) -> GarbageRecord | None:
-        """What is queued of the group."""
-        (found,) = await self.metastore.get_many([keys.garbage(GROUP)])
-        return None if found is None else decode(GarbageRecord, found.value)
-
-    async def work(self, seconds: float) -> None:
-        """So much later the duty looks."""
-        self.clock.at += seconds
-        await self.garbage.work()
-
-    async def admits(self, *compares: Any) -> bool:
-        """Whether a transaction with these compares is applied."""
-        return (await self.metastore.txn(Txn(compares, (Put(b"t", b""),)))).succeeded
-
-
-def a_record() -> ObjectRecord:
-    return ObjectRecord(
-        owner="o", group=GROUP, size_bytes=0, etag=b"e", modified_ms=1, commit_id=b"commit01"
-    )
+from tests.support.doubles.garbage_collection import GROUP, RECORD_KEY, Scene, a_record
 
 
 def test_the_first_window_that_was_closed_is_not_opened_by_a_late_sending() -> None:

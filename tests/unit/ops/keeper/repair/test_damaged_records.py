@@ -17,15 +17,15 @@ from placement.metastore.interface import Metastore, Put, Txn
 from tests.support.doubles import multipart_service
 from tests.support.doubles.metadata_doubles import OWNER
 from tests.support.doubles.multipart_service import texts_of, uploaded
-from tests.support.doubles.repair_cluster import DRIVES, Cluster
-from tests.support.doubles.repair_cluster import run as run_repair
-from tests.support.doubles.sweeps import ImmediateSweep
-from tests.unit.gateway.operations.objects.test_objects_operations import (
+from tests.support.doubles.object_service import (
     Run,
     Service,
     bytes_of,
     run,
 )
+from tests.support.doubles.repair_cluster import DRIVES, Cluster
+from tests.support.doubles.repair_cluster import run as run_repair
+from tests.support.doubles.sweeps import ImmediateSweep
 
 __all__ = ["run"]
 

@@ -1,0 +1,58 @@
+"""Helpers for tests that send requests to a gateway and check their authorization."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+import msgspec
+
+from gateway.app import Gateway
+from gateway.http.message import HttpRequest
+from gateway.metadata.identities.policies import pack_policy
+from gateway.metadata.records import BucketRecord
+from gateway.s3.message import S3Response
+from tests.support.doubles.metadata_doubles import OWNER, Rig
+
+OPEN = b"""{"Version":"2012-10-17","Statement":{"Effect":"Allow","Principal":"*",
+"Action":["s3:GetObject","s3:PutObject","s3:PutBucketTagging"],
+"Resource":["arn:aws:s3:::bucket","arn:aws:s3:::bucket/pub/*"]}}"""
+
+
+async def answer_of(gateway: Gateway, http: HttpRequest) -> S3Response:
+    answer = gateway(http)
+    return answer if isinstance(answer, S3Response) else await answer
+
+
+class Unreadable:
+    """A body that fails the test if it is read."""
+
+    def __init__(self, size_bytes: int | None = 10) -> None:
+        self.size_bytes = size_bytes
+        self.touched = False
+
+    async def read_into(self, buffer: memoryview) -> int:
+        self.touched = True
+        return 0
+
+    async def read_all(self, limit_bytes: int) -> bytes:
+        self.touched = True
+        return b""
+
+    def take_now(self) -> bytes | None:
+        self.touched = True
+        return b""
+
+
+def run(scenario: Callable[[Rig], Awaitable[None]]) -> None:
+    async def main() -> None:
+        rig = Rig()
+        await rig.ready()
+        await scenario(rig)
+
+    asyncio.run(main())
+
+
+async def open_up(rig: Rig, policy: bytes = OPEN) -> None:
+    def change(record: BucketRecord) -> BucketRecord:
+        return msgspec.structs.replace(record, policy=pack_policy(policy))
+
+    await rig.metadata.change_bucket("bucket", OWNER, change)

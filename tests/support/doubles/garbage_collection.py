@@ -1,0 +1,64 @@
+"""A garbage collector over an in-memory metadata store, with a manual clock."""
+
+from typing import Any
+
+from gateway.metadata import keys
+from gateway.metadata.records import GarbageRecord, ObjectRecord, decode
+from ops.keeper.gc.garbage import GarbageCollector
+from placement.metastore.interface import (
+    Put,
+    Range,
+    Txn,
+    prefix_end,
+)
+from placement.metastore.memory import MemoryMetastore
+from placement.runtime.clock import SystemClock
+
+RECORD_KEY = keys.object_(b"b" * 8, b"k")  # type: ignore[arg-type]
+GROUP = b"g" * 16
+
+
+class HandClock(SystemClock):
+    """A monotonic clock that the test advances manually."""
+
+    def __init__(self) -> None:
+        self.at = 100.0
+
+    def monotonic(self) -> float:
+        return self.at
+
+
+class Scene:
+    """The garbage collection job over an in-memory metadata store."""
+
+    def __init__(self) -> None:
+        self.clock = HandClock()
+        self.metastore = MemoryMetastore(SystemClock())
+        nodes: Any = {}
+        objects: Any = None
+        self.garbage = GarbageCollector(self.metastore, objects, nodes, self.clock)
+
+    async def numbers(self) -> list[int]:
+        """Return the numbers of the open write windows."""
+        found = await self.metastore.range(Range(keys.WINDOWS, prefix_end(keys.WINDOWS)))
+        return [keys.window_number(kv.key) for kv in found.kvs]
+
+    async def entry(self) -> GarbageRecord | None:
+        """Return the garbage entry for `GROUP`, if there is one."""
+        (found,) = await self.metastore.get_many([keys.garbage(GROUP)])
+        return None if found is None else decode(GarbageRecord, found.value)
+
+    async def work(self, seconds: float) -> None:
+        """Advance the clock and run the job once."""
+        self.clock.at += seconds
+        await self.garbage.work()
+
+    async def admits(self, *compares: Any) -> bool:
+        """Return whether a transaction with these comparisons succeeds."""
+        return (await self.metastore.txn(Txn(compares, (Put(b"t", b""),)))).succeeded
+
+
+def a_record() -> ObjectRecord:
+    return ObjectRecord(
+        owner="o", group=GROUP, size_bytes=0, etag=b"e", modified_ms=1, commit_id=b"commit01"
+    )
