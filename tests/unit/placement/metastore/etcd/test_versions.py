@@ -24,7 +24,7 @@ def test_those_before_the_mend_forget(version: str, forgets: bool) -> None:
     ("first_good", "fault"),
     [
         ("3.5.3", "lose acknowledged writes"), ("3.5.7", "panic"), ("3.5.13", "watch"),
-        ("3.5.17", "partially"), ("3.5.28", "stale data"), ("3.6.9", "outdated"),
+        ("3.5.17", "partially"), ("3.5.28", "stale data"), ("3.6.9", "stale data"),
     ],
 )  # fmt: skip
 def test_each_fault_is_told_until_the_version_that_mends_it(first_good: str, fault: str) -> None:
