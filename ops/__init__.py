@@ -1,3 +1,1 @@
-"""Everything that runs and operates the store: command line, processes, keeper, admin API and
-console.
-"""
+"""Runs and operates the store: command line, processes, keeper, admin API and console."""

@@ -4,6 +4,4 @@ from placement.errors import CodedError
 
 
 class OperationFailed(CodedError):
-    """An operation cannot proceed. The message is for the operator, and is shown without a
-    traceback.
-    """
+    """An operation cannot proceed. The operator sees the message without a traceback."""

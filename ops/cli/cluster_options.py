@@ -44,9 +44,7 @@ KeyFile = Annotated[
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterOptions:
-    """The unvalidated options for reaching a cluster. Each field becomes the option of the same
-    name.
-    """
+    """The unvalidated command-line options for reaching a cluster."""
 
     etcd: Etcd = None
     etcd_ca: EtcdCa = None

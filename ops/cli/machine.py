@@ -145,9 +145,7 @@ def _run_service(start: StartPlan, logs: LogOptions) -> None:
 
 
 def _await_ready(settings: MachineSettings) -> None:
-    """Wait up to `READY_SECONDS` for the gateway, so that the store is usable when the command
-    exits.
-    """
+    """Wait up to `READY_SECONDS` for the gateway, so that the store is usable afterwards."""
     import asyncio
 
     from ops.machine.agent import find_ready_url
@@ -168,10 +166,7 @@ def _await_ready(settings: MachineSettings) -> None:
 
 
 def _set_up(start: StartPlan) -> MachineSettings:
-    """Prepare the machine's directory for its processes, and return its settings.
-
-    Raises ConfigError, TokenRefused or Refused.
-    """
+    """Prepare the machine's directory for its processes, and return its settings."""
     from ops.machine.agent import renew_certificate
     from ops.machine.conversion import convert_store
     from ops.machine.moving import prepare_move
@@ -243,9 +238,7 @@ def _print_machine(machine_directory: MachineDirectory, settings: MachineSetting
 
 
 def _show_keys(machine_directory: MachineDirectory) -> None:
-    """Print root's keys on a terminal. Elsewhere print only their file, because the output may be
-    logged.
-    """
+    """Print root's keys on a terminal. Other output may be logged, so it gets only the path."""
     if not sys.stdout.isatty():
         print_status(f"root's keys are in {machine_directory.credentials}")
         return
@@ -256,9 +249,7 @@ def _show_keys(machine_directory: MachineDirectory) -> None:
 
 
 def _show_invitations(machine_directory: MachineDirectory, settings: MachineSettings) -> None:
-    """Print a join command for each expected machine, but only on a terminal, because tokens are
-    secrets.
-    """
+    """Print a join command per expected machine, but only on a terminal: tokens are secret."""
     from ops.machine.set_up import new_token
 
     if settings.machines <= 1 or not sys.stdout.isatty():
@@ -272,9 +263,7 @@ def _show_invitations(machine_directory: MachineDirectory, settings: MachineSett
 def _load_machine(
     directory: Path, *, may_have_left: bool = False
 ) -> tuple[MachineDirectory, MachineSettings]:
-    """Return the directory and settings of the machine that is set up there, or exit with an
-    error.
-    """
+    """Return the directory and settings of the machine there, or exit with an error."""
     from ops.store.file_owner import act_as_owner
 
     try:
@@ -292,9 +281,7 @@ def _load_machine(
 
 
 def invite(directory: Dir = DIRECTORY_DEFAULT) -> None:
-    """Print the command with which one more machine can join the cluster. It is valid for an
-    hour.
-    """
+    """Print a command with which one more machine can join the cluster within an hour."""
     from ops.machine.set_up import new_token
 
     machine_directory, settings = _load_machine(directory)
@@ -318,9 +305,7 @@ def root_keys(directory: Dir = DIRECTORY_DEFAULT) -> None:
 
 
 def leave(directory: Dir = DIRECTORY_DEFAULT) -> None:
-    """Move all data off this machine and remove it from its cluster. Safe to interrupt and run
-    again.
-    """
+    """Move all data off this machine and remove it from its cluster. Safe to run again."""
     import asyncio
 
     from ops.machine.leaving import leave_cluster

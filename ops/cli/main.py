@@ -165,9 +165,7 @@ def main() -> None:
 
 @functools.cache
 def parser(*, with_admin: bool) -> Any:
-    """Return the parser for all commands. The `admin` commands are optional, because they are slow
-    to import.
-    """
+    """Return the command-line parser. `admin` is optional because it is slow to import."""
     if with_admin:
         from ops.cli.admin.main import admin
 

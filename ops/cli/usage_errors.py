@@ -16,9 +16,7 @@ _KINDS: Final = {"integer": "a whole number", "number": "a number", "float": "a 
 
 
 def format_usage_error(error: Any, suggestions: dict[str, str]) -> str:
-    """Return a one-line message for a UsageError. `suggestions` maps mistaken command names to full
-    commands.
-    """
+    """Return a one-line message for a UsageError. `suggestions` maps names to full commands."""
     context = error.ctx
     path = context.command_path if context else "ostraka"
     more = f"see `{path} --help`"

@@ -59,9 +59,7 @@ def validate_credentials(access_key: object, secret_key: object) -> Credentials:
 
 
 def read_authorization(file: Path | None) -> Secret:
-    """Read an Authorization header from a one-line file, or return "" without a file. Raises
-    ConfigError.
-    """
+    """Read an Authorization header from a one-line file, or return "" without a file."""
     if file is None:
         return NO_SECRET
     try:

@@ -1,6 +1,4 @@
-"""Detects mistakes in paths: typos, missing mounts, and range notation that the shell did not
-expand.
-"""
+"""Detects mistakes in paths: typos, missing mounts and unexpanded ranges."""
 
 import itertools
 import os
@@ -68,9 +66,7 @@ def is_typo(typed: str, intended: str) -> bool:
 
 
 def find_similar_directory(path: Path, marker: str) -> Path | None:
-    """If `path` does not exist, return a directory that contains `marker` and differs from it by
-    one typo.
-    """
+    """For a missing `path`, return a directory with `marker` whose path differs by a typo."""
     ancestor = next((parent for parent in path.parents if parent.is_dir()), None)
     if ancestor is None or path.exists():
         return None

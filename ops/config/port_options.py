@@ -82,9 +82,7 @@ SignInFile = Annotated[
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class S3Options:
-    """The options of every command that serves S3. Each field becomes the option of the same
-    name.
-    """
+    """The command-line options that every command which serves S3 accepts."""
 
     website_port: WebsitePort = None
     region: Region = "us-east-1"

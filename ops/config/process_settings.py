@@ -12,15 +12,11 @@ from ops.config.sign_in_settings import SignInSettings
 NODE = "local"
 """The name of the one node of `serve`."""
 BUSY = b"busy "
-"""The prefix of a starting child's progress message, which restarts the supervisor's start
-timeout.
-"""
+"""The prefix of a starting child's progress message, which extends the start timeout."""
 
 
 class DriveEntry(msgspec.Struct, frozen=True):
-    """A drive as it is passed to the storage process. `ops.config.serve.DriveSetting` describes the
-    fields.
-    """
+    """A drive as the storage process gets it. `DriveSetting` describes the fields."""
 
     path: str
     may_adopt: bool
@@ -50,9 +46,7 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class EncryptionSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """How a process encrypts the objects that it writes. If `vault` is None, SSE-KMS uses the local
-    key ring.
-    """
+    """How a process encrypts new objects. Without `vault`, SSE-KMS uses the local key ring."""
 
     at_rest: bool = False
     customer_keys_over_http: bool = False
@@ -75,9 +69,7 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
     is_new: bool = False
     drives: list[DriveEntry] = []
     scheme: tuple[int, int] | None = None
-    """The `--scheme` to apply. The storage process gets it for a new store, and the keeper for an
-    existing one.
-    """
+    """`--scheme`, which the storage process applies to a new store and the keeper otherwise."""
     less_redundancy: bool = False
     region: str = ""
     domains: list[str] = []
@@ -111,9 +103,7 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def log_files(self) -> list[str]:
-        """The paths of the access log and the audit log, as far as they are files that SIGHUP
-        reopens.
-        """
+        """The paths of the access and audit logs that are files, which SIGHUP reopens."""
         logs = (self.access_log, self.audit_log)
         return [log for log in logs if log not in ("", "-") and not is_webhook(log)]
 
@@ -127,9 +117,7 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
         return f"{self.run}/worker-{number}.sock"
 
     def handoff_socket(self, number: int) -> str:
-        """Return the path of the socket on which a worker receives connections from other
-        workers.
-        """
+        """Return the socket path at which a worker receives connections from other workers."""
         return f"{self.run}/worker-{number}.door"
 
 

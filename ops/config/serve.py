@@ -69,9 +69,7 @@ class ServeConfig:
 
 
 def choose_scheme(requested: Scheme | None, drives: int) -> Scheme:
-    """Return the requested scheme, or the default for this many drives. Raises ConfigError if it is
-    too wide.
-    """
+    """Return the requested scheme if it fits this many drives, or the default without one."""
     if requested is None:
         return default_scheme(drives)
     if requested.width > drives:
@@ -84,9 +82,7 @@ def choose_scheme(requested: Scheme | None, drives: int) -> Scheme:
 def drive_settings(
     directory: Path, count: int | None, paths: tuple[str, ...]
 ) -> tuple[DriveSetting, ...]:
-    """Return the drives from `--drives N` or from `--drive PATH`, or none if neither is given.
-    Raises ConfigError.
-    """
+    """Return the drives from `--drives N` or `--drive PATH`, or none if neither is given."""
     if paths and count is not None:
         raise ConfigError("give either --drives N or --drive PATH, not both")
     if any(not path or "\0" in path for path in paths):
@@ -105,9 +101,7 @@ def drive_settings(
 
 
 def default_drives(directory: Path, count: int) -> tuple[DriveSetting, ...]:
-    """Return the drives DIR/drive1 to DIR/driveN, which are initialized again if they are found
-    empty.
-    """
+    """Return the drives DIR/drive1 to DIR/driveN, which are initialized again if empty."""
     return tuple(
         DriveSetting(str(directory / f"drive{number}"), may_adopt=True)
         for number in range(1, count + 1)

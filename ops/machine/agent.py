@@ -73,16 +73,14 @@ CONNECT_SECONDS = 60.0
 """The interval between checks of the certificate while etcd is unreachable."""
 INIT_SECONDS = 30.0
 ERROR_DELAY_SECONDS = 10.0
-"""An error is logged only after it has lasted this long. Many are transient, such as a move in
-progress.
-"""
+"""An error is logged only after it has lasted this long, because many are transient."""
 _log = logging.getLogger("ostraka.machine")
 
 
 async def run_agent(
     directory: MachineDirectory, stop: asyncio.Event, ready: Callable[[], None]
 ) -> None:
-    """Run the agent until `stop` is set. Raises Refused or ConfigError."""
+    """Run the agent until `stop` is set. Raises OperationFailed or ConfigError."""
     ready()  # at once, so that the supervisor also detects a hang while the agent waits for etcd
     settings = directory.settings()
     assert settings is not None
@@ -134,7 +132,7 @@ def _record_key_hash(directory: MachineDirectory, cluster: ClusterRecord) -> Non
 async def _connect_to_cluster(
     directory: MachineDirectory, settings: MachineSettings, clock: SystemClock
 ) -> tuple[EtcdMetastore, ClusterRecord]:
-    """Connect to etcd, waiting as long as necessary. Raises Refused.
+    """Connect to etcd, waiting as long as necessary. Raises OperationFailed.
 
     The certificate is renewed between attempts, because a change of the clock can invalidate it.
     """
@@ -208,7 +206,9 @@ class Agent:
             _log.warning("still retrying after an error: %s", message)
 
     async def check_machine(self, request: JoinRequest) -> None:
-        """Check whether a machine may join. Raises TokenRefused, or NotYet if it should retry."""
+        """Check whether a machine may join. Raises TokenRejected, or JoinDeferred if it should
+        retry.
+        """
         if not request.name or not request.address:
             raise TokenRejected("the join request lacks the machine's name or address")
         if request.cluster_id not in (b"", self._cluster_id):
@@ -225,7 +225,9 @@ class Agent:
             raise JoinDeferred("the cluster's etcd does not respond") from error
 
     async def _require_free_name(self, request: JoinRequest) -> None:
-        """Raise TokenRefused if the name is in use. The name of a lost machine passes to its replacement."""
+        """Raise TokenRejected if the name is in use. The name of a lost machine passes to its
+        replacement.
+        """
         machines = await read_machines(self._metastore)
         known = machines.get(request.name)
         if known is None:
@@ -361,9 +363,7 @@ class Agent:
         return self._absences.find_lost(machines, online)
 
     def _archive_etcd_data(self) -> None:
-        """Move the etcd data aside. Earlier copies are deleted, because each can be as large as the
-        quota.
-        """
+        """Move the etcd data aside. Delete earlier copies, which can each fill the quota."""
         if self._directory.has_etcd_data():
             self._directory.delete_archived_etcd_data()
         self._directory.archive_etcd_data(self._clock.now_ns())
@@ -371,9 +371,7 @@ class Agent:
     # -- the map --------------------------------------------------------------------------------
 
     async def _reconcile_drives(self, machines: dict[str, MachineRecord]) -> bool:
-        """Create the first map or add this machine's new drives to it. Return whether there was
-        work to do.
-        """
+        """Create the first map or add new drives to it. Return whether there was work to do."""
         cluster_map, _ = await self._maps.current()
         if cluster_map is None:
             await self._create_first_map(machines)
@@ -397,9 +395,7 @@ class Agent:
         return bool(new)
 
     async def _create_first_map(self, machines: dict[str, MachineRecord]) -> None:
-        """On the first machine, create the first map once all machines have registered their
-        drives.
-        """
+        """On the first machine, create the first map once all drives are registered."""
         settings = self._settings
         if not settings.machines:
             return
@@ -466,9 +462,7 @@ async def delete_machine_record(metastore: EtcdMetastore, name: str) -> None:
 
 
 async def read_machines(metastore: EtcdMetastore) -> dict[str, MachineRecord]:
-    """Return the records of the cluster's machines, by name. Raises MetastoreUnavailable or
-    MembershipError.
-    """
+    """Return the records of the cluster's machines, by name."""
     result = await metastore.range(Range(MACHINES, prefix_end(MACHINES)))
     records = [decode(MachineRecord, kv.value) for kv in result.kvs]
     return {record.name: record for record in records}

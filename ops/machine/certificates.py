@@ -19,9 +19,7 @@ _CA_VALIDITY: Final = (
     datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC),
     datetime.datetime(9999, 12, 31, 23, 59, 59, tzinfo=datetime.UTC),
 )
-"""The CA's validity is unlimited: it is never renewed, and the first machine's clock may be
-wrong.
-"""
+"""The CA never expires: it is never renewed, and the first machine's clock may be wrong."""
 LIFETIME_SECONDS = 90 * 86_400.0
 RENEWAL_FRACTION = 1 / 3
 """A certificate is renewed after this fraction of its lifetime."""
@@ -71,9 +69,7 @@ def new_certificate(
     *,
     for_loopback: bool = True,
 ) -> bytes:
-    """Issue a machine's certificate in PEM format. It is valid for both TLS servers and TLS
-    clients.
-    """
+    """Issue a machine's certificate in PEM format, for use as TLS server and client."""
     signer, private = x509.load_pem_x509_certificate(ca_certificate), _load_private_key(key)
     hosts = ("127.0.0.1", address, name) if for_loopback else (address, name)
     names = [_general_name(text) for text in dict.fromkeys(hosts)]

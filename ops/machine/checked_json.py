@@ -17,9 +17,7 @@ def encode_checked(value: object) -> bytes:
 
 
 def decode_checked(data: bytes, kind: type[_Value]) -> _Value:
-    """Decode JSON, raising ValueError if it is damaged. Older files without a checksum are
-    accepted.
-    """
+    """Decode JSON, raising ValueError if it is damaged. A missing checksum is accepted."""
     try:
         value = msgspec.json.decode(data, type=kind, dec_hook=_construct)
     except msgspec.MsgspecError as error:

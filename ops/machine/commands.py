@@ -15,9 +15,7 @@ def etcd_command(
     *,
     client_port_certificate: Path | None = None,
 ) -> list[str]:
-    """Return etcd's command line. Clients and peers must present a certificate from the cluster's
-    CA.
-    """
+    """Return etcd's command line. Clients and peers need a certificate from the cluster's CA."""
     assert state.etcd is not None
     options = {
         "name": settings.name,
@@ -47,9 +45,7 @@ def _listen_url(settings: MachineSettings, purpose: str) -> str:
 
 
 def etcd_host(settings: MachineSettings) -> str:
-    """Return the host that etcd listens on: the machine's address if it is an IP address, otherwise
-    `bind`.
-    """
+    """Return the host for etcd to listen on: `address` if it is an IP address, else `bind`."""
     host = settings.bind
     with contextlib.suppress(ValueError):
         host = str(ip_address(settings.address))

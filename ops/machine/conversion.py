@@ -51,11 +51,7 @@ def read_store_drives(directory: MachineDirectory) -> list[str]:
 def convert_store(
     directory: MachineDirectory, settings: MachineSettings, report: Callable[[str], None]
 ) -> MachineSettings:
-    """Convert the store into a cluster's first machine, keeping its drives, buckets, users and
-    keys.
-
-    Raises ConfigError or Refused.
-    """
+    """Make the store a cluster's first machine, keeping its drives, buckets, users and keys."""
     planned = directory.planned_settings()
     if planned is None:
         _require_space(directory, write_limit_bytes(settings.etcd_quota))
@@ -80,7 +76,7 @@ def convert_store(
 
 
 def cancel_store_conversion(directory: MachineDirectory) -> None:
-    """Cancel an unfinished conversion, so that `serve` can run the store again. Raises Refused."""
+    """Cancel an unfinished conversion, so that `serve` can run the store again."""
     locks: list[int] = []
     try:
         locks.append(directory.lock())

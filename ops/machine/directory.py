@@ -53,9 +53,7 @@ class MachineSettings(msgspec.Struct, frozen=True, kw_only=True):
     admin_port: int = 9001
     cluster_port: int = CLUSTER_PORT_DEFAULT
     machines: int = 0
-    """The number of machines to wait for before the first map is created. It is 0 except on the
-    first machine.
-    """
+    """The number of machines to wait for before the first map. It is 0 on joined machines."""
     scheme: str = ""
     etcd_members: int = 3
     grace: float = 600.0
@@ -81,9 +79,7 @@ class MachineSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class EtcdBootstrap(msgspec.Struct, frozen=True, kw_only=True):
-    """The `--initial-cluster-state` and `--initial-cluster` values for an etcd member's first
-    start.
-    """
+    """The `--initial-cluster-state` and `--initial-cluster` of an etcd member's first start."""
 
     state: str
     members: str
@@ -92,17 +88,13 @@ class EtcdBootstrap(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class MachineState(msgspec.Struct, frozen=True, kw_only=True):
-    """The agent's state, stored in DIR/state.json. `etcd` is None if the machine has no etcd
-    member.
-    """
+    """The agent's state, in DIR/state.json. `etcd` is None without a local etcd member."""
 
     etcd: EtcdBootstrap | None = None
     mapped: bool = False
     """Whether the cluster has a map, which the gateway and the keeper need."""
     placed: list[str] = []
-    """The drives that were once added to the map. They are not added again if an operator removes
-    them.
-    """
+    """The drives that were once added to the map. If removed, they are not added again."""
     others: dict[str, str] = {}
     """The addresses of the other machines, by name."""
     goes_on_alone: bool = False
@@ -142,9 +134,7 @@ class MachineDirectory:
         self.left_mark = self.path / "left"
 
     def create(self) -> None:
-        """Create the directory. Its subdirectories are accessible only to the owner. Raises
-        ConfigError.
-        """
+        """Create the directory and its private subdirectories. Raises ConfigError."""
         try:
             self.path.mkdir(parents=True, exist_ok=True)
             for subdirectory in (self.ca_certificate.parent, self.etcd_data, self.invitations):
@@ -155,9 +145,7 @@ class MachineDirectory:
             ) from error
 
     def lock(self) -> int:
-        """Lock the directory until the returned descriptor is closed. Raises ConfigError if it is
-        in use.
-        """
+        """Lock the directory until the returned descriptor is closed. Raises ConfigError."""
         descriptor = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -178,15 +166,11 @@ class MachineDirectory:
         return False
 
     def settings(self) -> MachineSettings | None:
-        """Read the machine's settings, or return None if no machine is set up here. Raises
-        ConfigError.
-        """
+        """Read the machine's settings, or return None if no machine is set up here."""
         return _read_settings(self.settings_file)
 
     def planned_settings(self) -> MachineSettings | None:
-        """Read the settings of an unfinished conversion from `serve`, or return None. Raises
-        ConfigError.
-        """
+        """Read the settings of an unfinished conversion from `serve`, or return None."""
         return _read_settings(self._planned)
 
     def write_settings(self, settings: MachineSettings) -> None:
@@ -200,15 +184,11 @@ class MachineDirectory:
             self.write_settings(msgspec.structs.replace(settings, former_addresses=[]))
 
     def plan_conversion(self, settings: MachineSettings) -> None:
-        """Record durably that the `serve` store in this directory is to become a machine with these
-        settings.
-        """
+        """Record durably that the `serve` store here is to become this machine."""
         write_durably(self._planned, encode_checked(settings))
 
     def finish_conversion(self) -> None:
-        """Complete the conversion from `serve` by making the planned settings the machine's
-        settings.
-        """
+        """Complete the conversion from `serve` by activating the planned settings."""
         self._planned.rename(self.settings_file)
         flush_directory(self.path)
 
@@ -218,11 +198,7 @@ class MachineDirectory:
         flush_directory(self.path)
 
     def has_etcd_data(self) -> bool:
-        """Return whether an etcd member has data here.
-
-        An unreadable directory counts as data, because it may be intact. etcd then reports the
-        error.
-        """
+        """Return whether an etcd member has data here. Unreadable data counts as present."""
         try:
             return any(name.endswith(".wal") for name in os.listdir(self._member_data / "wal"))
         except (FileNotFoundError, NotADirectoryError):
@@ -239,9 +215,7 @@ class MachineDirectory:
         return state.etcd is not None and (not state.etcd.has_run or self.has_etcd_data())
 
     def archive_etcd_data(self, now_ns: int) -> None:
-        """Move the member's data aside, so that the next member starts empty. It is kept as a last
-        resort.
-        """
+        """Move etcd's data aside as a last resort, so that the next member starts empty."""
         with contextlib.suppress(FileNotFoundError):
             self._member_data.rename(self.etcd_data / f"removed-{now_ns // 10**9}")
 
@@ -298,9 +272,7 @@ class MachineDirectory:
         write_durably(self.state_file, encode_checked(state))
 
     def write_endpoints(self, urls: list[str]) -> None:
-        """Store the client URLs of etcd's members. Processes reread the file when a member
-        fails.
-        """
+        """Store the URLs of etcd's members, which processes reread when a member fails."""
         listed = urls
         with contextlib.suppress(OSError, ValueError):  # missing or damaged
             if (listed := self.endpoints.read_text().split()) == urls:
@@ -316,15 +288,11 @@ class MachineDirectory:
         write_durably(self.endpoints, "".join(f"{url}\n" for url in urls).encode())
 
     def add_endpoints(self, urls: list[str]) -> None:
-        """Add URLs at which to look for etcd. The agent removes wrong ones once it has read the
-        member list.
-        """
+        """Add URLs at which to look for etcd. The agent later removes the wrong ones."""
         self.write_endpoints(list(dict.fromkeys([*urls, *self.endpoints.read_text().split()])))
 
     def cluster_settings(self) -> ClusterSettings:
-        """Return the settings with which this machine's processes reach the cluster. Raises
-        ConfigError.
-        """
+        """Return the settings with which this machine's processes reach the cluster."""
         from ops.store.cluster_settings import cluster_settings
 
         settings = cluster_settings(

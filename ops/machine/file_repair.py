@@ -41,9 +41,7 @@ _COPY_FROM_PEER: Final = (
 
 Report = Callable[[str], None]
 Verify = Callable[[bytes], object]
-"""A function that raises ValueError if a file's content is damaged. For JSON it returns the decoded
-value.
-"""
+"""A function that raises ValueError for damaged content. For JSON it returns the value."""
 
 
 class _Spare(msgspec.Struct, frozen=True):
@@ -203,9 +201,7 @@ class _Repair:
             directory.write_endpoints(copy.urls)
 
     def _repair_credentials(self) -> None:
-        """Restore credentials.json if it is damaged. A missing file is fine: the operator may
-        delete it.
-        """
+        """Restore credentials.json if it is damaged. The operator may delete the file."""
         path = self._directory.credentials
         if (
             path.exists()

@@ -1,6 +1,4 @@
-"""Chooses the scheme of a new cluster: the widest scheme that survives the loss of a whole
-machine.
-"""
+"""Chooses a new cluster's scheme: the widest one that survives the loss of a machine."""
 
 from collections.abc import Sequence
 

@@ -48,9 +48,7 @@ class JoinRequest(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class JoinResponse(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The response to a join request. `refused` is a permanent error, and `wait` is a reason to
-    retry.
-    """
+    """The response to a join request. `refused` is final; `wait` is a reason to retry."""
 
     refused: str = ""
     wait: str = ""
@@ -80,7 +78,9 @@ class JoinDeferred(Exception):
 
 
 JoinCheck = Callable[[JoinRequest], Awaitable[None]]
-"""A function that checks whether a machine may join. It raises TokenRefused or NotYet if not."""
+"""A function that checks whether a machine may join. It raises TokenRejected or JoinDeferred if
+not.
+"""
 
 
 class JoinServer:
@@ -157,9 +157,7 @@ class JoinServer:
 
 
 def detect_address_toward(token: JoinToken) -> str:
-    """Return the local address of a connection to the token's machine. Raises OSError if it is
-    unreachable.
-    """
+    """Return the local address of a connection to the token's machine. Raises OSError."""
     with socket.create_connection((token.host, token.port), TIMEOUT_SECONDS) as connection:
         return str(connection.getsockname()[0])
 
@@ -167,7 +165,7 @@ def detect_address_toward(token: JoinToken) -> str:
 def request_join(token: JoinToken, machine: JoinRequest) -> JoinResponse:
     """Send a join request to the token's machine, and return the cluster's keys and settings.
 
-    Raises TokenRefused, NotYet, or OSError if that machine is unreachable.
+    Raises TokenRejected, JoinDeferred, or OSError if that machine is unreachable.
     """
     unverified = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     unverified.check_hostname = False
@@ -201,7 +199,9 @@ def request_join(token: JoinToken, machine: JoinRequest) -> JoinResponse:
 
 
 def _require_same_time(host: str, ahead_ns: int) -> None:
-    """Raise NotYet while the clocks differ so much that signatures or certificates would be rejected."""
+    """Raise JoinDeferred while the clocks differ so much that signatures or certificates would be
+    rejected.
+    """
     minutes = round(abs(ahead_ns) / 60e9)
     if minutes >= _CLOCK_SKEW_MINUTES_MAX:
         raise JoinDeferred(

@@ -1,6 +1,4 @@
-"""Removes a machine from its cluster: drains its drives, hands over its etcd member and stops
-it.
-"""
+"""Removes a machine from its cluster: drains its drives and hands over its etcd member."""
 
 import asyncio
 import contextlib
@@ -68,10 +66,7 @@ class DrainProgress:
 async def leave_cluster(
     directory: MachineDirectory, settings: MachineSettings, report: Callable[[str], None]
 ) -> None:
-    """Remove this machine from its cluster. An interrupted run can be repeated.
-
-    Raises Refused, MapChangeError or MetastoreUnavailable.
-    """
+    """Remove this machine from its cluster. An interrupted run can be repeated."""
     async with cluster_session(directory.cluster_settings()) as clients:
         assert isinstance(clients.metastore, EtcdMetastore)
         metastore = clients.metastore
@@ -92,9 +87,7 @@ async def leave_cluster(
 
 
 async def _mark_leaving(metastore: EtcdMetastore, leaving: MachineRecord) -> None:
-    """Store the record that marks this machine as leaving. Restarting the machine clears the
-    mark.
-    """
+    """Store the record that marks this machine as leaving. A restart clears the mark."""
     await metastore.txn(Txn((), (Put(machine_key(leaving.name), encode(leaving)),)))
 
 
@@ -158,9 +151,7 @@ async def _hand_over_member(
     settings: MachineSettings,
     report: Callable[[str], None],
 ) -> None:
-    """Remove this machine's etcd member, after another machine has replaced it if that is
-    needed.
-    """
+    """Remove this machine's etcd member, after waiting for a replacement if one is needed."""
     assert clients.member is not None
     absences, has_reported = OfflineMachines(clients.clock, settings.grace), False
     while True:
@@ -197,7 +188,7 @@ async def _hand_over_member(
 
 
 async def _await_exit(directory: MachineDirectory) -> None:
-    """Wait until the machine's processes have exited and released the directory. Raises Refused."""
+    """Wait until the machine's processes have exited and released the directory."""
     try:
         async with asyncio.timeout(_EXIT_SECONDS):
             while True:

@@ -1,8 +1,9 @@
 """Changes the address of a machine.
 
-`up --address NEW` stores the new address together with the former one, in one write. The agent does the rest once
-it reaches a quorum: it updates etcd's peer URL and the machine record, and then clears the former addresses. Every
-step can be repeated, so any later start finishes a move that was interrupted.
+`up --address NEW` stores the new address together with the former one, in one write. The agent does
+the rest once it reaches a quorum: it updates etcd's peer URL and the machine record, and then
+clears the former addresses. Every step can be repeated, so any later start finishes a move that was
+interrupted.
 """
 
 import contextlib
@@ -81,7 +82,9 @@ def parse_peers(settings: MachineSettings, peers: Sequence[str]) -> list[str]:
 
 
 def find_foreign_address(settings: MachineSettings) -> str:
-    """Return an address that this machine is set to listen on but does not have, or "" if there is none."""
+    """Return an address that this machine is set to listen on but does not have, or "" if there is
+    none.
+    """
     for host in (etcd_host(settings), settings.bind):
         try:
             with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
@@ -93,7 +96,7 @@ def find_foreign_address(settings: MachineSettings) -> str:
 
 
 def require_own_address(settings: MachineSettings) -> None:
-    """Raise Refused if the machine no longer has the address that its settings name."""
+    """Raise OperationFailed if the machine no longer has the address that its settings name."""
     if missing := find_foreign_address(settings):
         option = "--address" if missing == settings.address else "--bind"
         raise OperationFailed(
@@ -103,7 +106,9 @@ def require_own_address(settings: MachineSettings) -> None:
 
 
 def require_not_cloned(directory: MachineDirectory, known: MachineSettings) -> None:
-    """Raise Refused if the machine still runs at its stored address, so that this directory is a copy."""
+    """Raise OperationFailed if the machine still runs at its stored address, so that this directory
+    is a copy.
+    """
     with contextlib.suppress(OSError, ValueError):  # nothing of this cluster listens there
         if identify_machine(directory, known.address, known.internal_port("join")) == known.name:
             raise OperationFailed(
@@ -113,7 +118,9 @@ def require_not_cloned(directory: MachineDirectory, known: MachineSettings) -> N
 
 
 def require_quorum(directory: MachineDirectory, known: MachineSettings) -> None:
-    """Raise Refused unless enough etcd members accept connections to commit this machine's new address."""
+    """Raise OperationFailed unless enough etcd members accept connections to commit this machine's
+    new address.
+    """
     endpoints = directory.endpoints.read_text().split()
     own = {
         _with_address(known, address).etcd_url()

@@ -23,9 +23,7 @@ _ETCD_MEMBERS: Final = (1, 3, 5)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StartOptions:
-    """The options of `up` that affect only one start. Each field becomes the option of the same
-    name.
-    """
+    """The options of `up` that affect only the current start and are not stored."""
 
     join: Annotated[
         str | None,
@@ -81,9 +79,7 @@ class StartOptions:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MachineOptions:
-    """The options of `up` that are stored as settings. A field is None if its option was not
-    given.
-    """
+    """The options of `up` that are stored as settings. None means that one was not given."""
 
     machines: Annotated[
         int | None,

@@ -20,9 +20,7 @@ ETCD_UNREACHABLE_MESSAGE: Final = (
 _CONNECT_SECONDS: Final = 3.0
 _NAMED_MAX: Final = 5
 _PAUSE_SECONDS_MAX: Final = 15.0
-"""A longer gap between two checks means that this process could not observe the machines, as during
-an etcd outage.
-"""
+"""A longer gap between two checks is treated as an etcd outage and is not counted."""
 
 
 class OfflineMachines:
@@ -40,9 +38,7 @@ class OfflineMachines:
         self._checked_at = clock.monotonic()
 
     def find_lost(self, machines: Iterable[str], online: Collection[str]) -> set[str]:
-        """Return the machines that have been offline for longer than the grace period. `online` are
-        those online now.
-        """
+        """Return the machines that have been offline for longer than the grace period."""
         now = self._clock.monotonic()
         pause, self._checked_at = now - self._checked_at, now
         if pause > _PAUSE_SECONDS_MAX:
@@ -60,7 +56,8 @@ class OfflineMachines:
 
 
 def require_stopped(machines: Mapping[str, str], advice: str) -> None:
-    """Raise Refused, with `advice` appended, if any of the machines still accepts connections.
+    """Raise OperationFailed, with `advice` appended, if any of the machines still accepts
+    connections.
 
     `machines` maps names to addresses. A machine counts as running even if it serves no clients.
     """

@@ -29,9 +29,7 @@ _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 
 
 def check_new_machine(start: StartPlan) -> None:
-    """Validate the token, name, address, drives and ports of a new machine. Raises ConfigError or
-    TokenRefused.
-    """
+    """Validate the token, name, address, drives and ports of a new machine."""
     options, settings = start.options, start.settings
     if options.join not in (None, "-"):
         JoinToken.parse(options.join)
@@ -48,7 +46,9 @@ def check_new_machine(start: StartPlan) -> None:
 
 
 def check_restart(start: StartPlan, known: MachineSettings) -> None:
-    """Validate the address and quota of a machine that was set up before. Raises ConfigError, Refused."""
+    """Validate the address and quota of a machine that was set up before. Raises ConfigError,
+    OperationFailed.
+    """
     directory, options, settings = start.directory, start.options, start.settings
     if settings.etcd_quota < known.etcd_quota:
         _require_data_fits(directory, settings.etcd_quota)
@@ -67,9 +67,7 @@ def check_restart(start: StartPlan, known: MachineSettings) -> None:
 
 
 def _require_data_fits(directory: MachineDirectory, quota_bytes: int) -> None:
-    """Raise ConfigError if the database exceeds the new quota. One full member stops all writes in
-    the cluster.
-    """
+    """Reject a quota that the database exceeds. One full member stops all writes."""
     database = directory.etcd_data / "member" / "snap" / "db"
     size_bytes = database.stat().st_size if database.exists() else 0
     if size_bytes - _ETCD_PREALLOCATED_BYTES > write_limit_bytes(quota_bytes):
@@ -124,9 +122,7 @@ def _require_usable_drives(paths: Sequence[str], *, allow_used: bool) -> None:
 
 
 def _require_free_ports(settings: MachineSettings) -> None:
-    """Raise ConfigError, naming the option to change, if one of the machine's ports cannot be
-    opened.
-    """
+    """Raise ConfigError, naming the option to change, if a port cannot be opened."""
     wanted = [("--port", settings.bind, settings.port)]
     wanted.append(("--admin-port", settings.bind, settings.admin_port))
     if settings.s3.website_port is not None:

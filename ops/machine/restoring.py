@@ -1,6 +1,4 @@
-"""Recovers a cluster of `ostraka up` that lost its metadata: from a backup, the drives or the last
-etcd member.
-"""
+"""Recovers an `up` cluster's lost metadata from a backup, the drives or the last etcd member."""
 
 import asyncio
 from collections.abc import Callable
@@ -45,7 +43,7 @@ def restore_machine(
 ) -> MachineSettings:
     """Set this machine up as the first machine of the cluster that its drives belong to.
 
-    `file` is a backup, or only the cluster key. Raises ConfigError or Refused.
+    `file` is a backup, or only the cluster key. Raises ConfigError or OperationFailed.
     """
     cluster_id = asyncio.run(read_cluster_id(settings.drives))
     if not cluster_id:
@@ -92,10 +90,7 @@ def _restore_backup(
 
 
 def continue_alone(directory: MachineDirectory, settings: MachineSettings, report: Report) -> None:
-    """Make this machine's etcd member the only member, and lock the other machines out.
-
-    An interrupted run can be repeated. Raises Refused.
-    """
+    """Make this machine's etcd member the only one, and lock the others out. Safe to repeat."""
     state = directory.state()
     if state.etcd is None or not directory.has_etcd_data():
         raise OperationFailed(
@@ -122,9 +117,7 @@ def continue_alone(directory: MachineDirectory, settings: MachineSettings, repor
 
 
 async def _reset_cluster_records(directory: MachineDirectory) -> None:
-    """Delete the machine records, and suspend deletion of shards: the lost members may have had
-    newer metadata.
-    """
+    """Delete the machine records, and suspend shard deletion: this metadata may be stale."""
     try:
         async with asyncio.timeout(_ETCD_TIMEOUT_SECONDS):
             metastore = await open_cluster_store(

@@ -74,9 +74,7 @@ def can_install() -> bool:
 
 
 def find_own_program() -> str:
-    """Return the path of the running `ostraka` program. Raises ConfigError if other users cannot
-    reach it.
-    """
+    """Return the path of the running `ostraka` program, if the service's user can reach it."""
     program = Path(sys.argv[0]).absolute()
     for path in (Path(sys.executable).resolve(), program.resolve(), program):
         closed = [directory for directory in path.parents if not directory.stat().st_mode & 0o001]
@@ -94,9 +92,7 @@ def render_unit(
     program: str,
     arguments: Sequence[str] = (),
 ) -> str:
-    """Return the text of the systemd unit. Raises ConfigError for a path that systemd would
-    misinterpret.
-    """
+    """Return the systemd unit's text. Raises ConfigError for paths with special characters."""
     optional = [*settings.drives, *(str(log.parent) for log in _log_files(settings))]
     for path in (program, str(directory.path), *optional):
         if set(path) & set(" \t\n\"'\\%$"):
@@ -129,9 +125,7 @@ def _log_files(settings: MachineSettings) -> list[Path]:
 
 
 def start_service(directory: MachineDirectory, settings: MachineSettings, text: str) -> None:
-    """Create the service's user, give it the files, install the unit and (re)start it. Raises
-    ConfigError.
-    """
+    """Create the service's user, give it the files, install the unit and (re)start it."""
     name = _service_user(directory)
     try:
         user = pwd.getpwnam(name)
@@ -170,9 +164,7 @@ def _require_readable(s3: S3Options, user: pwd.struct_passwd) -> None:
 
 
 def _chown_root_files(directory: str, user: int, group: int) -> None:
-    """Give root's files under `directory` to the service's user. Other users' files keep their
-    owner.
-    """
+    """Give root's files under `directory` to the service's user."""
     for path, subdirectories, files in os.walk(directory):
         if "lost+found" in subdirectories:
             subdirectories.remove("lost+found")

@@ -50,9 +50,7 @@ def create_cluster(
 
 
 def bootstrap_etcd(directory: MachineDirectory, settings: MachineSettings) -> None:
-    """Create a new CA and prepare the first etcd member. Data from an interrupted attempt is moved
-    aside.
-    """
+    """Create a new CA and prepare the first etcd member, moving any old etcd data aside."""
     directory.archive_etcd_data(SystemClock().now_ns())
     alone = f"{settings.name}={settings.etcd_url('etcd peers')}"
     directory.write_state(MachineState(etcd=EtcdBootstrap(state="new", members=alone)))
@@ -60,9 +58,7 @@ def bootstrap_etcd(directory: MachineDirectory, settings: MachineSettings) -> No
 
 
 def replace_ca(directory: MachineDirectory, settings: MachineSettings) -> None:
-    """Replace this machine's CA, so that it and its former peers can no longer connect to each
-    other.
-    """
+    """Replace this machine's CA, so that its former peers can no longer connect to it."""
     key = certificates.new_key()
     write_durably(directory.ca_key, key)
     write_durably(directory.ca_certificate, certificates.new_ca(key))
@@ -77,11 +73,7 @@ def join_cluster(
     token: JoinToken,
     report: Callable[[str], None],
 ) -> MachineSettings:
-    """Join the token's cluster, retrying until its machine responds, and return the stored
-    settings.
-
-    Raises TokenRefused.
-    """
+    """Join the token's cluster, retrying until it responds, and return the stored settings."""
     last_reason, cluster_id = "", asyncio.run(read_cluster_id(settings.drives))
     version = read_etcd_version(settings.etcd_program)
     while True:

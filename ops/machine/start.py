@@ -1,6 +1,4 @@
-"""Decides what `ostraka up` does: restart, join, create a cluster, restore one, or convert a
-`serve` store.
-"""
+"""Decides whether `ostraka up` restarts, joins, creates or restores, or converts a store."""
 
 import os
 from collections.abc import Sequence
@@ -21,9 +19,7 @@ from ops.machine.options import (
 
 
 class StartPlan(NamedTuple):
-    """The plan for one start of `ostraka up`: the directory, the options and the resulting
-    settings.
-    """
+    """The directory, options and resulting settings for one start of `ostraka up`."""
 
     directory: MachineDirectory
     options: StartOptions
@@ -41,9 +37,7 @@ class StartPlan(NamedTuple):
 def plan_start(
     directory: MachineDirectory, options: StartOptions, changes: SettingChanges
 ) -> StartPlan:
-    """Combine the directory's contents with the options into a plan. Raises ConfigError or
-    ValueError.
-    """
+    """Combine the directory's contents with the options. Raises ConfigError or ValueError."""
     from ops.machine.conversion import read_store_drives  # slow to import
 
     if directory.has_left():

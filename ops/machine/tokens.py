@@ -41,7 +41,7 @@ class JoinToken(msgspec.Struct, frozen=True, array_like=True):
 
     @classmethod
     def parse(cls, text: str) -> "JoinToken":
-        """Decode a token as `ostraka invite` prints it. Raises TokenRefused."""
+        """Decode a token as `ostraka invite` prints it. Raises TokenRejected."""
         text = text.strip()
         try:
             data = base64.b64decode(text + "=" * (-len(text) % 4), altchars=b"-_", validate=True)
@@ -77,16 +77,14 @@ def issue_token(
 
 
 def redeem_token(directory: Path, secret: bytes, machine: str, now_ns: int) -> None:
-    """Bind the token to `machine`, so that no other machine can use it. Raises TokenRefused."""
+    """Bind the token to `machine`, so that no other machine can use it. Raises TokenRejected."""
     invitation = check_token(directory, secret, machine, now_ns)
     invitation.machine = machine
     _write(_file(directory, secret), invitation)
 
 
 def check_token(directory: Path, secret: bytes, machine: str, now_ns: int) -> _Invitation:
-    """Return the invitation for a secret without consuming it. Raises TokenRefused if `machine` may
-    not use it.
-    """
+    """Return a secret's invitation without consuming it, or raise TokenRejected."""
     invitation = _read(_file(directory, secret))
     if invitation.until_ns < now_ns:
         raise TokenRejected(

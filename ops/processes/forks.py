@@ -16,9 +16,7 @@ from ops.processes.output import print_crash, print_error
 _PR_SET_PDEATHSIG = 1
 _PR_SET_NAME = 15
 STOP = signal.SIGUSR2
-"""The signal with which a supervisor stops a child. SIGTERM is unsuitable, because others send it
-to the whole process group.
-"""
+"""The signal that stops a child. SIGTERM is unsuitable: others send it to the whole group."""
 _HANDLED = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGCHLD, STOP)
 _POLL_SECONDS = 0.02
 _OOM_SCORE_INCREASE = 100
@@ -33,9 +31,7 @@ class Fork:
         self.returncode: int | None = None
 
     def poll(self) -> int | None:
-        """Return the exit status, the negated number of a fatal signal, or None if the child is
-        running.
-        """
+        """Return the exit status (negative for a signal), or None if the child is running."""
         if self.returncode is None:
             pid, status = os.waitpid(self.pid, os.WNOHANG)
             if pid:
@@ -84,9 +80,7 @@ def _run_child(
     parent: int,
     mask: Iterable[signal.Signals | int],
 ) -> NoReturn:
-    """Run the program and exit. Returning would run the cleanup code in the parent's stack
-    frames.
-    """
+    """Run the program and exit. Returning would run the parent's cleanup code."""
     status = 1
     try:
         die_with_parent(parent)
@@ -114,18 +108,14 @@ def _flush_output() -> None:
 
 
 def die_with_parent(parent: int) -> None:
-    """Have the kernel kill this process when its parent dies. Exit now if the parent is already
-    dead.
-    """
+    """Have the kernel kill this process when its parent dies. Exit if it is already dead."""
     ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     if os.getppid() != parent:  # the parent died before prctl took effect
         os._exit(1)
 
 
 def _detach_from_parent(closing: Iterable[int]) -> None:
-    """Reset the inherited signal handlers, close the parent's descriptors and detach standard
-    input.
-    """
+    """Reset the inherited signal handlers, and close standard input and `closing`."""
     signal.set_wakeup_fd(-1)
     for number in (STOP, signal.SIGCHLD):
         signal.signal(number, signal.SIG_DFL)

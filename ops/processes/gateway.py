@@ -19,10 +19,7 @@ BUFFERS = 1
 async def run_gateway_admin(
     settings: ProcessSettings, stop: asyncio.Event, ready: Callable[[], None]
 ) -> None:
-    """Run a gateway's admin port until `stop` is set.
-
-    The port responds at once. It reports "not ready" until the cluster is reachable.
-    """
+    """Run a gateway's admin port, which reports "not ready" until the cluster is reachable."""
     watch = ProcessWatch("admin").start()
     port = AdminApiPort(settings, socket.socket(fileno=settings.admin_fd))
     # SIGUSR1 makes the readiness check fail, so load balancers stop routing before workers drain.

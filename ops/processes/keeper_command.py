@@ -176,9 +176,7 @@ class LedDuties:
         return term != NO_TERM
 
     def repair_term(self) -> int:
-        """Return the term in which this keeper runs repairs, or `NO_TERM` if that term may have
-        ended.
-        """
+        """Return the term in which this keeper leads repairs, or `NO_TERM` if in doubt."""
         term = self._leadership.term(REPAIR)
         return term if term == self._terms.get(REPAIR) else NO_TERM
 
@@ -206,9 +204,7 @@ class LedDuties:
         return False
 
     async def finish(self) -> None:
-        """Copy the latest metadata changes to the drives at shutdown, if this keeper leads that
-        job.
-        """
+        """At shutdown, copy the last metadata changes to the drives if leading that job."""
         with contextlib.suppress(MetastoreUnavailable, TimeoutError):
             async with asyncio.timeout(FINISH_SECONDS):
                 leads = await self._leadership.leads("snapshot")
@@ -228,7 +224,7 @@ class LedDuties:
 async def run_cluster_keeper(
     options: KeeperOptions, stop: asyncio.Event, ready: Callable[[], None]
 ) -> None:
-    """Run a cluster's keeper until `stop` is set. Raises Refused."""
+    """Run a cluster's keeper until `stop` is set. Raises OperationFailed."""
     set_role("keeper", default_level=logging.INFO)
     watch = ProcessWatch("keeper").start()
     settings = options.settings

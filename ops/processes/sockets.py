@@ -77,9 +77,7 @@ class ListeningPorts:
         return opened
 
     def worker_children(self, settings: ProcessSettings, *held: int) -> list[Child]:
-        """Return one worker process per S3 socket. The workers also inherit the `held`
-        descriptors.
-        """
+        """Return one worker process per S3 socket. Each also inherits the `held` descriptors."""
         counts = create_shared_counts(settings.workers)
         listeners = [listener.fileno() for listener in self.s3]
         children = []

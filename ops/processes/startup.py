@@ -19,8 +19,7 @@ and Python's default of 700 adds more than 10% to the cost of a request."""
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 
 Main = Callable[[asyncio.Event, Callable[[], None]], Awaitable[None]]
-"""A process's main function. It gets an event that tells it to stop, and a function to call once
-it is ready."""
+"""A process's main function. It takes a stop event and a function to call when it is ready."""
 
 
 def run_process(

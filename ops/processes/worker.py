@@ -30,9 +30,7 @@ from placement.runtime.descriptors import raise_descriptor_limit
 
 DRAIN_SECONDS = 25.0
 BUFFERS = 8
-"""The number of 2 MiB buffers for a worker's large uploads. It is more than one core can encode at
-once.
-"""
+"""The number of 2 MiB upload buffers per worker. It is more than one core can encode at once."""
 
 
 async def run_worker(
@@ -117,9 +115,7 @@ async def run_worker(
 
 
 def _connection_balancer(settings: ProcessSettings) -> ConnectionBalancer | None:
-    """Return the balancer that passes connections between the workers, or None for a single
-    worker.
-    """
+    """Return the balancer that passes connections between workers, or None for one worker."""
     if settings.workers == 1:
         return None
     others = {

@@ -11,15 +11,11 @@ from placement.rpc.server import Request
 
 LAG_SAMPLE_SECONDS = 0.5
 LAG_WINDOW_SAMPLES = 120
-"""The samples per window. The reported lag is the maximum of the current and the previous
-window.
-"""
+"""The samples per window. The reported lag covers the current and the previous window."""
 
 
 class CommitStats(msgspec.Struct, array_like=True, frozen=True):
-    """Totals since the process started: group commits, the writes in them, and the time that they
-    took.
-    """
+    """The total number of group commits, of the writes in them, and of seconds spent on them."""
 
     commits: int
     members: int
@@ -83,9 +79,7 @@ class ProcessWatch:
         commits: dict[str, CommitStats] | None = None,
         metadata: MetadataStats | None = None,
     ) -> ProcessCounts:
-        """Return the current resource usage. Reading the memory statistics takes about a
-        millisecond.
-        """
+        """Return the current resource usage. This takes about a millisecond."""
         resident, proportional = _read_memory_usage()
         return ProcessCounts(
             self._name,
@@ -127,9 +121,7 @@ class ProcessWatch:
 
 
 def _read_memory_usage() -> tuple[int, int]:
-    """Return the resident and the proportional set size in bytes. The latter is 0 if it is
-    unavailable.
-    """
+    """Return the resident and the proportional set size (0 if unavailable), in bytes."""
     resident = proportional = 0
     try:
         lines = Path("/proc/self/smaps_rollup").read_text().splitlines()

@@ -198,7 +198,8 @@ def test_the_drives_alone_are_enough(tmp_path: Path) -> None:
         shutil.rmtree(store.directory)
         status, said = store.run_to_end()
         assert status == 1
-        assert "cluster.key with it" in said
+        assert "directory is lost, including" in said
+        assert "cluster.key" in said
         store.directory.mkdir()
         (store.directory / "cluster.key").write_bytes(key)
         s3 = store.start().client()  # root has a new pair

@@ -75,7 +75,9 @@ def cluster_version(members: Iterable[MemberStatus]) -> str:
 
 
 def describe_mismatch(version: str, of_cluster: str) -> str:
-    """Return why this machine's etcd cannot run in the cluster and how to install one that can, or "" if it can."""
+    """Return why this machine's etcd cannot run in the cluster and how to install one that can, or
+    "" if it can.
+    """
     if not version or not of_cluster or can_join(version, of_cluster):
         return ""
     wanted = of_cluster
@@ -88,7 +90,7 @@ def describe_mismatch(version: str, of_cluster: str) -> str:
 
 
 async def require_compatible_program(program: str, members: Iterable[MemberStatus]) -> None:
-    """Raise Refused unless the program can run together with these members."""
+    """Raise OperationFailed unless the program can run together with these members."""
     try:
         version = await asyncio.to_thread(read_etcd_version, program)
     except ConfigError as error:
@@ -98,7 +100,9 @@ async def require_compatible_program(program: str, members: Iterable[MemberStatu
 
 
 def etcd_environment(environment: Mapping[str, str]) -> dict[str, str]:
-    """Remove our secrets, and the variables that would change etcd's options or send peers through a proxy."""
+    """Remove our secrets, and the variables that would change etcd's options or send peers through
+    a proxy.
+    """
     return {
         name: value
         for name, value in environment.items()
@@ -115,7 +119,8 @@ def run_etcd(command: list[str]) -> int:
 
 
 def run_with_temporary_etcd(command: list[str], work: Callable[[], None]) -> None:
-    """Start etcd, run `work` in a child process, then stop etcd. Raises Refused if `work` fails.
+    """Start etcd, run `work` in a child process, then stop etcd. Raises OperationFailed if `work`
+    fails.
 
     The work needs its own process because the etcd client starts threads, after which forking is
     unsafe.
@@ -157,7 +162,9 @@ def _how_to_install(version: str = _RECOMMENDED) -> str:
 
 
 def install_steps(version: str) -> str:
-    """Return shell commands that download a release, verify its checksum and install etcd and etcdctl."""
+    """Return shell commands that download a release, verify its checksum and install etcd and
+    etcdctl.
+    """
     machine = {"x86_64": "amd64", "aarch64": "arm64"}.get(platform.machine(), platform.machine())
     release, url = f"etcd-v{version}-linux-{machine}", f"{RELEASES_URL}/v{version}"
     target = "/usr/local/bin" if os.geteuid() == 0 else "~/.local/bin"

@@ -63,10 +63,7 @@ class MemberRepair:
         return self._closure is not None
 
     async def check(self, members: Sequence[MemberStatus]) -> None:
-        """Take the next verification or repair step, if any.
-
-        Raises Refused with advice for the operator, MetastoreUnavailable or ConfigError.
-        """
+        """Take the next verification or repair step. OperationFailed carries advice."""
         peer_url, name = self._settings.etcd_url("etcd peers"), self._settings.name
         own = next((m for m in members if m.name == name), None) or next(
             (m for m in members if peer_url in m.peer_urls), None

@@ -36,9 +36,7 @@ _STABLE_SECONDS: Final = 600.0
 """A member that ran this long was not in a crash loop."""
 _EXIT_SECONDS: Final = 20.0
 _REJECTED: Final = "its data belongs to a member that was removed from the cluster"
-"""The reason recorded when etcd exits with status 0, as it does after an old copy of its data is
-restored.
-"""
+"""The reason for an exit with status 0, as after an old copy of etcd's data was restored."""
 _HARMLESS: Final = re.compile(
     r"failed to update storage version.*missing (term|confstate) information"
     r"|Validation on configuration change failed.*too many learner members"

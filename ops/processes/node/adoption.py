@@ -1,6 +1,4 @@
-"""Handles the RPC by which the admin API makes a node's new drive the replacement of a dead
-drive.
-"""
+"""Handles the RPC that makes a node's new drive the replacement of a dead drive."""
 
 import asyncio
 import os
@@ -23,7 +21,8 @@ _read: MessageDecoder[tuple[bytes, bool]] = MessageDecoder(tuple[bytes, bool])
 def adopt_handler(
     node: Node, metastore: Metastore, name: str, cluster_id: bytes
 ) -> Callable[[Request], Awaitable[None]]:
-    """Return the handler of `Verb.ADOPT`, which responds with an error message or "" on success.
+    """Return the handler of `NodeVerb.ADOPT`, which responds with an error message or "" on
+    success.
 
     The handler only marks the new drive. The node then detects the drive automatically.
     """

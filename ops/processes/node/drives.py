@@ -1,6 +1,4 @@
-"""Decides which drive a cluster node expects at each path, and lets new drives replace dead
-ones.
-"""
+"""Decides which drive a cluster node expects at each path, and replaces dead drives."""
 
 import asyncio
 import logging
@@ -32,9 +30,7 @@ from storage_node.io.files import RealFiles
 
 RETRY_SECONDS = 1.0
 UNASSIGNED_SLOT = Slot(0xFFFF_FFFF)
-"""The slot in the identity file of a drive that a node created. Only the cluster map has its real
-slot.
-"""
+"""The slot in the identity of a drive that a node created. The cluster map has the real slot."""
 
 log = logging.getLogger("ostraka.node")
 
@@ -59,11 +55,7 @@ class DriveReplacer:
         self._node, self._host, self._zone = node, host, zone
 
     async def replace_drive(self, _: Slot, old: DriveId, new: DriveId) -> None:
-        """Replace `old` with `new` in the cluster map, so that the keeper rebuilds the shards on
-        `new`.
-
-        Raises MetastoreUnavailable.
-        """
+        """Replace `old` with `new` in the map, so that its shards are rebuilt on `new`."""
         record = DriveRecord(
             drive=new,
             node=self._node,
@@ -91,7 +83,9 @@ class DriveReplacer:
 
 
 async def read_cluster_id(paths: Sequence[str]) -> bytes:
-    """Return the id of the cluster that most of the drives belong to, or b"" if all are new or unreadable."""
+    """Return the id of the cluster that most of the drives belong to, or b"" if all are new or
+    unreadable.
+    """
     probes = await asyncio.to_thread(probe_drives, paths)
     votes = Counter(probe.identity.cluster_id for probe in probes.values() if probe.identity)
     return votes.most_common(1)[0][0] if votes else b""
@@ -100,9 +94,7 @@ async def read_cluster_id(paths: Sequence[str]) -> bytes:
 async def read_previous_drives(
     metastore: Metastore, name: str, paths: Sequence[str]
 ) -> PreviousDrives:
-    """Look up which drives this node last served at these paths, waiting for etcd. Raises
-    Refused.
-    """
+    """Look up which drives this node last served at these paths, waiting for etcd."""
     while True:
         try:
             cluster_map, _ = await MapStore(metastore).current()
@@ -124,9 +116,7 @@ async def read_previous_drives(
 async def configure_drives(
     paths: Sequence[str], previous: PreviousDrives
 ) -> tuple[DriveConfig, ...]:
-    """Return the configuration of the drive that is present or expected at each path. Raises
-    Refused.
-    """
+    """Return the configuration of the drive that is present or expected at each path."""
     probes = await asyncio.to_thread(probe_drives, paths)
     _require_no_duplicates(probes)
     responsive = [path for path, probe in probes.items() if probe.is_responsive]
@@ -154,7 +144,7 @@ async def configure_drives(
 
 
 def _require_no_duplicates(probes: Mapping[str, DriveDirectoryProbe]) -> None:
-    """Raise Refused if one drive is given twice, or together with a copy of it."""
+    """Raise OperationFailed if one drive is given twice, or together with a copy of it."""
     try:
         require_distinct(list(probes), probes)
     except DriveMismatch as error:
@@ -193,10 +183,7 @@ class _DriveUnreadable(Exception):
 
 
 def _read_drive_identity(path: str, probe: DriveDirectoryProbe) -> DriveIdentity | None:
-    """Read a drive's identity, or return None for a directory that has none.
-
-    Raises DriveRejected or _Unusable.
-    """
+    """Read a drive's identity, or return None for a directory that has none."""
     if not probe.is_responsive:
         raise _DriveUnreadable(f"drive {path} does not respond")
     try:
@@ -215,10 +202,7 @@ def _configure_drive(
     missing: Mapping[str, ServedDrive],
     mapped: Collection[DriveId],
 ) -> DriveConfig:
-    """Return the configuration for one path.
-
-    A directory without an identity becomes a new drive, unless a missing drive is expected there.
-    """
+    """Configure one path. An empty directory becomes a new drive, unless one is expected."""
     if identity is not None:
         old = identity.replaces
         takes_over = old is not None and old in mapped and identity.drive not in mapped

@@ -57,9 +57,7 @@ REPORT_SECONDS = 1.0
 FREE_SPACE_CHANGE_MIN = 0.02
 """A drive's record is updated when its free space has changed by this fraction of its capacity."""
 LEAVE_SECONDS = 0.5
-"""The delay between unregistering and closing the port, in which gateways learn that the node has
-left.
-"""
+"""The delay between unregistering and closing the port, for gateways to notice the former."""
 
 log = logging.getLogger("ostraka.node")
 
@@ -82,7 +80,7 @@ class NodeOptions:
 
 
 async def run_node(options: NodeOptions, stop: asyncio.Event, ready: Callable[[], None]) -> None:
-    """Run a storage node until `stop` is set or another process takes its name. Raises Refused."""
+    """Run a storage node until `stop` is set or another process takes its name."""
     watch = ProcessWatch("node").start()
     health = NodeHealth(watch)
     port = await _open_health_port(options.admin_listener, health)
@@ -215,7 +213,7 @@ async def _register(
 async def _publish_drives_until(
     stop: asyncio.Event, registrar: Registrar, record: NodeRecord, node: Node
 ) -> None:
-    """Keep the drives' records in etcd up to date until `stop` is set. Raises Refused."""
+    """Keep the drives' records in etcd up to date until `stop` is set. Raises OperationFailed."""
     known: dict[bytes, DriveRecord] = {}
     while not stop.is_set():
         records = _drive_records(record, node.reports(), known)
@@ -250,9 +248,7 @@ async def _record_drive_paths(
 def _drive_records(
     node: NodeRecord, reports: Sequence[DriveReport], known: dict[bytes, DriveRecord]
 ) -> list[DriveRecord]:
-    """Return a record for every drive that has an identity, ignoring small changes in free
-    space.
-    """
+    """Return a record for each identified drive, ignoring small changes in free space."""
     records = []
     for report in reports:
         if not any(report.drive):
@@ -309,9 +305,7 @@ def _reject_duplicate_drives(reports: Sequence[DriveReport]) -> None:
 
 
 def server_tls(certificate: Path | None, key: Path | None) -> ssl.SSLContext | None:
-    """Return the TLS context for a node's port, or None without a certificate. Raises
-    ConfigError.
-    """
+    """Return the TLS context for a node's port, or None without a certificate."""
     require_key_pair(certificate, key)
     if certificate is None or key is None:
         return None
@@ -322,9 +316,7 @@ def server_tls(certificate: Path | None, key: Path | None) -> ssl.SSLContext | N
 
 
 def absolute_drives(paths: Sequence[str]) -> tuple[str, ...]:
-    """Expand ranges like `/mnt/d{1...6}` and return absolute paths. Raises ValueError for
-    duplicates.
-    """
+    """Expand ranges like `/mnt/d{1...6}` to absolute paths. Duplicates raise ValueError."""
     named = [one for path in paths for one in expand_ranges(path, DRIVES_MAX)]
     absolute = [os.path.abspath(path) for path in named]
     resolved = run_on_drives(os.path.realpath, absolute)

@@ -1,6 +1,4 @@
-"""Handles a cluster node's `STATS` request, which returns its counters and input for the health
-check.
-"""
+"""Handles a cluster node's `STATS` request for its counters and health information."""
 
 from collections.abc import Awaitable, Callable
 
@@ -17,10 +15,7 @@ _COMMAND_ROLE = "admin"
 
 
 def stats_handler(node: Node) -> Callable[[Request], Awaitable[None]]:
-    """Return the handler of `Verb.STATS`.
-
-    The response includes the builds of the node's clients, because gateways register nowhere else.
-    """
+    """Return the `STATS` handler. It reports clients' builds, as gateways register nowhere."""
     build, directories = build_id(), EmptyDirectories()
 
     async def handle(request: Request) -> None:

@@ -1,6 +1,4 @@
-"""Opens the metadata of `serve`, after restoring it from the drives if it is missing, damaged or
-stale.
-"""
+"""Opens the metadata of `serve`, restoring it from the drives if it is lost, damaged or stale."""
 
 import asyncio
 import contextlib
@@ -62,9 +60,7 @@ log = logging.getLogger("ostraka.metadata")
 VERIFY_SECONDS = 1.0
 """The time that a start may spend verifying the metadata. It is enough for about 500,000 keys."""
 REVISIONS_SKIPPED = 1_000_000
-"""Restored metadata starts this far above the highest known revision, so that no revision is
-reused.
-"""
+"""Restored metadata starts this far above the highest known revision, so none is reused."""
 
 
 class OpenedMetadata(NamedTuple):
@@ -88,9 +84,7 @@ class _StalePosition(NamedTuple):
 async def open_metadata(
     settings: ProcessSettings, survey: StoreSurvey, clock: Clock, randomness: Randomness
 ) -> OpenedMetadata:
-    """Open the metadata of the history that the survey accepted, restoring it if necessary. Raises
-    Refused.
-    """
+    """Open the metadata of the history that the survey accepted, restoring it if necessary."""
     path = str(Path(settings.directory, "metadata", "metadata.sqlite"))
     older = _StalePosition()
     if survey.discards_metadata:
@@ -121,7 +115,7 @@ async def open_metadata(
 
 
 def _apply_drives_log(settings: ProcessSettings, path: str) -> _StalePosition | None:
-    """Apply the newer records of the drives' log to the metadata file. Raises Refused.
+    """Apply the newer records of the drives' log to the metadata file. Raises OperationFailed.
 
     Return None on success, or the file's position if it cannot be brought up to date.
     """
@@ -166,10 +160,7 @@ def _is_missing(path: str) -> bool:
 async def _open(
     settings: ProcessSettings, files: RealFiles, path: str, clock: Clock, randomness: Randomness
 ) -> tuple[OpenedMetadata, _StalePosition | None]:
-    """Open the metadata file. Also return its position if the drives may have newer metadata.
-
-    Raises Refused or MetastoreUnavailable.
-    """
+    """Open the metadata file, and also return its position if the drives may be newer."""
     owner = SqliteOwner(
         path, clock, cluster_id=settings.cluster_id, report_progress=progress_reporter(settings)
     )
@@ -223,7 +214,7 @@ async def _open(
 async def _restore_from_drives(
     settings: ProcessSettings, survey: StoreSurvey, path: str, problem: str, older: _StalePosition
 ) -> None:
-    """Replace the metadata with the copy on the drives, if that copy is newer. Raises Refused."""
+    """Replace the metadata with the copy on the drives, if that copy is newer."""
     # Imported here because few starts need these modules.
     from ops.rebuild.drive_contents import UnreadableBlob
     from ops.rebuild.from_drives import fill_draft
@@ -320,10 +311,7 @@ async def _restore_from_drives(
 
 
 def are_drives_unused(drives: Sequence[DriveEntry], reports: Mapping[str, DriveReport]) -> bool:
-    """Return whether every drive is known to be empty.
-
-    An empty mount point proves nothing, because its drive may be offline.
-    """
+    """Return whether every drive is known to be empty. An offline drive may hold data."""
     for drive in drives:
         report = reports.get(drive.path)
         if report is not None and report.condition in READABLE:
@@ -345,9 +333,7 @@ async def _restore_from_log(
     drives: Sequence[tuple[str, DriveIdentity]],
     drives_mark: MetadataMark | None,
 ) -> bool:
-    """Restore the metadata of a store that has no snapshot yet from its log, and return whether
-    that worked.
-    """
+    """Restore metadata that has no snapshot yet from its log. Return whether that worked."""
     incarnation = max((identity.incarnation for _, identity in drives), default=1)
     draft = MetadataDraft(path, settings.cluster_id)
     if await _replay_log(settings, draft, LogPosition(0, TermId(incarnation, 0)), drives_mark):
@@ -371,9 +357,7 @@ async def _replay_log(
     since: LogPosition,
     drives_mark: MetadataMark | None,
 ) -> bool:
-    """Apply the drives' log to the draft, and return whether that reached the newest known
-    change.
-    """
+    """Apply the drives' log to the draft. Return whether it reached the newest change."""
     assert since.place is not None
     drives_log = await asyncio.to_thread(read_drives_log, settings, since)
     revision = fill_from_log(draft, drives_log, since, _is_restored_key)

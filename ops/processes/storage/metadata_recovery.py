@@ -1,6 +1,4 @@
-"""Helps the storage process to detect and repair metadata that is damaged or older than the
-drives.
-"""
+"""Detects and repairs metadata of `serve` that is damaged or older than the drives."""
 
 import asyncio
 import contextlib
@@ -55,7 +53,7 @@ log = logging.getLogger("ostraka.metadata")
 async def repair_vital_records(
     settings: ProcessSettings, owner: Metastore, files: RealFiles
 ) -> None:
-    """Repair the metadata records without which the store cannot start. Raises Refused."""
+    """Repair the metadata records without which the store cannot start. Raises OperationFailed."""
     if await _are_vital_records_intact(owner, settings.root_access_key):
         return
     # Imported here because few starts need these modules.
@@ -135,10 +133,7 @@ def read_drive_identities(settings: ProcessSettings) -> list[tuple[str, DriveIde
 async def temporary_node(
     settings: ProcessSettings, drives: Sequence[tuple[str, DriveIdentity]], files: RealFiles
 ) -> AsyncIterator[tuple[Node, Mapping[str, NodeInterface]]]:
-    """Serve the drives temporarily, without a cluster map, so that metadata can be read from them.
-
-    Raises Refused.
-    """
+    """Serve the drives temporarily, without a cluster map, to read metadata from them."""
     from ops.rebuild.served_node import serve_privately
 
     config = NodeConfig(
@@ -164,9 +159,7 @@ async def temporary_node(
 
 
 def progress_reporter(settings: ProcessSettings) -> Callable[[str], None]:
-    """Return a function that sends the supervisor a progress message and so extends the start
-    timeout.
-    """
+    """Return a function that reports progress to the supervisor, extending the start timeout."""
 
     def report(message: str) -> None:
         os.write(settings.status_fd, BUSY + message.replace("\n", " ").encode() + b"\n")
@@ -205,10 +198,7 @@ def read_drives_log(settings: ProcessSettings, since: LogPosition) -> LogTail:
 
 
 def has_drives_log(settings: ProcessSettings, path: str) -> bool:
-    """Return whether the drives hold a log for the metadata file's incarnation or for a later one.
-
-    Raises sqlite3.Error.
-    """
+    """Return whether the drives hold a log for the file's incarnation or for a later one."""
     here = [path for path, _ in read_drive_identities(settings)]
     newest = read_log_incarnation(RealFiles(), here, derive_log_secret(settings.cluster_key))
     if not newest:
@@ -223,7 +213,7 @@ def has_drives_log(settings: ProcessSettings, path: str) -> bool:
 
 
 def require_log_drives(found: LogTail, settings: ProcessSettings) -> None:
-    """Raise Refused if the latest metadata changes may exist only on missing drives."""
+    """Raise OperationFailed if the latest metadata changes may exist only on missing drives."""
     if found.drives_needed:
         require_missing_drives(
             settings,
@@ -236,7 +226,7 @@ def require_log_drives(found: LogTail, settings: ProcessSettings) -> None:
 def require_missing_drives(
     settings: ProcessSettings, offline: Sequence[str], needed: int, reason: str
 ) -> None:
-    """Raise Refused, asking for `needed` of the offline drives to be brought back.
+    """Raise OperationFailed, asking for `needed` of the offline drives to be brought back.
 
     If the operator has marked all of them as lost, only log an error.
     """
@@ -260,9 +250,7 @@ def require_missing_drives(
 
 
 class MetadataMarkTask:
-    """Records the metadata's revision on the drives every second, and checks whether damage was
-    found.
-    """
+    """Records the metadata's revision on the drives every second, and checks for damage."""
 
     def __init__(self, cluster_id: bytes, incarnation: int, owner: SqliteOwner, node: Node) -> None:
         self._cluster_id = cluster_id

@@ -1,6 +1,4 @@
-"""The storage process of `serve`, which makes all writes to the drives and to the embedded
-metadata.
-"""
+"""The storage process of `serve`, which makes all writes to the drives and the metadata."""
 
 import asyncio
 import logging
@@ -65,7 +63,7 @@ log = logging.getLogger("ostraka.storage")
 async def run_storage(
     settings: ProcessSettings, stop: asyncio.Event, ready: Callable[[], None]
 ) -> None:
-    """Open the metadata and the drives, and serve them until `stop` is set. Raises Refused."""
+    """Open the metadata and the drives, and serve them until `stop` is set."""
     clock, randomness = SystemClock(), SystemRandomness()
     listed, removed = read_drive_list(settings)
     directory = Path(settings.directory)
@@ -168,7 +166,7 @@ async def _start_metadata_log(
     place: TermId,
     run: bytes,
 ) -> MetadataLog:
-    """Start writing the metadata log to the drives. Raises Refused."""
+    """Start writing the metadata log to the drives. Raises OperationFailed."""
     assert cluster_map is not None
     copies = log_copies(cluster_map)
     try:
@@ -249,9 +247,7 @@ async def _open_node(
 def _require_all_drives_listed(
     cluster_map: ClusterMap | None, settings: ProcessSettings, removed: Collection[Slot]
 ) -> None:
-    """Raise Refused if the map has a drive that the list lacks, which can happen after DIR was
-    lost.
-    """
+    """Reject a list of drives that lacks one of the map's, as can happen after DIR was lost."""
     known = {drive.slot for drive in settings.drives} | set(removed)
     for drive in cluster_map.drives if cluster_map else ():
         if drive.slot not in known and drive.state is not DriveState.OUT:
@@ -262,7 +258,7 @@ def _require_all_drives_listed(
 
 
 def _reject_lost_metadata(cluster_map: ClusterMap | None, reports: tuple[DriveReport, ...]) -> None:
-    """Raise Refused if there is no cluster map, but the drives hold shards.
+    """Raise OperationFailed if there is no cluster map, but the drives hold shards.
 
     A drive that is rebuilding its index reports no shards yet, but it does hold some.
     """

@@ -34,10 +34,7 @@ log = logging.getLogger("ostraka.storage")
 
 
 class ServeMapStore(MapStore):
-    """The cluster map of `serve`.
-
-    The storage process adds and removes drives. The admin API drains them and sets the scheme.
-    """
+    """The cluster map of `serve`, as the storage process updates it when drives change."""
 
     async def record_replacement(self, slot: Slot, old: DriveId, new: DriveId) -> None:
         """Record in the map that a new drive has replaced the drive in `slot`."""
@@ -49,10 +46,7 @@ class ServeMapStore(MapStore):
 
 
 def read_drive_list(settings: ProcessSettings) -> tuple[list[DriveEntry], frozenset[Slot]]:
-    """Read the current list of drives, and the slots of the removed drives.
-
-    The list may have changed since the supervisor started.
-    """
+    """Reread the list of drives from DIR. Return the drives and the slots of removed ones."""
     try:
         store = load_directory(Path(settings.directory))
     except StoreDirectoryError:  # a first start has not written the list yet
@@ -99,9 +93,7 @@ def unneeded_slots(cluster_map: ClusterMap) -> frozenset[Slot]:
 
 
 def log_copies(cluster_map: ClusterMap) -> int:
-    """Return how many copies each metadata log record needs to survive as many lost drives as
-    objects do.
-    """
+    """Return the copies that a log record needs to survive as many lost drives as an object."""
     return min(cluster_map.scheme.m + 1, len(cluster_map.drives))
 
 
@@ -121,10 +113,7 @@ class StoreDrives:
         self.metadata_log: MetadataLog | None = None
 
     async def start(self) -> None:
-        """Start watching the map, so that the metadata log avoids drives that are being drained.
-
-        Raises MetastoreUnavailable.
-        """
+        """Start watching the map, so that the metadata log avoids draining drives."""
         await self._configure_log()
         self._following = start_supervised(self._watch_map, self._clock, "watching the cluster map")
 

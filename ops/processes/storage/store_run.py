@@ -1,6 +1,4 @@
-"""Records each start of the storage process in the store's lineage, and applies the operator's
-choice between conflicting histories.
-"""
+"""Records each start in the store's lineage, and applies the operator's choice of history."""
 
 from pathlib import Path
 
@@ -30,7 +28,7 @@ async def begin_run(
     incarnation: int,
     randomness: Randomness,
 ) -> tuple[int, LineageAdmission]:
-    """Write a new run to DIR. Return its incarnation, and the check that drives must pass. Raises Refused."""
+    """Write a new run to DIR. Return its incarnation, and the check that drives must pass."""
     try:
         if survey.is_chosen:
             incarnation = await supersede_incarnations(owner, survey.incarnation)
@@ -53,11 +51,7 @@ async def begin_run(
 
 
 def finish_choice(settings: ProcessSettings, survey: StoreSurvey) -> None:
-    """Delete the operator's stored choice once the drives have the new run, and report the next
-    step.
-
-    Raises Refused.
-    """
+    """Delete the operator's choice of history once the drives have recorded the new run."""
     try:
         remove_choice(Path(settings.directory))
     except OSError as error:
