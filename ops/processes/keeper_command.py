@@ -43,12 +43,12 @@ from placement.runtime.cpu_pressure import CpuPressure, RunQueueDelay, no_cpu_pr
 CHECK_SECONDS = 1.0
 PUBLISH_SECONDS = 2.0
 REPAIR = "repair"
-LED_WITH = {"moves": REPAIR, "census": REPAIR}
+SHARED_LEADERS = {"moves": REPAIR, "census": REPAIR}
 """Maps each job without a leader of its own to the job whose leader runs it. Moves and the
 redundancy count both rely on the results of the same keeper's repair job.
 """
 PUBLISHED_WITH = (
-    LED_WITH
+    SHARED_LEADERS
     | {"last-seen": "sightings"}
     | dict.fromkeys(("history", "progress", "drive watch"), REPAIR)
 )
@@ -93,7 +93,7 @@ def keeper_options(
     )
 
 
-class LedDuties:
+class ClusterJobs:
     """The background jobs of a cluster. Most of them run only while this keeper is their leader."""
 
     def __init__(
@@ -117,7 +117,7 @@ class LedDuties:
             clients,
             waits=self.departures.waiting,
             term=self.repair_term,
-            led=self._led_repair,
+            led=self._repair_leader_preconditions,
             encryption=encryption,
             cpu_pressure=cpu_pressure,
         )
@@ -128,7 +128,7 @@ class LedDuties:
 
     def keeper(self) -> Keeper:
         """Return a runner for all the jobs."""
-        led = [self._led(duty) for duty in self.duties.duties()]
+        led = [self._require_leadership(job) for job in self.duties.duties()]
         # Every keeper compacts. A full etcd grants no leases, so a restarted keeper could not
         # become the leader just when compaction is needed.
         history = Duty("history", self.history.work, every_seconds=30.0)
@@ -145,19 +145,19 @@ class LedDuties:
             self.duties.failures,
         )
 
-    def _led(self, duty: Duty) -> Duty:
-        work, name = duty.work, LED_WITH.get(duty.name, duty.name)
+    def _require_leadership(self, job: Duty) -> Duty:
+        work, name = job.work, SHARED_LEADERS.get(job.name, job.name)
 
         async def led() -> bool | None:
-            if duty.drop is not None and self._leadership.term(name) != self._terms.get(name):
-                await duty.drop()  # another keeper may have taken the work over
+            if job.drop is not None and self._leadership.term(name) != self._terms.get(name):
+                await job.drop()  # another keeper may have taken the work over
             if not await self._leadership.leads(name) or not await self._begin(name):
                 await asyncio.sleep(CHECK_SECONDS)
                 return False
             return await self._while_leading(name, work)
 
-        duty.work = led
-        return duty
+        job.work = led
+        return job
 
     async def _begin(self, name: str) -> bool:
         """Prepare a job for the current term, and return False if the term has already ended.
@@ -180,7 +180,7 @@ class LedDuties:
         term = self._leadership.term(REPAIR)
         return term if term == self._terms.get(REPAIR) else NO_TERM
 
-    def _led_repair(self) -> tuple[Compare, ...]:
+    def _repair_leader_preconditions(self) -> tuple[Compare, ...]:
         return (unchanged(leader_key(REPAIR), self._terms[REPAIR]),)
 
     async def _while_leading(
@@ -235,7 +235,7 @@ async def run_cluster_keeper(
     canary: Canary | None = None
     leadership: Leadership | None = None
     working: asyncio.Task[None] | None = None
-    duties: LedDuties | None = None
+    duties: ClusterJobs | None = None
     try:
         clients = await connect_cluster(settings.cluster, "keeper", buffers=BUFFERS)
         canary = Canary(clients, settings.encryption)
@@ -243,7 +243,7 @@ async def run_cluster_keeper(
         name = f"{socket.gethostname()}:{options.listener.getsockname()[1]}"
         leadership = Leadership(clients.metastore, name, clients.clock)
         leadership.start()
-        duties = LedDuties(
+        duties = ClusterJobs(
             clients, leadership, options.grace_seconds, settings.encryption, RunQueueDelay()
         )
         port.admit(

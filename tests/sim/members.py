@@ -14,7 +14,7 @@ from gateway.operations.registry import OPERATIONS
 from gateway.s3.authentication import SignatureClaim
 from gateway.s3.message import Principal, S3Request
 from gateway.s3.signature import UNSIGNED_PAYLOAD, VerifiedSignature
-from ops.processes.keeper_command import LedDuties
+from ops.processes.keeper_command import ClusterJobs
 from ops.processes.node.drives import UNASSIGNED_SLOT
 from ops.processes.node.process import _publish_drives_until, _register
 from ops.store.clients import (
@@ -253,7 +253,7 @@ class KeeperLife:
         sweep_seconds: float,
     ) -> None:
         self.process = process
-        self.duties: LedDuties | None = None
+        self.duties: ClusterJobs | None = None
         self._network, self._etcd, self._grace_seconds = network, etcd, grace_seconds
         self._sweep_seconds = sweep_seconds
         process.start(self._live())
@@ -262,7 +262,7 @@ class KeeperLife:
         clients = await connect(self.process, self._network, self._etcd)
         leadership = Leadership(clients.metastore, self.process.name, self.process)
         leadership.start()
-        self.duties = LedDuties(clients, leadership, self._grace_seconds)
+        self.duties = ClusterJobs(clients, leadership, self._grace_seconds)
         sweep = self.duties.duties.sweep
         sweep.every_seconds = min(sweep.every_seconds, self._sweep_seconds)
         keeper = self.duties.keeper()

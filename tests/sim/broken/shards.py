@@ -33,7 +33,7 @@ from ops.keeper.repair.epoch_closing import EpochClosing
 from ops.keeper.repair.repair import Repair
 from ops.keeper.repair.shard_scan import LocatedBlob
 from ops.keeper.repair.width_restoration import WidthRestoration
-from ops.processes.keeper_command import LedDuties
+from ops.processes.keeper_command import ClusterJobs
 from placement.cluster_map import MapDrive
 from placement.codec import CHECKSUM_SIZE_BYTES
 from placement.ids import BlobId, DriveId
@@ -194,12 +194,12 @@ def epochs_closed_before_homes_are_known(world: World) -> None:
 def terms_are_not_told_apart(world: World) -> None:
     """It goes on with what it knows, whoever led meanwhile."""
 
-    async def begin(self: LedDuties, name: str) -> bool:
+    async def begin(self: ClusterJobs, name: str) -> bool:
         term = self._terms[name] = self._leadership.term(name)
         return term != NO_TERM
 
-    LedDuties._begin = begin
-    LedDuties._led_repair = lambda self: ()
+    ClusterJobs._begin = begin
+    ClusterJobs._repair_leader_preconditions = lambda self: ()
 
 
 @rule("nodes refuse what comes late from a term that is over", "moves")

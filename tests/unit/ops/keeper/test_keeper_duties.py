@@ -9,7 +9,7 @@ import pytest
 from ops.keeper.runner import Duty, Keeper
 from ops.keeper.target_workers import PAUSE_SECONDS, TargetWorkers
 from ops.processes import keeper_command
-from ops.processes.keeper_command import LedDuties
+from ops.processes.keeper_command import ClusterJobs
 from placement.membership.leadership import NO_TERM
 from tests.support.doubles.metadata_doubles import TestClock
 from tests.support.waiting import eventually_async
@@ -104,7 +104,9 @@ def test_who_leads_no_more_sends_nothing_more(monkeypatch: pytest.MonkeyPatch) -
         leadership = MagicMock(leads=AsyncMock(side_effect=[True, False]))
         keeper = MagicMock(_leadership=leadership, _terms={"replication": 7}, _begin=AsyncMock())
         keeper._while_leading = lambda _, work: work()
-        duty = LedDuties._led(cast("LedDuties", keeper), Duty("replication", work, 1.0, drop=drop))
+        duty = ClusterJobs._require_leadership(
+            cast("ClusterJobs", keeper), Duty("replication", work, 1.0, drop=drop)
+        )
         leadership.term.return_value = 7
         assert await duty.work()
         assert (work.await_count, drop.await_count) == (1, 0)

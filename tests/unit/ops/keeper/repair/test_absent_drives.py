@@ -16,7 +16,7 @@ from ops.keeper.repair.absent_drives import DriveStateTimer, OfflineDrives
 from ops.keeper.repair.epoch_closing import EpochClosing, registered_conditions, reported_conditions
 from ops.keeper.repair.repair import RepairProgress
 from ops.keeper.runner import Duty
-from ops.processes.keeper_command import LedDuties
+from ops.processes.keeper_command import ClusterJobs
 from ops.store.map_store import MapStore
 from placement.cluster_map import DriveState
 from placement.errors import Compacted, MetastoreUnavailable
@@ -495,6 +495,6 @@ def test_a_keeper_that_leads_nothing_compacts() -> None:
 
     keeper = MagicMock(_led=leading)
     keeper.duties.duties.return_value = [Duty("moves", MagicMock(), every_seconds=1.0)]
-    names = {duty.name for duty in LedDuties.keeper(cast("LedDuties", keeper))._duties}
+    names = {duty.name for duty in ClusterJobs.keeper(cast("ClusterJobs", keeper))._duties}
     assert "history" in names - set(led)
     assert led == ["moves"]
