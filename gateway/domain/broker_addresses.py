@@ -59,7 +59,6 @@ class BrokerAddress(NamedTuple):
 
     @property
     def port(self) -> int:
-        """The first server's port."""
         return self.hosts[0][1]
 
     @property

@@ -49,7 +49,6 @@ class ReadConditions:
 
     @property
     def any(self) -> bool:
-        """Whether at least one condition is set."""
         return (
             self.if_match is not None
             or self.if_none_match is not None

@@ -31,7 +31,6 @@ class ObjectLock(NamedTuple):
 
     @property
     def is_held(self) -> bool:
-        """Whether a legal hold is on."""
         return self.legal_hold is True
 
     @property

@@ -31,7 +31,6 @@ _RANK: Final = {name: rank for rank, name in enumerate(TRANSITION_ORDER)}
 
 
 def has_transitions(rules: LifecycleRules) -> bool:
-    """Return whether any lifecycle rule has a transition."""
     return any(rule.transitions or rule.noncurrent_transitions for rule in rules)
 
 

@@ -59,7 +59,6 @@ class ObjectEntry(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def key(self) -> str:
-        """The object's S3 key."""
         return keys.key_of_object(keys.object_of(self.record_key)).decode()
 
 

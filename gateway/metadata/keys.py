@@ -158,17 +158,14 @@ def group_of_long_read(key: bytes) -> bytes:
 
 
 def bucket(name: str) -> bytes:
-    """Return the key of a bucket's record."""
     return BUCKETS + name.encode()
 
 
 def account(account_id: str) -> bytes:
-    """Return the key of an account's record."""
     return ACCOUNTS + account_id.encode()
 
 
 def access_key(access_key_id: str) -> bytes:
-    """Return the key of an access key's record."""
     return ACCESS_KEYS + access_key_id.encode()
 
 
@@ -218,7 +215,6 @@ def owned_buckets(account_id: str) -> bytes:
 
 
 def owned_bucket(account_id: str, name: str) -> bytes:
-    """Return the key of a bucket in its owner's index."""
     return owned_buckets(account_id) + name.encode()
 
 
@@ -285,7 +281,6 @@ def uploads_of(bucket_id: BucketId) -> bytes:
 
 
 def upload(bucket_id: BucketId, key: bytes, upload_id: UploadId) -> bytes:
-    """Return the key of a multipart upload's record."""
     return UPLOADS + bucket_id + escape(key) + END + upload_id
 
 
@@ -386,7 +381,6 @@ def report(bucket_id: BucketId, configuration: str) -> bytes:
 
 
 def destination(name: str) -> bytes:
-    """Return the key of a notification destination's record."""
     return DESTINATIONS + name.encode()
 
 
@@ -486,12 +480,10 @@ def destination_of_queue(queue: bytes) -> bytes:
 
 
 def bucket_quota(bucket_id: BucketId) -> bytes:
-    """Return the key of a bucket's quota."""
     return BUCKET_QUOTAS + bucket_id
 
 
 def account_quota(account_id: str) -> bytes:
-    """Return the key of an account's quota."""
     return ACCOUNT_QUOTAS + account_id.encode()
 
 

@@ -353,5 +353,4 @@ class Metadata:
         return ObjectPageSource(self, entry)
 
     def now_ms(self) -> int:
-        """Return the current Unix time in milliseconds."""
         return self._clock.now_ms()

@@ -42,7 +42,6 @@ class WatchedCache:
 
     @property
     def is_loaded(self) -> bool:
-        """Whether the initial read of all keys has finished."""
         return self._loaded.is_set()
 
     def start(self) -> None:
@@ -51,7 +50,6 @@ class WatchedCache:
         self._task = start_supervised(self._follow, self._clock, f"mirror of {self._prefix!r}")
 
     async def close(self) -> None:
-        """Stop the watch task."""
         if self._task is not None:
             await cancel_and_wait(self._task)
             self._task = None

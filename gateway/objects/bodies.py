@@ -55,7 +55,6 @@ class StartedBody:
 
     @property
     def trailers(self) -> dict[str, str]:
-        """The trailers of the underlying body."""
         return self._rest.trailers
 
     async def read_into(self, buffer: memoryview) -> int:

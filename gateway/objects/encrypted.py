@@ -154,7 +154,6 @@ class EncryptingBody:
 
     @property
     def trailers(self) -> dict[str, str]:
-        """The trailers of the plaintext body."""
         return self._body.trailers
 
     async def read_into(self, buffer: memoryview) -> int:

@@ -158,7 +158,6 @@ class ObjectStore:
     async def stage_bytes(
         self, data: bytes, *, group: GroupId | None = None, scheme: Scheme | None = None
     ) -> StagedWrite:
-        """Stage a blob whose data is in memory."""
         blob, plan, map_compare = self._plan(len(data), scheme, group)
         ref = _make_blob_ref(blob, plan, len(data))
         if _fits_memory(ref):

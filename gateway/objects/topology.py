@@ -192,7 +192,6 @@ class Topology:
         return self._lost
 
     def partition(self, blob: BlobId) -> Partition:
-        """Return the blob's partition under the newest map."""
         return partition_of(blob, self._current.map.partition_count)
 
     @property

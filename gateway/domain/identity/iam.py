@@ -97,7 +97,6 @@ THUMBPRINTS_MAX: Final = 5
 
 
 def arn(account_id: str, kind: EntityKind, path: str, name: str) -> str:
-    """Return the ARN of an IAM entity."""
     return f"arn:aws:iam::{account_id}:{kind.word}{path}{name}"
 
 

@@ -45,11 +45,9 @@ class PolicyVersions:
 
     @property
     def newest_first(self) -> tuple[PolicyVersion, ...]:
-        """All versions including the default, newest first."""
         return tuple(sorted((self.default, *self.others), reverse=True))
 
     def find(self, number: int) -> PolicyVersion | None:
-        """Return the version with this number, or None."""
         return next((each for each in self.newest_first if each.number == number), None)
 
     def with_new(self, document: bytes, now_ms: int, *, as_default: bool) -> "PolicyVersions":

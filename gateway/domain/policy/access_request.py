@@ -29,17 +29,14 @@ class PolicyCaller:
 
     @property
     def is_anonymous(self) -> bool:
-        """Whether the request was unsigned."""
         return not self.account_id
 
     @property
     def is_root(self) -> bool:
-        """Whether the caller is an account's root user."""
         return self.arn.endswith(":root")
 
 
 def root_arn(account_id: str) -> str:
-    """Return the ARN of an account's root user."""
     return f"arn:aws:iam::{account_id}:root"
 
 

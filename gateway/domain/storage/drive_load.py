@@ -58,7 +58,6 @@ class DriveLoads:
         """The drives that reads should avoid while others can serve them."""
 
     def record_start(self, drive: DriveId, size_bytes: int) -> None:
-        """Record that a read was sent to a drive."""
         state = self._drives.get(drive)
         if state is None:
             state = self._drives[drive] = _DriveLoad()

@@ -23,7 +23,6 @@ class CompressedSetting(Generic[T]):
         self._size_bytes_max = size_bytes_max
 
     def pack(self, settings: T) -> bytes:
-        """Serialize and compress the settings."""
         return zlib.compress(_encode(settings), 6)
 
     def unpack(self, stored: bytes, bucket: str) -> T | None:

@@ -200,7 +200,6 @@ class Accounts:
         self._cached[name] = found
 
     async def account(self, account_id: str) -> AccountRecord | None:
-        """Return the account with this id, or None."""
         (found,) = await self._metastore.get_many([keys.account(account_id)])
         return None if found is None else decode(AccountRecord, found.value)
 

@@ -26,7 +26,6 @@ class CredentialFactory:
         self._sealing_key = sealing_key
 
     def now_ms(self) -> int:
-        """Return the current Unix time in milliseconds."""
         return self._clock.now_ms()
 
     def new_access_key(self, prefix: str = LONG_TERM_KEY_PREFIX) -> str:

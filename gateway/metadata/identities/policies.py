@@ -20,7 +20,6 @@ _log = logging.getLogger("ostraka.metadata")
 
 
 def pack_policy(text: bytes) -> bytes:
-    """Compress a policy document for storage."""
     return zlib.compress(text, 6)
 
 

@@ -55,7 +55,6 @@ class ObjectChanges:
 
     @property
     def is_full(self) -> bool:
-        """Whether the maximum number of followers has been reached."""
         return self._followers >= FOLLOWERS_MAX
 
     async def follow(self, bucket_id: BucketId | None) -> AsyncGenerator[list[ObjectChange]]:

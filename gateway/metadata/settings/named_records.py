@@ -54,12 +54,10 @@ class NamedRecords(Generic[R]):
         return records
 
     async def read(self, name: str) -> R | None:
-        """Return the record with this name, or None."""
         (found,) = await self._metastore.get_many([self._key(name)])
         return None if found is None else decode(self._kind, found.value)
 
     async def has(self, name: str) -> bool:
-        """Return whether a record with this name exists."""
         return await self.read(name) is not None
 
     async def _has_room(self, name: str, count_max: int) -> bool:
