@@ -21,7 +21,7 @@ NOT_IN_THE_MODEL = {"PostObject", "ListenNotification", "ListenBucketNotificatio
 """Browsers send the first of these operations, and MinIO's clients send the others."""
 
 
-def offered() -> dict[str, RouteMatch]:
+def implemented_routes() -> dict[str, RouteMatch]:
     return {
         operation.name: operation.match
         for operation in OPERATIONS
@@ -52,13 +52,13 @@ def required_arguments(name: str) -> set[str]:
 def test_every_operation_is_implemented_or_listed_as_unsupported() -> None:
     rows = {row.name for row in UNSUPPORTED}
     names = set(MODEL.operation_names) - OTHER_ENDPOINT_OPERATIONS - set(ALIASES)
-    assert names - rows - set(offered()) == set()
+    assert names - rows - set(implemented_routes()) == set()
     assert rows - names == set(), "rows that S3 does not have"
-    assert set(ALIASES.values()) <= rows | set(offered())
+    assert set(ALIASES.values()) <= rows | set(implemented_routes())
 
 
 def test_no_operation_is_both_implemented_and_unsupported() -> None:
-    assert {row.name for row in UNSUPPORTED} & set(offered()) == set()
+    assert {row.name for row in UNSUPPORTED} & set(implemented_routes()) == set()
 
 
 @pytest.mark.parametrize("row", UNSUPPORTED, ids=lambda row: row.name)
@@ -75,7 +75,7 @@ def test_unsupported_routes_match_the_model(row: UnsupportedOperation) -> None:
 
 
 def test_implemented_routes_match_the_model() -> None:
-    for name, match in offered().items():
+    for name, match in implemented_routes().items():
         method, resource, query = model_match(name)
         assert (match.method, match.resource) == (method, resource), name
         required = query | required_arguments(name)
@@ -105,7 +105,7 @@ def test_every_header_of_implemented_operations_is_handled_or_rejected() -> None
         # An account's root can always change its bucket policies, so this header has no effect.
         "x-amz-confirm-remove-self-bucket-access",
     }
-    for name in offered():
+    for name in implemented_routes():
         shape = MODEL.operation_model(name).input_shape
         for member in shape.members.values() if shape else ():
             header = member.serialization.get("name", "").lower()
@@ -120,9 +120,9 @@ def test_every_header_of_implemented_operations_is_handled_or_rejected() -> None
 
 def test_existing_object_actions_are_complete() -> None:
     """`EXISTING_OBJECT_ACTIONS` lists every action that requires the object to exist."""
-    makes_or_ends_it = {
+    creating_or_deleting = {
         *("s3:PutObject", "s3:DeleteObject"),
         *("s3:AbortMultipartUpload", "s3:ListMultipartUploadParts"),
     }
     actions = {row.permission for row in OPERATIONS if row.match.resource is ResourceKind.OBJECT}
-    assert actions - EXISTING_OBJECT_ACTIONS - makes_or_ends_it == set()
+    assert actions - EXISTING_OBJECT_ACTIONS - creating_or_deleting == set()

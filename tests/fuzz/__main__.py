@@ -15,18 +15,24 @@ from pathlib import Path
 from typing import Any
 
 
-def _fuzz(name: str, seconds: int, folder: str) -> None:
+def _fuzz(name: str, seconds: int, directory: str) -> None:
     """Fuzz one target in the current process. This function does not return."""
     atheris: Any = importlib.import_module("atheris")
     with atheris.instrument_imports(include=["gateway"]):
         from tests.fuzz.targets import TARGETS
     target = TARGETS[name]
-    corpus = Path(folder)
+    corpus = Path(directory)
     for number, seed in enumerate(target.seeds):
         (corpus / f"seed-{number}").write_bytes(seed)
     options = [f"-max_total_time={seconds}", "-timeout=5", "-max_len=8192", "-rss_limit_mb=2048"]
     atheris.Setup(
-        [sys.argv[0], *options, f"-artifact_prefix={folder}/", "-print_final_stats=1", folder],
+        [
+            sys.argv[0],
+            *options,
+            f"-artifact_prefix={directory}/",
+            "-print_final_stats=1",
+            directory,
+        ],
         target.feed,
     )
     atheris.Fuzz()
@@ -38,24 +44,24 @@ def main() -> int:
     parser.add_argument("targets", nargs="*")
     parser.add_argument("--seconds", type=int, default=60)
     parser.add_argument("--in", dest="folder", help=argparse.SUPPRESS)
-    asked = parser.parse_args()
-    if asked.folder:
-        _fuzz(asked.targets[0], asked.seconds, asked.folder)
+    options = parser.parse_args()
+    if options.folder:
+        _fuzz(options.targets[0], options.seconds, options.folder)
     from tests.fuzz.targets import TARGETS
 
-    unknown = set(asked.targets) - TARGETS.keys()
+    unknown = set(options.targets) - TARGETS.keys()
     if unknown:
         parser.error(f"no such target: {min(unknown)} (there are {', '.join(TARGETS)})")
     failed = False
-    for name in asked.targets or TARGETS:
-        with tempfile.TemporaryDirectory() as folder:
-            failed |= not _run(name, asked.seconds, Path(folder))
+    for name in options.targets or TARGETS:
+        with tempfile.TemporaryDirectory() as directory:
+            failed |= not _run(name, options.seconds, Path(directory))
     return int(failed)
 
 
-def _run(name: str, seconds: int, folder: Path) -> bool:
+def _run(name: str, seconds: int, directory: Path) -> bool:
     """Fuzz one target in a subprocess, print a summary and return whether it passed."""
-    command = [sys.executable, "-m", "tests.fuzz", name, "--in", str(folder)]
+    command = [sys.executable, "-m", "tests.fuzz", name, "--in", str(directory)]
     command += ["--seconds", str(seconds)]
     ended = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)
     count = re.search(r"number_of_executed_units: *(\d+)", ended.stderr)
@@ -67,8 +73,8 @@ def _run(name: str, seconds: int, folder: Path) -> bool:
     if not clean:
         print(ended.stderr[-6000:])
         for kind in ("crash", "timeout", "oom"):
-            for found in folder.glob(f"{kind}-*"):
-                print(f"  {found.name}: {found.read_bytes()!r}")
+            for artifact in directory.glob(f"{kind}-*"):
+                print(f"  {artifact.name}: {artifact.read_bytes()!r}")
     return clean
 
 

@@ -68,7 +68,7 @@ class Target:
     seeds: tuple[bytes, ...]
 
 
-class _Facts:
+class _ConditionValues:
     """A source of arbitrary values for every condition key."""
 
     def values(self, key: str) -> tuple[str, ...] | None:
@@ -79,7 +79,7 @@ class _Facts:
         return ("10.1.2.3",) if kind == 1 else ("2023-11-14T22:13:20Z", "true", "1e3", "é*")
 
 
-def _answer(error: S3Error) -> None:
+def _check_error(error: S3Error) -> None:
     """Check that the error can be returned to a client."""
     assert error.code is not ErrorCode.INTERNAL_ERROR, error
     render_error(error, "/bucket/key", "request", "host")
@@ -90,7 +90,7 @@ def _tolerant(parse: Callable[[bytes], object]) -> Callable[[bytes], None]:
         try:
             parse(data)
         except S3Error as error:
-            _answer(error)
+            _check_error(error)
         except MalformedPolicy as error:
             str(error).encode()
         except (IamError, InvalidHttpError):
@@ -99,7 +99,7 @@ def _tolerant(parse: Callable[[bytes], object]) -> Callable[[bytes], None]:
     return feed
 
 
-def _judge(policy: Policy) -> None:
+def _evaluate(policy: Policy) -> None:
     is_public(policy)
     for caller in (
         PolicyCaller("", ""),
@@ -109,7 +109,7 @@ def _judge(policy: Policy) -> None:
             ("s3:GetObject", "arn:aws:s3:::bucket/a/b é"),
             ("s3:ListBucket", "arn:aws:s3:::bucket"),
         ):
-            evaluate([policy], AccessRequest(caller, action, resource, _Facts()))
+            evaluate([policy], AccessRequest(caller, action, resource, _ConditionValues()))
 
 
 def _policy(data: bytes) -> None:
@@ -125,7 +125,7 @@ def _policy(data: bytes) -> None:
         except MalformedPolicy:
             continue
     for policy in policies:
-        _judge(policy)
+        _evaluate(policy)
         reject_unknown_actions(policy)
 
 
@@ -149,16 +149,16 @@ def _xml(data: bytes) -> None:
     for parse in _DOCUMENTS:
         _tolerant(parse)(data)
     website = build_website(website_documents.parse_website(data))
-    shown = "".join(website_documents.website_elements(website_fields(website)))
-    again = f"<WebsiteConfiguration>{shown}</WebsiteConfiguration>".encode()
+    rendered = "".join(website_documents.website_elements(website_fields(website)))
+    again = f"<WebsiteConfiguration>{rendered}</WebsiteConfiguration>".encode()
     assert build_website(website_documents.parse_website(again)) == website
 
 
 def _lifecycle(data: bytes) -> None:
     rules = [lifecycle_rule(fields) for fields in lifecycle_documents.parse_lifecycle(data)]
-    shown = "".join(lifecycle_documents.rule_element(lifecycle_fields(rule)) for rule in rules)
+    rendered = "".join(lifecycle_documents.rule_element(lifecycle_fields(rule)) for rule in rules)
     again = lifecycle_documents.parse_lifecycle(
-        f"<LifecycleConfiguration>{shown}</LifecycleConfiguration>".encode()
+        f"<LifecycleConfiguration>{rendered}</LifecycleConfiguration>".encode()
     )
     assert [lifecycle_rule(fields) for fields in again] == rules
     for rule in rules:
@@ -167,8 +167,8 @@ def _lifecycle(data: bytes) -> None:
 
 def _cors(data: bytes) -> None:
     rules = cors_documents.parse_cors(data)
-    shown = "".join(map(cors_documents.rule_element, rules))
-    again = f"<CORSConfiguration>{shown}</CORSConfiguration>".encode()
+    rendered = "".join(map(cors_documents.rule_element, rules))
+    again = f"<CORSConfiguration>{rendered}</CORSConfiguration>".encode()
     assert cors_documents.parse_cors(again) == rules
 
 
@@ -265,7 +265,7 @@ def _request(data: bytes) -> None:
     try:
         verified = claim.verify("secret", NOW_SECONDS)
     except S3Error as error:
-        _answer(error)
+        _check_error(error)
         # Authentication failed. Parse the payload headers anyway.
         form = head.headers.get("x-amz-content-sha256", "UNSIGNED-PAYLOAD")
         verified = VerifiedSignature(form, form.startswith("STREAMING-"), b"k" * 32)

@@ -107,8 +107,8 @@ def test_response_bytes_are_stable() -> None:
     )
     added = ["", " cb3ff8000000000000", " cb3ff8000000000000 a161", " cb3ff8000000000000 a161 05"]
     for number, bytes_added in enumerate(added):
-        told = wire.encode(wire.report_to_wire(REPORT, added=number))
-        assert told == bytes.fromhex(f"01 9{9 + number:x} {fields}{bytes_added}")
+        report = wire.encode(wire.report_to_wire(REPORT, added=number))
+        assert report == bytes.fromhex(f"01 9{9 + number:x} {fields}{bytes_added}")
 
 
 def test_responses_round_trip() -> None:
@@ -119,8 +119,8 @@ def test_responses_round_trip() -> None:
     late = wire.encode(wire.report_to_wire(REPORT, added=wire.REPORT_FIELDS_ADDED))
     assert wire.report_from_wire(reports(late)) == REPORT
     early = wire.encode(wire.report_to_wire(REPORT, added=0))
-    told = wire.report_from_wire(reports(early))
-    assert told == msgspec.structs.replace(REPORT, busy=0.0, repairs="", device=0)
+    report = wire.report_from_wire(reports(early))
+    assert report == msgspec.structs.replace(REPORT, busy=0.0, repairs="", device=0)
     assert wire.info_or_outcome_from_wire(3) is Outcome.MISSING
 
 

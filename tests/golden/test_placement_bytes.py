@@ -99,8 +99,10 @@ def test_balanced_map_has_stable_bytes() -> None:
 
 
 def test_drive_orders_of_a_balanced_map_follow_effective_weights() -> None:
-    pulls = [1.0, 1.0, 1.0, 1.0, 4.0, 1.0, 1.0, 1.0]
-    drives = [replace(d, tuned_weight=pull) for d, pull in zip(FLAT.drives, pulls, strict=True)]
+    weights = [1.0, 1.0, 1.0, 1.0, 4.0, 1.0, 1.0, 1.0]
+    drives = [
+        replace(d, tuned_weight=weight) for d, weight in zip(FLAT.drives, weights, strict=True)
+    ]
     tuned = replace(FLAT, drives=tuple(drives), balanced=True)
     assert order_of(tuned, Partition(0)) == (2, 1, 3, 4, 0, 7, 5, 6)
     assert order_of(tuned, Partition(1)) == (7, 4, 6, 0, 5, 1, 3, 2)

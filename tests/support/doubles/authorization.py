@@ -12,17 +12,17 @@ from gateway.metadata.records import BucketRecord
 from gateway.s3.message import S3Response
 from tests.support.doubles.metadata_doubles import OWNER, Rig
 
-OPEN = b"""{"Version":"2012-10-17","Statement":{"Effect":"Allow","Principal":"*",
+PUBLIC_POLICY = b"""{"Version":"2012-10-17","Statement":{"Effect":"Allow","Principal":"*",
 "Action":["s3:GetObject","s3:PutObject","s3:PutBucketTagging"],
 "Resource":["arn:aws:s3:::bucket","arn:aws:s3:::bucket/pub/*"]}}"""
 
 
-async def answer_of(gateway: Gateway, http: HttpRequest) -> S3Response:
-    answer = gateway(http)
-    return answer if isinstance(answer, S3Response) else await answer
+async def send_request(gateway: Gateway, http: HttpRequest) -> S3Response:
+    response = gateway(http)
+    return response if isinstance(response, S3Response) else await response
 
 
-class Unreadable:
+class UnreadableBody:
     """A body that fails the test if it is read."""
 
     def __init__(self, size_bytes: int | None = 10) -> None:
@@ -51,7 +51,7 @@ def run(scenario: Callable[[Rig], Awaitable[None]]) -> None:
     asyncio.run(main())
 
 
-async def open_up(rig: Rig, policy: bytes = OPEN) -> None:
+async def set_bucket_policy(rig: Rig, policy: bytes = PUBLIC_POLICY) -> None:
     def change(record: BucketRecord) -> BucketRecord:
         return msgspec.structs.replace(record, policy=pack_policy(policy))
 

@@ -24,11 +24,16 @@ EMPTY = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
 
 
 def encode(
-    data: bytes, form: str, chunk: int = 8192, *, odd: bool = False, checksum: str | None = None
+    data: bytes,
+    form: str,
+    chunk: int = 8192,
+    *,
+    minio_style: bool = False,
+    checksum: str | None = None,
 ) -> bytes:
     """Encode an aws-chunked body.
 
-    With `odd`, imitate minio-go, which adds a newline to the trailer and a final line break.
+    With `minio_style`, imitate minio-go, which adds a newline to the trailer and a final line break.
     """
     signed = form != STREAMING_UNSIGNED_TRAILER
     previous = SEED
@@ -55,7 +60,7 @@ def encode(
     if checksum is None:
         checksum = b64encode(compute_checksum(ChecksumAlgorithm.CRC32, data)).decode()
     line = f"{TRAILER}:{checksum}"
-    out += (line + ("\n" if odd else "")).encode() + b"\r\n"
+    out += (line + ("\n" if minio_style else "")).encode() + b"\r\n"
     if signed:
         digest = hashlib.sha256(f"{line}\n".encode()).hexdigest()
         text = f"AWS4-HMAC-SHA256-TRAILER\n{STAMP}\n{SCOPE}\n{previous}\n{digest}"
@@ -71,7 +76,7 @@ def verified(form: str) -> VerifiedSignature:
 DATA = random.Random(1).randbytes(20_000)
 
 
-class Trickle:
+class PendingBody:
     """A raw body that has not arrived yet."""
 
     def __init__(self, data: bytes) -> None:
@@ -92,6 +97,6 @@ def headers_for(size: int, form: str) -> dict[str, str]:
     return headers
 
 
-def payload_of(raw: bytes, size: int, form: str, *, here: bool) -> Payload:
-    body = BytesBody(raw) if here else Trickle(raw)
+def payload_of(raw: bytes, size: int, form: str, *, buffered: bool) -> Payload:
+    body = BytesBody(raw) if buffered else PendingBody(raw)
     return make_payload(headers_for(size, form), body, verified(form))

@@ -18,7 +18,7 @@ RECORD_KEY = keys.object_(b"b" * 8, b"k")  # type: ignore[arg-type]
 GROUP = b"g" * 16
 
 
-class HandClock(SystemClock):
+class ManualClock(SystemClock):
     """A monotonic clock that the test advances manually."""
 
     def __init__(self) -> None:
@@ -28,11 +28,11 @@ class HandClock(SystemClock):
         return self.at
 
 
-class Scene:
+class CollectorHarness:
     """The garbage collection job over an in-memory metadata store."""
 
     def __init__(self) -> None:
-        self.clock = HandClock()
+        self.clock = ManualClock()
         self.metastore = MemoryMetastore(SystemClock())
         nodes: Any = {}
         objects: Any = None
@@ -40,13 +40,13 @@ class Scene:
 
     async def numbers(self) -> list[int]:
         """Return the numbers of the open write windows."""
-        found = await self.metastore.range(Range(keys.WINDOWS, prefix_end(keys.WINDOWS)))
-        return [keys.window_number(kv.key) for kv in found.kvs]
+        result = await self.metastore.range(Range(keys.WINDOWS, prefix_end(keys.WINDOWS)))
+        return [keys.window_number(kv.key) for kv in result.kvs]
 
     async def entry(self) -> GarbageRecord | None:
         """Return the garbage entry for `GROUP`, if there is one."""
-        (found,) = await self.metastore.get_many([keys.garbage(GROUP)])
-        return None if found is None else decode(GarbageRecord, found.value)
+        (result,) = await self.metastore.get_many([keys.garbage(GROUP)])
+        return None if result is None else decode(GarbageRecord, result.value)
 
     async def work(self, seconds: float) -> None:
         """Advance the clock and run the job once."""
@@ -58,7 +58,7 @@ class Scene:
         return (await self.metastore.txn(Txn(compares, (Put(b"t", b""),)))).succeeded
 
 
-def a_record() -> ObjectRecord:
+def make_record() -> ObjectRecord:
     return ObjectRecord(
         owner="o", group=GROUP, size_bytes=0, etag=b"e", modified_ms=1, commit_id=b"commit01"
     )

@@ -86,7 +86,7 @@ class _Handler(BaseHTTPRequestHandler):
         return 200, _response_body({"plaintext": plain})
 
 
-class Elsewhere:
+class FallbackKeyService:
     """A fallback key service that unwraps the keys that Vault did not wrap."""
 
     async def new_data_key(self, key_id: str, context: bytes) -> DataKey:

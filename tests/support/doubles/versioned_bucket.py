@@ -126,7 +126,7 @@ async def reencode(rig: Rig, record_key: bytes) -> tuple[ObjectRecord, ObjectRec
     return (old, new) if (await rig.faulty.txn(txn)).succeeded else None
 
 
-async def everything(rig: Rig) -> dict[bytes, KeyValue]:
+async def read_key_space(rig: Rig) -> dict[bytes, KeyValue]:
     found = await rig.memory.range(Range(b"a", b"\xff"))
     return {kv.key: kv for kv in found.kvs}
 
@@ -147,9 +147,9 @@ def records(space: dict[bytes, KeyValue]) -> Iterator[tuple[bytes, ObjectRecord]
             yield key, decode(ObjectRecord, kv.value)
 
 
-async def check(rig: Rig) -> None:
+async def check_invariants(rig: Rig) -> None:
     """Assert the invariants of the key space."""
-    space = await everything(rig)
+    space = await read_key_space(rig)
     found = dict(records(space))
     by_object: dict[bytes, list[tuple[bytes, ObjectRecord]]] = {}
     for key, record in found.items():
@@ -165,14 +165,14 @@ async def check(rig: Rig) -> None:
         assert sum(not record.version_id for _, record in several) <= 1
         pointer = keys.null_version(object_key)
         nulls = [record.order for _, record in others if not record.version_id]
-        told = [int.from_bytes(space[pointer].value, "big")] if pointer in pointers else []
-        assert told == nulls
+        pointed_to = [int.from_bytes(space[pointer].value, "big")] if pointer in pointers else []
+        assert pointed_to == nulls
         pointers.discard(pointer)
     assert not pointers
-    wanted = {
+    expected = {
         keys.reference(record.group, key) for key, record in found.items() if record.group_owner
     }
-    assert await references(rig) == wanted
+    assert await references(rig) == expected
     used = {record.group: record.group_owner or key for key, record in found.items()}
     for group, owner in used.items():
         if group:  # the sweep cannot claim the group, whichever record it checks first

@@ -13,7 +13,7 @@ NOW = datetime(2030, 1, 1, tzinfo=UTC)
 NOW_NS = int(NOW.timestamp()) * 1_000_000_000
 ROOT = Principal("1" * 12, "a" * 64, "root", "", "AKIA")
 ISSUED_MS = NOW_NS // 1_000_000 - 500
-OF_SESSION = Principal(
+SESSION_PRINCIPAL = Principal(
     "1" * 12,
     "a" * 64,
     "root",
@@ -23,7 +23,7 @@ OF_SESSION = Principal(
 )
 
 
-def facts(
+def request_keys(
     *,
     method: str = "PUT",
     query: str = "",
@@ -46,18 +46,18 @@ def after(**time: float) -> str:
 
 
 def test_aws_service_keys_are_always_present() -> None:
-    assert facts().values("aws:principalisawsservice") == ("false",)
-    assert facts().values("aws:viaawsservice") == ("false",)
-    assert facts(principal=ANONYMOUS).values("aws:principalisawsservice") is None
-    assert facts(principal=ANONYMOUS).values("aws:viaawsservice") == ("false",)
+    assert request_keys().values("aws:principalisawsservice") == ("false",)
+    assert request_keys().values("aws:viaawsservice") == ("false",)
+    assert request_keys(principal=ANONYMOUS).values("aws:principalisawsservice") is None
+    assert request_keys(principal=ANONYMOUS).values("aws:viaawsservice") == ("false",)
 
 
 def test_session_has_token_issue_time_and_no_mfa() -> None:
-    asked = facts(principal=OF_SESSION)
-    assert asked.values("aws:tokenissuetime") == ("2029-12-31T23:59:59.500Z",)
-    assert asked.values("aws:multifactorauthpresent") == ("false",)
-    assert facts().values("aws:tokenissuetime") is None
-    assert facts().values("aws:multifactorauthpresent") is None
+    keys = request_keys(principal=SESSION_PRINCIPAL)
+    assert keys.values("aws:tokenissuetime") == ("2029-12-31T23:59:59.500Z",)
+    assert keys.values("aws:multifactorauthpresent") == ("false",)
+    assert request_keys().values("aws:tokenissuetime") is None
+    assert request_keys().values("aws:multifactorauthpresent") is None
 
 
 @pytest.mark.parametrize(
@@ -67,46 +67,46 @@ def test_session_has_token_issue_time_and_no_mfa() -> None:
 def test_retention_is_given_in_remaining_days(until: dict[str, float], days: str) -> None:
     key = "s3:object-lock-remaining-retention-days"
     header = {"x_amz_object_lock_retain_until_date": after(**until)}
-    assert facts(**header).values(key) == (days,)  # type: ignore[arg-type]
+    assert request_keys(**header).values(key) == (days,)  # type: ignore[arg-type]
     document = f"<Retention><Mode>GOVERNANCE</Mode><RetainUntilDate>{after(**until)}</RetainUntilDate></Retention>"
-    asked = facts(query="retention", document=document, action="s3:PutObjectRetention")
-    assert asked.values(key) == (days,)
-    assert asked.values("s3:object-lock-mode") == ("GOVERNANCE",)
-    assert asked.values("s3:object-lock-retain-until-date") is not None
+    keys = request_keys(query="retention", document=document, action="s3:PutObjectRetention")
+    assert keys.values(key) == (days,)
+    assert keys.values("s3:object-lock-mode") == ("GOVERNANCE",)
+    assert keys.values("s3:object-lock-retain-until-date") is not None
 
 
 def test_without_retention_there_are_no_days() -> None:
-    for asked in (
-        facts(),
-        facts(x_amz_object_lock_retain_until_date="soon"),
-        facts(query="retention", document="<Retention/>"),
-        facts(query="retention", document="no XML"),
+    for keys in (
+        request_keys(),
+        request_keys(x_amz_object_lock_retain_until_date="soon"),
+        request_keys(query="retention", document="<Retention/>"),
+        request_keys(query="retention", document="no XML"),
     ):
-        assert asked.values("s3:object-lock-remaining-retention-days") is None
+        assert keys.values("s3:object-lock-remaining-retention-days") is None
 
 
 def test_legal_hold_is_also_read_from_the_body() -> None:
-    asked = facts(query="legal-hold", document="<LegalHold><Status>ON</Status></LegalHold>")
-    assert asked.values("s3:object-lock-legal-hold") == ("ON",)
-    assert facts(query="legal-hold").values("s3:object-lock-legal-hold") is None
+    keys = request_keys(query="legal-hold", document="<LegalHold><Status>ON</Status></LegalHold>")
+    assert keys.values("s3:object-lock-legal-hold") == ("ON",)
+    assert request_keys(query="legal-hold").values("s3:object-lock-legal-hold") is None
 
 
 def test_object_creation_key_is_false_for_multipart_preparation() -> None:
     key = "s3:objectcreationoperation"
-    assert facts().values(key) == ("true",)
-    assert facts(method="POST", query="uploadId").values(key) == ("true",)
-    assert facts(method="POST", query="uploads").values(key) == ("false",)
-    assert facts(query="partNumber").values(key) == ("false",)
-    assert facts(action="s3:GetObject").values(key) is None
+    assert request_keys().values(key) == ("true",)
+    assert request_keys(method="POST", query="uploadId").values(key) == ("true",)
+    assert request_keys(method="POST", query="uploads").values(key) == ("false",)
+    assert request_keys(query="partNumber").values(key) == ("false",)
+    assert request_keys(action="s3:GetObject").values(key) is None
 
 
 def test_signature_age_is_set_only_for_urls_and_forms() -> None:
     key, signed_at = "s3:signatureage", (NOW - timedelta(minutes=1)).strftime("%Y%m%dT%H%M%SZ")
-    in_header = facts(authorization="AWS4-HMAC-SHA256 x", x_amz_date=signed_at)
+    in_header = request_keys(authorization="AWS4-HMAC-SHA256 x", x_amz_date=signed_at)
     assert in_header.values(key) is None
-    presigned = facts()
+    presigned = request_keys()
     presigned.request.query.update({"X-Amz-Algorithm": "AWS4-HMAC-SHA256", "X-Amz-Date": signed_at})
     assert presigned.values(key) == ("60000",)
-    assert facts(x_amz_date=signed_at).values(key) == ("60000",)
-    assert facts(authorization="AWS x").values(key) == ("0",)
-    assert facts(principal=ANONYMOUS).values(key) is None
+    assert request_keys(x_amz_date=signed_at).values(key) == ("60000",)
+    assert request_keys(authorization="AWS x").values(key) == ("0",)
+    assert request_keys(principal=ANONYMOUS).values(key) is None

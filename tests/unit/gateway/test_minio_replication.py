@@ -11,7 +11,7 @@ from tests.support.doubles.s3_requests import request_of
 VERSION = "00000000-0000-4000-8000-000000001267"
 
 
-def order_told(time: str) -> int:
+def order_for_time(time: str) -> int:
     headers = {MINIO_REPLICATION_HEADER: "true", "x-minio-source-mtime": time}
     request = request_of("PUT", f"http://localhost/bucket/key?versionId={VERSION}", headers)
     translate_request(request)
@@ -30,7 +30,7 @@ def order_told(time: str) -> int:
     ],
 )
 def test_a_time_is_the_same_in_every_zone(time: str) -> None:
-    assert order_told(time) == 1_714_979_289_120_000_000
+    assert order_for_time(time) == 1_714_979_289_120_000_000
 
 
 @pytest.mark.parametrize(
@@ -38,4 +38,4 @@ def test_a_time_is_the_same_in_every_zone(time: str) -> None:
 )
 def test_invalid_time_is_rejected(time: str) -> None:
     with pytest.raises(S3Error):
-        order_told(time)
+        order_for_time(time)

@@ -26,7 +26,7 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
     return runner_in(tmp_path, monkeypatch)
 
 
-async def ask(service: Service, path: str, method: str = "GET", **headers: str) -> S3Response:
+async def fetch(service: Service, path: str, method: str = "GET", **headers: str) -> S3Response:
     named = {name.replace("_", "-"): value for name, value in headers.items()}
     request = HttpRequest(
         method, path.encode(), {"host": "bucket", **named}, NoBody(),
@@ -47,20 +47,20 @@ async def publish(service: Service) -> None:
 @pytest.mark.parametrize("method", ["GET", "HEAD"])
 def test_object_redirect_applies_to_range_and_conditional_requests(run: Run, method: str) -> None:
     async def scenario(service: Service) -> None:
-        made = await service.call("PutObject", "PUT", "film", b"")
-        etag = dict(made.headers)["ETag"]
+        created = await service.call("PutObject", "PUT", "film", b"")
+        etag = dict(created.headers)["ETag"]
         await service.call("PutObject", "PUT", "film", b"", x_amz_website_redirect_location="/new")
         await service.call("PutObject", "PUT", "new", b"film")
         await publish(service)
-        asked: list[dict[str, str]] = [
+        header_sets: list[dict[str, str]] = [
             {"range": "bytes=0-"},
             {"if_none_match": etag},
             {"if_match": '"another"'},
         ]
-        for headers in asked:
-            answer = await ask(service, "/film", method, **headers)
-            assert (answer.status, answer.headers) == (301, [("Location", "/new")])
-        assert (await ask(service, "/new", method, range="bytes=0-1")).status == 206
+        for headers in header_sets:
+            response = await fetch(service, "/film", method, **headers)
+            assert (response.status, response.headers) == (301, [("Location", "/new")])
+        assert (await fetch(service, "/new", method, range="bytes=0-1")).status == 206
 
     run(scenario)
 
@@ -73,10 +73,10 @@ def test_website_applies_the_buckets_cors_rules(run: Run) -> None:
         await service.call("PutObject", "PUT", "font", b"font")
         await publish(service)
         for path, status in (("/font", 200), ("/none", 403)):
-            answer = await ask(service, path, origin="http://a.test")
-            assert answer.status == status
-            assert ("Access-Control-Allow-Origin", "http://a.test") in answer.headers
-        answer = await ask(service, "/font", origin="http://b.test")
-        assert "Access-Control-Allow-Origin" not in dict(answer.headers)
+            response = await fetch(service, path, origin="http://a.test")
+            assert response.status == status
+            assert ("Access-Control-Allow-Origin", "http://a.test") in response.headers
+        response = await fetch(service, "/font", origin="http://b.test")
+        assert "Access-Control-Allow-Origin" not in dict(response.headers)
 
     run(scenario)

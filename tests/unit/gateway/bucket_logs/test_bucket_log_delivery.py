@@ -21,7 +21,7 @@ def bucket(target: LoggingTarget, owner: str = "1", bucket_id: bytes = b"first  
     return SimpleNamespace(name="b", bucket_id=bucket_id, record=record)
 
 
-class Scene:
+class LoggingWorker:
     """A worker that logs requests to bucket b and records the log objects that it stores."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, entry: Any) -> None:
@@ -49,7 +49,7 @@ class Scene:
     async def _put(self, _: object, target: Any, key: str, text: bytes) -> None:
         self.stored.append((target.name, key, text.decode()))
 
-    def ask(self, path: str) -> None:
+    def log_request(self, path: str) -> None:
         body = cast("RawBody", None)
         self.logs.write(
             HttpRequest(
@@ -72,25 +72,25 @@ def test_request_before_midnight_is_filed_by_event_or_delivery_day(
 ) -> None:
     """Lines are buffered for minutes, so they may be stored on the next day."""
 
-    async def scene() -> list[str]:
-        it = Scene(monkeypatch, bucket(LoggingTarget(bucket="logs-1", partition=partition)))
-        it.ask("/b/k")
+    async def scenario() -> list[str]:
+        it = LoggingWorker(monkeypatch, bucket(LoggingTarget(bucket="logs-1", partition=partition)))
+        it.log_request("/b/k")
         it.now_seconds = MIDNIGHT_SECONDS + 60
         await it.logs.close()
         return [key for _, key, _ in it.stored]
 
-    assert [key.rpartition("/")[0] for key in asyncio.run(scene())] == [f"1/r/b/{day}"]
+    assert [key.rpartition("/")[0] for key in asyncio.run(scenario())] == [f"1/r/b/{day}"]
 
 
 def test_recreated_bucket_does_not_get_its_predecessors_log_lines(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    async def scene() -> list[tuple[str, bool, bool]]:
-        it = Scene(monkeypatch, bucket(LoggingTarget(bucket="logs-1")))
-        it.ask("/b/secret")
+    async def scenario() -> list[tuple[str, bool, bool]]:
+        it = LoggingWorker(monkeypatch, bucket(LoggingTarget(bucket="logs-1")))
+        it.log_request("/b/secret")
         it.cached["b"] = bucket(LoggingTarget(bucket="logs-2"), "2", b"second  ")
-        it.ask("/b/other")
+        it.log_request("/b/other")
         await it.logs.close()
         return [(name, "secret" in text, "other" in text) for name, _, text in it.stored]
 
-    assert sorted(asyncio.run(scene())) == [("logs-1", True, False), ("logs-2", False, True)]
+    assert sorted(asyncio.run(scenario())) == [("logs-1", True, False), ("logs-2", False, True)]

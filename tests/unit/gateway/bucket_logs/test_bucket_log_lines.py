@@ -41,7 +41,7 @@ def test_every_operation_name_is_a_single_word() -> None:
         assert re.fullmatch(r"REST\.(GET|PUT|POST|DELETE|HEAD|COPY|OPTIONS)\.[A-Z_]+", verb), verb
 
 
-def line(target: bytes, headers: dict[str, str], key: str = "k", **noted: object) -> list[str]:
+def line(target: bytes, headers: dict[str, str], key: str = "k", **attributes: object) -> list[str]:
     """Return the fields of the log line for a request."""
     http = HttpRequest(
         "GET",
@@ -56,35 +56,35 @@ def line(target: bytes, headers: dict[str, str], key: str = "k", **noted: object
         key=key,
         status=200,
     )
-    for name, value in noted.items():
+    for name, value in attributes.items():
         setattr(http, name, value)
-    made = format_log_line(
+    text = format_log_line(
         http, bucket="b", region="r", requester="me", verb="REST.GET.OBJECT", at_seconds=0.0
     )
-    assert made.endswith("\n")
-    assert made.count("\n") == 1
-    return FIELD.findall(made)
+    assert text.endswith("\n")
+    assert text.count("\n") == 1
+    return FIELD.findall(text)
 
 
 def test_signatures_and_tokens_are_redacted() -> None:
-    told = line(
+    fields = line(
         b"/b/k?X-Amz-Credential=me&X-Amz-Signature=abc&x-amz-security%2Dtoken=def&versionId=v1",
         {"host": "h"},
     )
-    assert told[7] == (
+    assert fields[7] == (
         '"GET /b/k?X-Amz-Credential=me&X-Amz-Signature=-&x-amz-security%2Dtoken=-&versionId=v1'
         ' HTTP/1.1"'
     )
-    assert told[16] == "v1"
-    assert told[18:21] == ["SigV4", "-", "QueryString"]
+    assert fields[16] == "v1"
+    assert fields[18:21] == ["SigV4", "-", "QueryString"]
 
 
 def test_a_client_can_forge_neither_lines_nor_fields() -> None:
     evil = 'x" "y\r\nfake line \xfc'
-    told = line(evil.encode("latin-1"), {"user-agent": evil, "referer": evil, "host": evil}, evil)
-    assert len(told) == 26
-    assert told[1] == "[01/Jan/1970:00:00:00 +0000]"
-    assert told[15] == '"x%22 %22y%0D%0Afake line %C3%BC"'
+    fields = line(evil.encode("latin-1"), {"user-agent": evil, "referer": evil, "host": evil}, evil)
+    assert len(fields) == 26
+    assert fields[1] == "[01/Jan/1970:00:00:00 +0000]"
+    assert fields[15] == '"x%22 %22y%0D%0Afake line %C3%BC"'
 
 
 @pytest.mark.parametrize(
@@ -97,5 +97,5 @@ def test_a_client_can_forge_neither_lines_nor_fields() -> None:
 )
 def test_log_object_key_format(partition: str, key: str) -> None:
     target = LoggingTarget(bucket="t", prefix="p/", partition=partition)
-    made = log_key(target, account="1", region="r", source="s", at_seconds=10**9, unique="U")
-    assert made == key
+    text = log_key(target, account="1", region="r", source="s", at_seconds=10**9, unique="U")
+    assert text == key

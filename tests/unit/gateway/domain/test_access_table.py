@@ -46,7 +46,7 @@ CALLERS: dict[str, tuple[PolicyCaller, tuple[Policy, ...]]] = {
 """The letters of each case follow the order of these callers: A is allow, D is deny."""
 
 
-class RequestOf:
+class RequestKeys:
     """The condition keys of a request from 10.0.0.1 without TLS."""
 
     def __init__(self, caller: PolicyCaller, extra: dict[str, tuple[str, ...]]) -> None:
@@ -70,16 +70,16 @@ class Case:
     """One table row: the action, the bucket settings and the result for each of eight callers."""
 
     label: str
-    answers: str
+    expected: str
     action: str = "s3:GetObject"
     key: str | None = "k"
     statements: tuple[dict[str, Any], ...] = ()
     bucket: dict[str, Any] = field(default_factory=dict)
     existing: ObjectRules | None = field(default_factory=lambda: ObjectRules(OWNER))
-    facts: dict[str, tuple[str, ...]] = field(default_factory=dict)
+    condition_keys: dict[str, tuple[str, ...]] = field(default_factory=dict)
 
 
-def says(
+def policy_with(
     effect: str = "Allow",
     action: Any = "s3:GetObject",
     resource: Any = "arn:aws:s3:::b/*",
@@ -129,149 +129,149 @@ TABLE = (
     Case("plain: delete a version", "AADDDDDD", "s3:DeleteObjectVersion"),
     Case("plain: put a policy", OWN, "s3:PutBucketPolicy", None),
     # Principals
-    Case("everybody may get", ANYONE, statements=(says(),)),
-    Case("AWS * is everybody", ANYONE, statements=(says(principal=to("*")),)),
-    Case("getting is not putting", OWN, "s3:PutObject", statements=(says(),)),
-    Case("objects are not the bucket", OWN, "s3:ListBucket", None, statements=(says(),)),
+    Case("everybody may get", ANYONE, statements=(policy_with(),)),
+    Case("AWS * is everybody", ANYONE, statements=(policy_with(principal=to("*")),)),
+    Case("getting is not putting", OWN, "s3:PutObject", statements=(policy_with(),)),
+    Case("objects are not the bucket", OWN, "s3:ListBucket", None, statements=(policy_with(),)),
     Case(
         "everybody may list", ANYONE, "s3:ListBucket", None,
-        statements=(says(action="s3:ListBucket", resource=BUCKET),),
+        statements=(policy_with(action="s3:ListBucket", resource=BUCKET),),
     ),
-    Case("another account by id", "AAADAADD", statements=(says(principal=to(OTHER)),)),
+    Case("another account by id", "AAADAADD", statements=(policy_with(principal=to(OTHER)),)),
     Case(
         "another account by ARN", "AAADAADD",
-        statements=(says(principal=to(f"arn:aws:iam::{OTHER}:root")),),
+        statements=(policy_with(principal=to(f"arn:aws:iam::{OTHER}:root")),),
     ),
     Case(
         "another account by canonical id", "AAADAADD",
-        statements=(says(principal={"CanonicalUser": OTHER_CANONICAL}),),
+        statements=(policy_with(principal={"CanonicalUser": OTHER_CANONICAL}),),
     ),
     Case(
         "one of its users", "AAADDADD",
-        statements=(says(principal=to(f"arn:aws:iam::{OTHER}:user/may")),),
+        statements=(policy_with(principal=to(f"arn:aws:iam::{OTHER}:user/may")),),
     ),
     Case(
         "one of its users without IAM permission", OWN,
-        statements=(says(principal=to(f"arn:aws:iam::{OTHER}:user/none")),),
+        statements=(policy_with(principal=to(f"arn:aws:iam::{OTHER}:user/none")),),
     ),
-    Case("a user of the owner's account", "AAAADDDD", statements=(says(principal=to(NONE)),)),
-    Case("naming the owner's account defers to IAM", OWN, statements=(says(principal=to(OWNER)),)),
-    Case("a service principal matches no caller", OWN, statements=(says(principal={"Service": "x.y"}),)),
+    Case("a user of the owner's account", "AAAADDDD", statements=(policy_with(principal=to(NONE)),)),
+    Case("naming the owner's account defers to IAM", OWN, statements=(policy_with(principal=to(OWNER)),)),
+    Case("a service principal matches no caller", OWN, statements=(policy_with(principal={"Service": "x.y"}),)),
     # Deny
-    Case("denied to everybody", "DDDDDDDD", statements=(says("Deny"),)),
-    Case("deny wins over allow", "DDDDDDDD", statements=(says(), says("Deny"))),
+    Case("denied to everybody", "DDDDDDDD", statements=(policy_with("Deny"),)),
+    Case("deny wins over allow", "DDDDDDDD", statements=(policy_with(), policy_with("Deny"))),
     Case(
         "denied to another account", "AAAADDDA",
-        statements=(says(), says("Deny", principal=to(OTHER))),
+        statements=(policy_with(), policy_with("Deny", principal=to(OTHER))),
     ),
     Case(
-        "denied to a user", "ADAAAADA", statements=(says(), says("Deny", principal=to(MAY))),
+        "denied to a user", "ADAAAADA", statements=(policy_with(), policy_with("Deny", principal=to(MAY))),
     ),
     Case(
         "denied to all but root and a user", "AADDDDDD",
         statements=(
-            says(),
-            says("Deny", NotPrincipal=to(f"arn:aws:iam::{OWNER}:root", MAY)),
+            policy_with(),
+            policy_with("Deny", NotPrincipal=to(f"arn:aws:iam::{OWNER}:root", MAY)),
         ),
     ),
     Case(
         "root can always put the policy", "ADDDDDDD", "s3:PutBucketPolicy", None,
-        statements=(says("Deny", "s3:*", BUCKET),),
+        statements=(policy_with("Deny", "s3:*", BUCKET),),
     ),
     Case(
         "root can always read the policy", "ADDDDDDD", "s3:GetBucketPolicy", None,
-        statements=(says("Deny", "s3:*", BUCKET),),
+        statements=(policy_with("Deny", "s3:*", BUCKET),),
     ),
     Case(
         "root can always delete the policy", "ADDDDDDD", "s3:DeleteBucketPolicy", None,
-        statements=(says("Deny", "s3:*", BUCKET),),
+        statements=(policy_with("Deny", "s3:*", BUCKET),),
     ),
     Case(
         "root has no other exemption", "DDDDDDDD", "s3:PutBucketAcl", None,
-        statements=(says("Deny", "s3:*", BUCKET),),
+        statements=(policy_with("Deny", "s3:*", BUCKET),),
     ),
     # Actions and resources
-    Case("a wildcard in the action", ANYONE, statements=(says(action="s3:Get*"),)),
-    Case("a question mark", ANYONE, statements=(says(action="s3:?etObject"),)),
-    Case("actions are case-insensitive", ANYONE, statements=(says(action="S3:getobject"),)),
-    Case("all actions", ANYONE, "s3:PutObject", statements=(says(action="*"),)),
-    Case("one of several", ANYONE, statements=(says(action=["s3:PutObject", "s3:GetObject"]),)),
-    Case("the version's own action", OWN, "s3:GetObjectVersion", statements=(says(),)),
-    Case("NotAction, another action", ANYONE, statements=(says(NotAction="s3:DeleteObject"),)),
+    Case("a wildcard in the action", ANYONE, statements=(policy_with(action="s3:Get*"),)),
+    Case("a question mark", ANYONE, statements=(policy_with(action="s3:?etObject"),)),
+    Case("actions are case-insensitive", ANYONE, statements=(policy_with(action="S3:getobject"),)),
+    Case("all actions", ANYONE, "s3:PutObject", statements=(policy_with(action="*"),)),
+    Case("one of several", ANYONE, statements=(policy_with(action=["s3:PutObject", "s3:GetObject"]),)),
+    Case("the version's own action", OWN, "s3:GetObjectVersion", statements=(policy_with(),)),
+    Case("NotAction, another action", ANYONE, statements=(policy_with(NotAction="s3:DeleteObject"),)),
     Case(
         "NotAction, the excluded action", "AADDDDDD", "s3:DeleteObject",
-        statements=(says(NotAction="s3:DeleteObject"),),
+        statements=(policy_with(NotAction="s3:DeleteObject"),),
     ),
-    Case("within a prefix", ANYONE, key="pub/1", statements=(says(resource=f"{BUCKET}/pub/*"),)),
-    Case("outside a prefix", OWN, key="pri/1", statements=(says(resource=f"{BUCKET}/pub/*"),)),
-    Case("resources are case-sensitive", OWN, key="PUB/1", statements=(says(resource=f"{BUCKET}/pub/*"),)),
-    Case("NotResource, another resource", ANYONE, statements=(says(NotResource=f"{BUCKET}/secret/*"),)),
+    Case("within a prefix", ANYONE, key="pub/1", statements=(policy_with(resource=f"{BUCKET}/pub/*"),)),
+    Case("outside a prefix", OWN, key="pri/1", statements=(policy_with(resource=f"{BUCKET}/pub/*"),)),
+    Case("resources are case-sensitive", OWN, key="PUB/1", statements=(policy_with(resource=f"{BUCKET}/pub/*"),)),
+    Case("NotResource, another resource", ANYONE, statements=(policy_with(NotResource=f"{BUCKET}/secret/*"),)),
     Case(
         "NotResource, the excluded resource", OWN, key="secret/1",
-        statements=(says(NotResource=f"{BUCKET}/secret/*"),),
+        statements=(policy_with(NotResource=f"{BUCKET}/secret/*"),),
     ),
     Case(
         "the caller's home prefix", "AAAADDDD", key="home/none/x",
-        statements=(says(resource=f"{BUCKET}/home/${{aws:username}}/*"),),
+        statements=(policy_with(resource=f"{BUCKET}/home/${{aws:username}}/*"),),
     ),
     Case(
         "another user's home prefix", OWN, key="home/x/x",
-        statements=(says(resource=f"{BUCKET}/home/${{aws:username}}/*"),),
+        statements=(policy_with(resource=f"{BUCKET}/home/${{aws:username}}/*"),),
     ),
     # Conditions
     Case(
         "from the right network", ANYONE,
-        statements=(says(**when("IpAddress", "aws:SourceIp", "10.0.0.0/8")),),
+        statements=(policy_with(**when("IpAddress", "aws:SourceIp", "10.0.0.0/8")),),
     ),
     Case(
         "from the wrong network", OWN,
-        statements=(says(**when("IpAddress", "aws:SourceIp", "192.168.0.0/16")),),
+        statements=(policy_with(**when("IpAddress", "aws:SourceIp", "192.168.0.0/16")),),
     ),
     Case(
         "denied without TLS", "DDDDDDDD",
-        statements=(says(), says("Deny", **when("Bool", "aws:SecureTransport", "false"))),
+        statements=(policy_with(), policy_with("Deny", **when("Bool", "aws:SecureTransport", "false"))),
     ),
     Case(
         "before a date that is past", OWN,
-        statements=(says(**when("DateLessThan", "aws:CurrentTime", "2029-01-01T00:00:00Z")),),
+        statements=(policy_with(**when("DateLessThan", "aws:CurrentTime", "2029-01-01T00:00:00Z")),),
     ),
     Case(
         "after a date that is past", ANYONE,
-        statements=(says(**when("DateGreaterThan", "aws:CurrentTime", "2029-01-01T00:00:00Z")),),
+        statements=(policy_with(**when("DateGreaterThan", "aws:CurrentTime", "2029-01-01T00:00:00Z")),),
     ),
     Case(
         "a tag of the object", ANYONE,
-        statements=(says(**when("StringEquals", "s3:ExistingObjectTag/Level", "public")),),
-        facts={"s3:existingobjecttag/Level": ("public",)},
+        statements=(policy_with(**when("StringEquals", "s3:ExistingObjectTag/Level", "public")),),
+        condition_keys={"s3:existingobjecttag/Level": ("public",)},
     ),
     Case(
         "no such tag", OWN,
-        statements=(says(**when("StringEquals", "s3:ExistingObjectTag/Level", "public")),),
+        statements=(policy_with(**when("StringEquals", "s3:ExistingObjectTag/Level", "public")),),
     ),
     Case(
         "a listing of the prefix", ANYONE, "s3:ListBucket", None,
         statements=(
-            says(action="s3:ListBucket", resource=BUCKET, **when("StringLike", "s3:prefix", "p/*")),
+            policy_with(action="s3:ListBucket", resource=BUCKET, **when("StringLike", "s3:prefix", "p/*")),
         ),
-        facts={"s3:prefix": ("p/1",)},
+        condition_keys={"s3:prefix": ("p/1",)},
     ),
     Case(
         "a listing without the prefix", OWN, "s3:ListBucket", None,
         statements=(
-            says(action="s3:ListBucket", resource=BUCKET, **when("StringLike", "s3:prefix", "p/*")),
+            policy_with(action="s3:ListBucket", resource=BUCKET, **when("StringLike", "s3:prefix", "p/*")),
         ),
     ),
     Case(
         "a negated operator matches an absent key", ANYONE,
-        statements=(says(**when("StringNotEquals", "aws:Referer", "http://bad/")),),
+        statements=(policy_with(**when("StringNotEquals", "aws:Referer", "http://bad/")),),
     ),
     Case(
         "IfExists with an absent key", ANYONE,
-        statements=(says(**when("StringEqualsIfExists", "aws:Referer", "http://good/")),),
+        statements=(policy_with(**when("StringEqualsIfExists", "aws:Referer", "http://good/")),),
     ),
     Case(
         "the principal's ARN", "AAADDADD",
-        statements=(says(**when("ArnLike", "aws:PrincipalArn", f"arn:aws:iam::{OTHER}:user/m*")),),
+        statements=(policy_with(**when("ArnLike", "aws:PrincipalArn", f"arn:aws:iam::{OTHER}:user/m*")),),
     ),
     # ACLs
     Case(
@@ -315,8 +315,8 @@ TABLE = (
          existing=FOREIGN),
     Case("another's object: delete", "AADDDDDD", "s3:DeleteObject", existing=FOREIGN),
     Case("another's object: replace", OWN, "s3:PutObject", existing=FOREIGN),
-    Case("a bucket policy cannot grant another's object", "DDDDAADD", existing=FOREIGN, statements=(says(),)),
-    Case("a policy may deny it", "DDDDDDDD", existing=FOREIGN, statements=(says("Deny"),)),
+    Case("a bucket policy cannot grant another's object", "DDDDAADD", existing=FOREIGN, statements=(policy_with(),)),
+    Case("a policy may deny it", "DDDDDDDD", existing=FOREIGN, statements=(policy_with("Deny"),)),
     Case(
         "bucket-owner-full-control", "AAADAADD",
         existing=ObjectRules(OTHER, ((OTHER, acl.FULL_CONTROL), (OWNER, acl.FULL_CONTROL))),
@@ -329,7 +329,7 @@ TABLE = (
     ),
     Case("object owners are ignored", OWN, existing=FOREIGN, bucket={"ownership": "BucketOwnerEnforced"}),
     Case(
-        "a bucket policy can grant any object", ANYONE, existing=FOREIGN, statements=(says(),),
+        "a bucket policy can grant any object", ANYONE, existing=FOREIGN, statements=(policy_with(),),
         bucket={"ownership": "BucketOwnerEnforced"},
     ),
     # Public access blocks
@@ -342,12 +342,12 @@ TABLE = (
         bucket={"block": PublicAccessBlock(ignore_public_acls=True)},
     ),
     Case(
-        "a public policy is restricted to the owner", "AAAADDDD", statements=(says(),),
+        "a public policy is restricted to the owner", "AAAADDDD", statements=(policy_with(),),
         bucket={"block": PublicAccessBlock(restrict_public_buckets=True)},
     ),
     Case(
         "a non-public policy is not restricted", "AAADAADD",
-        statements=(says(principal=to(OTHER)),),
+        statements=(policy_with(principal=to(OTHER)),),
         bucket={"block": PublicAccessBlock(restrict_public_buckets=True)},
     ),
 )  # fmt: skip
@@ -359,18 +359,18 @@ def test_the_table_is_large() -> None:
 
 @pytest.mark.parametrize("case", TABLE, ids=lambda case: case.label)
 def test_access_decisions_match_aws_documentation(case: Case) -> None:
-    answers = ["A" if may(case, *who) else "D" for who in CALLERS.values()]
-    assert "".join(answers) == case.answers, list(CALLERS)
+    results = ["A" if is_allowed(case, *who) else "D" for who in CALLERS.values()]
+    assert "".join(results) == case.expected, list(CALLERS)
 
 
-def may(case: Case, caller: PolicyCaller, identity: tuple[Policy, ...]) -> bool:
+def is_allowed(case: Case, caller: PolicyCaller, identity: tuple[Policy, ...]) -> bool:
     """Return whether the caller is allowed to perform the case's action."""
     policy = None
     if case.statements:
         text = json.dumps({"Version": "2012-10-17", "Statement": list(case.statements)})
         policy = read_bucket_policy(text.encode(), "b")
     arn = BUCKET if case.key is None else f"{BUCKET}/{case.key}"
-    question = AccessRequest(caller, case.action, arn, RequestOf(caller, case.facts))
+    request = AccessRequest(caller, case.action, arn, RequestKeys(caller, case.condition_keys))
     rules = BucketRules(OWNER, policy, **case.bucket)
     existing = None if case.key is None else case.existing
-    return is_permitted(question, rules, existing, identity)
+    return is_permitted(request, rules, existing, identity)

@@ -41,7 +41,7 @@ def test_address_is_parsed_into_servers_and_destination(
 
 
 @pytest.mark.parametrize(
-    ("url", "why"),
+    ("url", "reason"),
     [
         ("kafka://a", "TOPIC"),
         ("kafka://a/b/c", "TOPIC"),
@@ -63,8 +63,8 @@ def test_address_is_parsed_into_servers_and_destination(
         ("mqtt://a/b c", "spaces"),
     ],
 )
-def test_invalid_address_is_rejected(url: str, why: str) -> None:
-    with pytest.raises(BrokerAddressInvalid, match=why):
+def test_invalid_address_is_rejected(url: str, reason: str) -> None:
+    with pytest.raises(BrokerAddressInvalid, match=reason):
         parse_broker_address(url)
 
 
@@ -72,6 +72,6 @@ def test_credentials_are_user_and_password_or_token_if_supported() -> None:
     assert parse_broker_credentials("kafka", "ann:ol:ive") == ("ann", "ol:ive")
     assert parse_broker_credentials("nats", "token") == ("", "token")
     assert parse_broker_credentials("redis", ":olive") == ("", "olive")
-    with pytest.raises(BrokerAddressInvalid) as refused:
+    with pytest.raises(BrokerAddressInvalid) as raised:
         parse_broker_credentials("mqtt", "olive")
-    assert "olive" not in str(refused.value)
+    assert "olive" not in str(raised.value)

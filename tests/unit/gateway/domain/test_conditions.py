@@ -35,7 +35,7 @@ def test_without_conditions_everything_proceeds() -> None:
 
 
 @pytest.mark.parametrize(
-    ("conditions", "verdict"),
+    ("conditions", "outcome"),
     [
         ({"if_match": SAME}, ConditionOutcome.PROCEED),
         ({"if_match": ANY}, ConditionOutcome.PROCEED),
@@ -55,9 +55,9 @@ def test_without_conditions_everything_proceeds() -> None:
     ],
 )
 def test_reads_follow_the_precedence_of_http(
-    conditions: dict[str, object], verdict: ConditionOutcome
+    conditions: dict[str, object], outcome: ConditionOutcome
 ) -> None:
-    assert read(**conditions).outcome is verdict
+    assert read(**conditions).outcome is outcome
 
 
 def test_future_if_modified_since_is_ignored() -> None:
@@ -80,7 +80,7 @@ def test_a_copy_fails_exactly_where_a_read_would_not_proceed() -> None:
 
 
 @pytest.mark.parametrize(
-    ("conditions", "etag", "verdict"),
+    ("conditions", "etag", "outcome"),
     [
         (WriteConditions(if_none_match=ANY), None, ConditionOutcome.PROCEED),
         (WriteConditions(if_none_match=ANY), "aa", ConditionOutcome.FAILED),
@@ -93,9 +93,9 @@ def test_a_copy_fails_exactly_where_a_read_would_not_proceed() -> None:
     ],
 )
 def test_write_conditions(
-    conditions: WriteConditions, etag: str | None, verdict: ConditionOutcome
+    conditions: WriteConditions, etag: str | None, outcome: ConditionOutcome
 ) -> None:
-    assert evaluate_write(conditions, etag).outcome is verdict
+    assert evaluate_write(conditions, etag).outcome is outcome
 
 
 @pytest.mark.parametrize(
@@ -117,6 +117,6 @@ def test_deletes_name_the_condition_that_failed(conditions: DeleteConditions, he
 
 
 def test_conditional_delete_of_missing_object_fails_only_with_if_match() -> None:
-    asked = evaluate_delete_of_missing(DeleteConditions(if_match=ANY))
-    assert asked == ConditionResult(ConditionOutcome.NO_SUCH_KEY, "If-Match")
+    result = evaluate_delete_of_missing(DeleteConditions(if_match=ANY))
+    assert result == ConditionResult(ConditionOutcome.NO_SUCH_KEY, "If-Match")
     assert evaluate_delete_of_missing(DeleteConditions(None, 7, AT)) is PROCEED

@@ -52,19 +52,21 @@ def test_first_fully_matching_rule_is_used() -> None:
         CorsRule(origins=("http://a",), methods=("GET",), headers=("X-Amz-*",), id="this"),
         CorsRule(origins=("*",), methods=("GET",), headers=("*",), id="later"),
     )
-    asked = requested_headers(" X-Amz-Date, x-amz-acl,")
-    assert asked == ("x-amz-date", "x-amz-acl")
-    found = find_cors_rule(rules, "http://a", "GET", asked)
+    requested = requested_headers(" X-Amz-Date, x-amz-acl,")
+    assert requested == ("x-amz-date", "x-amz-acl")
+    found = find_cors_rule(rules, "http://a", "GET", requested)
     assert found is not None
     assert found.id == "this"
-    assert find_cors_rule(rules[:2], "http://a", "GET", asked) is None
+    assert find_cors_rule(rules[:2], "http://a", "GET", requested) is None
 
 
 def test_wildcard_origin_does_not_allow_credentials() -> None:
-    anybody = dict(headers_for_rule(CorsRule(origins=("*",), methods=("GET", "PUT")), "http://a"))
-    assert anybody["Access-Control-Allow-Origin"] == "*"
-    assert anybody["Access-Control-Allow-Methods"] == "GET, PUT"
-    assert "Access-Control-Allow-Credentials" not in anybody
+    wildcard_headers = dict(
+        headers_for_rule(CorsRule(origins=("*",), methods=("GET", "PUT")), "http://a")
+    )
+    assert wildcard_headers["Access-Control-Allow-Origin"] == "*"
+    assert wildcard_headers["Access-Control-Allow-Methods"] == "GET, PUT"
+    assert "Access-Control-Allow-Credentials" not in wildcard_headers
     named = dict(headers_for_rule(CorsRule(origins=("http://*",), methods=("GET",)), "http://a"))
     assert named["Access-Control-Allow-Origin"] == "http://a"
     assert named["Access-Control-Allow-Credentials"] == "true"
@@ -72,7 +74,7 @@ def test_wildcard_origin_does_not_allow_credentials() -> None:
 
 
 @pytest.mark.parametrize(
-    ("document", "code", "words"),
+    ("document", "code", "message"),
     [
         (b"<CORSConfiguration/>", "MalformedXML", ""),
         (b"<Other/>", "MalformedXML", ""),
@@ -102,11 +104,11 @@ def test_wildcard_origin_does_not_allow_credentials() -> None:
         (_document(_rule(more=f"<ID>{'i' * (ID_LENGTH_MAX + 1)}</ID>")), "InvalidRequest", "255"),
     ],
 )
-def test_invalid_document_is_rejected_as_by_aws(document: bytes, code: str, words: str) -> None:
+def test_invalid_document_is_rejected_as_by_aws(document: bytes, code: str, message: str) -> None:
     with pytest.raises(S3Error) as raised:
         parse_cors(document)
     assert raised.value.code.code == code
-    assert words in raised.value.message
+    assert message in raised.value.message
 
 
 def test_rules_round_trip_through_xml_and_storage() -> None:

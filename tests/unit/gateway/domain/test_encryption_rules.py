@@ -45,7 +45,7 @@ KMS_RULE = DefaultEncryption("aws:kms", "ruled", bucket_key=True)
 
 
 @pytest.mark.parametrize(
-    ("headers", "default", "wanted"),
+    ("headers", "default", "expected"),
     [
         ({}, None, None),
         ({}, DefaultEncryption(""), None),
@@ -75,12 +75,12 @@ KMS_RULE = DefaultEncryption("aws:kms", "ruled", bucket_key=True)
     ],
 )
 def test_write_encryption_headers_are_parsed(
-    headers: dict[str, str], default: DefaultEncryption | None, wanted: EncryptionSpec | None
+    headers: dict[str, str], default: DefaultEncryption | None, expected: EncryptionSpec | None
 ) -> None:
-    assert requested_encryption(headers, default) == wanted
+    assert requested_encryption(headers, default) == expected
 
 
-def but(**changes: str | None) -> dict[str, str]:
+def customer_headers(**changes: str | None) -> dict[str, str]:
     """Return the SSE-C headers with some values changed. None removes a header."""
     names = {"algorithm": CUSTOMER_ALGORITHM, "key": CUSTOMER_KEY, "md5": CUSTOMER_KEY_MD5}
     changed = CUSTOMER | {names[name]: value for name, value in changes.items()}
@@ -92,7 +92,7 @@ def in_base64(data: bytes) -> str:
 
 
 @pytest.mark.parametrize(
-    ("headers", "refusal", "argument"),
+    ("headers", "error_code", "argument"),
     [
         ({ENCRYPTION: "aes256"}, EncryptionErrorCode.INVALID_ARGUMENT, ENCRYPTION),
         ({ENCRYPTION: ""}, EncryptionErrorCode.INVALID_ARGUMENT, ENCRYPTION),
@@ -133,26 +133,45 @@ def in_base64(data: bytes) -> str:
             EncryptionErrorCode.INVALID_ARGUMENT,
             CONTEXT,
         ),
-        (but(algorithm=None), EncryptionErrorCode.INVALID_ARGUMENT, CUSTOMER_ALGORITHM),
-        (but(algorithm="AES192"), EncryptionErrorCode.INVALID_ALGORITHM, CUSTOMER_ALGORITHM),
-        (but(key=None), EncryptionErrorCode.INVALID_ARGUMENT, CUSTOMER_KEY),
-        (but(key="not base64!"), EncryptionErrorCode.INVALID_ARGUMENT, CUSTOMER_KEY),
-        (but(key=in_base64(b"short")), EncryptionErrorCode.INVALID_ARGUMENT, CUSTOMER_KEY),
-        (but(md5=None), EncryptionErrorCode.INVALID_ARGUMENT, CUSTOMER_KEY_MD5),
-        (but(md5=in_base64(bytes(16))), EncryptionErrorCode.INVALID_ARGUMENT, CUSTOMER_KEY_MD5),
-        (but(md5="é"), EncryptionErrorCode.INVALID_ARGUMENT, CUSTOMER_KEY_MD5),
+        (
+            customer_headers(algorithm=None),
+            EncryptionErrorCode.INVALID_ARGUMENT,
+            CUSTOMER_ALGORITHM,
+        ),
+        (
+            customer_headers(algorithm="AES192"),
+            EncryptionErrorCode.INVALID_ALGORITHM,
+            CUSTOMER_ALGORITHM,
+        ),
+        (customer_headers(key=None), EncryptionErrorCode.INVALID_ARGUMENT, CUSTOMER_KEY),
+        (customer_headers(key="not base64!"), EncryptionErrorCode.INVALID_ARGUMENT, CUSTOMER_KEY),
+        (
+            customer_headers(key=in_base64(b"short")),
+            EncryptionErrorCode.INVALID_ARGUMENT,
+            CUSTOMER_KEY,
+        ),
+        (customer_headers(md5=None), EncryptionErrorCode.INVALID_ARGUMENT, CUSTOMER_KEY_MD5),
+        (
+            customer_headers(md5=in_base64(bytes(16))),
+            EncryptionErrorCode.INVALID_ARGUMENT,
+            CUSTOMER_KEY_MD5,
+        ),
+        (customer_headers(md5="é"), EncryptionErrorCode.INVALID_ARGUMENT, CUSTOMER_KEY_MD5),
     ],
 )
 def test_invalid_write_encryption_headers_are_rejected(
-    headers: dict[str, str], refusal: EncryptionErrorCode, argument: str
+    headers: dict[str, str], error_code: EncryptionErrorCode, argument: str
 ) -> None:
     with pytest.raises(EncryptionError) as raised:
         requested_encryption(headers, None)
-    assert (raised.value.code, raised.value.argument) == (refusal, argument)
+    assert (raised.value.code, raised.value.argument) == (error_code, argument)
 
 
 def test_error_never_contains_the_customer_key() -> None:
-    for headers in (but(key=in_base64(b"short")), but(md5=in_base64(bytes(16)))):
+    for headers in (
+        customer_headers(key=in_base64(b"short")),
+        customer_headers(md5=in_base64(bytes(16))),
+    ):
         with pytest.raises(EncryptionError) as raised:
             requested_encryption(headers, None)
         assert headers[CUSTOMER_KEY] not in (raised.value.value, raised.value.message)
@@ -220,7 +239,7 @@ OTHER = CustomerKey(b"o" * 32, "b3RoZXI=")
 
 
 @pytest.mark.parametrize(
-    ("kind", "customer", "of_read", "of_part"),
+    ("kind", "customer", "read_error", "part_error"),
     [
         ("", None, None, None),
         ("", BROUGHT, EncryptionErrorCode.INVALID_REQUEST, EncryptionErrorCode.INVALID_REQUEST),
@@ -239,16 +258,16 @@ OTHER = CustomerKey(b"o" * 32, "b3RoZXI=")
 def test_customer_key_must_match_for_reads_and_parts(
     kind: str,
     customer: CustomerKey | None,
-    of_read: EncryptionErrorCode | None,
-    of_part: EncryptionErrorCode | None,
+    read_error: EncryptionErrorCode | None,
+    part_error: EncryptionErrorCode | None,
 ) -> None:
-    for demand, refusal in ((require_matching_key, of_read), (require_part_key, of_part)):
-        if refusal is None:
-            demand(kind, MD5, customer)
+    for check, error_code in ((require_matching_key, read_error), (require_part_key, part_error)):
+        if error_code is None:
+            check(kind, MD5, customer)
             continue
         with pytest.raises(EncryptionError) as raised:
-            demand(kind, MD5, customer)
-        assert raised.value.code is refusal
+            check(kind, MD5, customer)
+        assert raised.value.code is error_code
 
 
 @pytest.mark.parametrize("name", [ENCRYPTION, KEY_ID, CONTEXT, BUCKET_KEY])
@@ -259,7 +278,7 @@ def test_read_rejects_write_only_encryption_headers(name: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("algorithm", "key_id", "refusal"),
+    ("algorithm", "key_id", "error_code"),
     [
         ("AES256", "", None),
         ("aws:kms", "", None),
@@ -272,16 +291,16 @@ def test_read_rejects_write_only_encryption_headers(name: str) -> None:
     ],
 )
 def test_bucket_encryption_rules_are_validated(
-    algorithm: str, key_id: str, refusal: EncryptionErrorCode | None
+    algorithm: str, key_id: str, error_code: EncryptionErrorCode | None
 ) -> None:
-    if refusal is None:
+    if error_code is None:
         assert parse_default_encryption(algorithm, key_id, False, ()) == DefaultEncryption(
             algorithm, key_id
         )
         return
     with pytest.raises(EncryptionError) as raised:
         parse_default_encryption(algorithm, key_id, False, ())
-    assert raised.value.code is refusal
+    assert raised.value.code is error_code
 
 
 ARN = "arn:aws:kms:us-east-1:111122223333:key/team/a"
@@ -294,7 +313,7 @@ def test_encryption_update_requires_a_full_key_arn() -> None:
     assert validate_encryption_update("SSE-KMS", ARN, "true") == EncryptionSpec(
         EncryptionKind.SSE_KMS, "team/a", bucket_key=True
     )
-    for asked in (
+    for requested in (
         ("SSE-S3", "", ""),
         ("SSE-C", ARN, ""),
         ("SSE-KMS", "", ""),
@@ -303,7 +322,7 @@ def test_encryption_update_requires_a_full_key_arn() -> None:
         ("SSE-KMS", ARN, "yes"),
     ):
         with pytest.raises(EncryptionError) as raised:
-            validate_encryption_update(*asked)
+            validate_encryption_update(*requested)
         assert raised.value.code is EncryptionErrorCode.INVALID_REQUEST
 
 

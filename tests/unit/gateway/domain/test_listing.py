@@ -18,7 +18,7 @@ from gateway.domain.listing import (
 )
 
 
-class Keys:
+class KeySource:
     """A page source over a list that counts the keys it returns."""
 
     def __init__(self, keys: list[bytes]) -> None:
@@ -42,30 +42,30 @@ def follows(key: bytes, start: ListingPosition) -> bool:
             return key > start.key and not key.startswith(start.key)
 
 
-def model(keys: list[bytes], question: ListingQuery) -> tuple[list[bytes], list[bytes], bool]:
+def model(keys: list[bytes], query: ListingQuery) -> tuple[list[bytes], list[bytes], bool]:
     """Compute the expected listing naively: group all common prefixes, then truncate."""
-    things: list[tuple[bytes, bool]] = []
+    entries: list[tuple[bytes, bool]] = []
     for key in sorted(keys):
-        if not key.startswith(question.prefix):
+        if not key.startswith(query.prefix):
             continue
-        if question.after is not None and not follows(key, question.after):
+        if query.after is not None and not follows(key, query.after):
             continue
-        cut = key.find(question.delimiter, len(question.prefix)) if question.delimiter else -1
-        thing = (key, False) if cut < 0 else (key[: cut + len(question.delimiter)], True)
-        if thing not in things:
-            things.append(thing)
-    if question.keys_max == 0:
+        cut = key.find(query.delimiter, len(query.prefix)) if query.delimiter else -1
+        thing = (key, False) if cut < 0 else (key[: cut + len(query.delimiter)], True)
+        if thing not in entries:
+            entries.append(thing)
+    if query.keys_max == 0:
         return [], [], False
-    kept = things[: question.keys_max]
+    kept = entries[: query.keys_max]
     return (
         [name for name, rolled in kept if not rolled],
         [name for name, rolled in kept if rolled],
-        len(things) > question.keys_max,
+        len(entries) > query.keys_max,
     )
 
 
-def ask(source: Keys, question: ListingQuery) -> KeyListing:
-    return asyncio.run(list_keys(source, question))
+def run_listing(source: KeySource, query: ListingQuery) -> KeyListing:
+    return asyncio.run(list_keys(source, query))
 
 
 text = st.text(alphabet="ab/\x00é", max_size=5).map(str.encode)
@@ -78,9 +78,9 @@ def test_listing_matches_the_model(
     keys: list[bytes], prefix: bytes, delimiter: bytes, marker: bytes, keys_max: int
 ) -> None:
     after = after_marker(marker, prefix, delimiter)
-    question = ListingQuery(prefix, delimiter, after, keys_max)
-    listing = ask(Keys(keys), question)
-    expected_keys, expected_prefixes, truncated = model(keys, question)
+    query = ListingQuery(prefix, delimiter, after, keys_max)
+    listing = run_listing(KeySource(keys), query)
+    expected_keys, expected_prefixes, truncated = model(keys, query)
     assert listing.keys == expected_keys
     assert listing.values == [b"v" + key for key in expected_keys]
     assert listing.prefixes == expected_prefixes
@@ -91,21 +91,21 @@ def test_listing_matches_the_model(
 def test_concatenated_pages_equal_the_full_listing(
     keys: list[bytes], prefix: bytes, delimiter: bytes, keys_max: int
 ) -> None:
-    source = Keys(keys)
-    whole = ask(source, ListingQuery(prefix, delimiter))
-    got_keys: list[bytes] = []
-    got_prefixes: list[bytes] = []
+    source = KeySource(keys)
+    whole = run_listing(source, ListingQuery(prefix, delimiter))
+    listed_keys: list[bytes] = []
+    listed_prefixes: list[bytes] = []
     after: ListingPosition | None = None
     for _ in range(len(keys) + 1):
-        page = ask(source, ListingQuery(prefix, delimiter, after, keys_max))
+        page = run_listing(source, ListingQuery(prefix, delimiter, after, keys_max))
         assert len(page.keys) + len(page.prefixes) <= keys_max
-        got_keys += page.keys
-        got_prefixes += page.prefixes
+        listed_keys += page.keys
+        listed_prefixes += page.prefixes
         after = page.next
         if after is None:
             break
     assert after is None
-    assert (got_keys, got_prefixes) == (whole.keys, whole.prefixes)
+    assert (listed_keys, listed_prefixes) == (whole.keys, whole.prefixes)
 
 
 @given(names, delimiters, st.integers(1, 5))
@@ -113,47 +113,47 @@ def test_v1_marker_resumes_like_a_position(
     keys: list[bytes], delimiter: bytes, keys_max: int
 ) -> None:
     """ListObjects' NextMarker is only a string."""
-    source = Keys(keys)
+    source = KeySource(keys)
     after: ListingPosition | None = None
     for _ in range(len(keys) + 1):
-        page = ask(source, ListingQuery(b"", delimiter, after, keys_max))
+        page = run_listing(source, ListingQuery(b"", delimiter, after, keys_max))
         if page.next is None:
             return
         after = after_marker(page.next.key, b"", delimiter)
-        follow = ask(source, ListingQuery(b"", delimiter, after))
+        follow = run_listing(source, ListingQuery(b"", delimiter, after))
         assert (follow.keys, follow.prefixes) == (
-            ask(source, ListingQuery(b"", delimiter, page.next)).keys,
-            ask(source, ListingQuery(b"", delimiter, page.next)).prefixes,
+            run_listing(source, ListingQuery(b"", delimiter, page.next)).keys,
+            run_listing(source, ListingQuery(b"", delimiter, page.next)).prefixes,
         )
     pytest.fail("the listing does not end")
 
 
 def test_listing_seeks_past_common_prefixes() -> None:
-    keys = [b"%03d/%05d" % (folder, number) for folder in range(10) for number in range(3000)]
-    source = Keys(keys)
-    listing = ask(source, ListingQuery(b"", b"/"))
+    keys = [b"%03d/%05d" % (directory, number) for directory in range(10) for number in range(3000)]
+    source = KeySource(keys)
+    listing = run_listing(source, ListingQuery(b"", b"/"))
     assert len(listing.prefixes) == 10
     assert source.read < 1000
 
 
 def test_flat_listing_reads_no_more_keys_than_it_returns() -> None:
-    source = Keys([b"%05d" % number for number in range(3000)])
-    listing = ask(source, ListingQuery(keys_max=1000))
+    source = KeySource([b"%05d" % number for number in range(3000)])
+    listing = run_listing(source, ListingQuery(keys_max=1000))
     assert len(listing.keys) == source.read == 1000
     assert listing.next == ListingPosition(StartMode.AFTER, b"00999")
 
 
 @pytest.mark.parametrize("marker", [b"a/", b"a/1", b"a/2"])
 def test_marker_inside_a_common_prefix_skips_the_whole_prefix(marker: bytes) -> None:
-    source = Keys([b"a/1", b"a/2", b"b"])
-    behind = ask(source, ListingQuery(b"", b"/", after_marker(marker, b"", b"/")))
+    source = KeySource([b"a/1", b"a/2", b"b"])
+    behind = run_listing(source, ListingQuery(b"", b"/", after_marker(marker, b"", b"/")))
     assert (behind.prefixes, behind.keys) == ([], [b"b"])
 
 
 def test_start_after_inside_a_common_prefix_still_lists_the_prefix() -> None:
-    source = Keys([b"a/1", b"a/2", b"b"])
-    inside = ask(source, ListingQuery(b"", b"/", after_start(b"a/1", b"", b"/")))
+    source = KeySource([b"a/1", b"a/2", b"b"])
+    inside = run_listing(source, ListingQuery(b"", b"/", after_start(b"a/1", b"", b"/")))
     assert inside.prefixes == [b"a/"]
-    behind = ask(source, ListingQuery(b"", b"/", after_start(b"a/", b"", b"/")))
+    behind = run_listing(source, ListingQuery(b"", b"/", after_start(b"a/", b"", b"/")))
     assert (behind.prefixes, behind.keys) == ([], [b"b"])
     assert after_start(b"", b"", b"/") is None

@@ -83,7 +83,7 @@ def test_different_part_lists_have_different_tokens() -> None:
 
 
 @dataclass
-class Stored:
+class UploadSource:
     """A page source over a list of uploads, sorted as in the metadata store."""
 
     uploads: list[tuple[bytes, bytes, bool]]
@@ -141,7 +141,7 @@ UPLOADS = st.lists(
 def test_pages_of_any_size_equal_the_full_listing(
     uploads: list[tuple[bytes, bytes, bool]], prefix: bytes, delimiter: bytes, step: int
 ) -> None:
-    source = Stored(uploads)
+    source = UploadSource(uploads)
     seen: list[tuple[bytes, bytes]] = []
     after: UploadPosition | None = None
     for _ in range(len(uploads) + 1):
@@ -162,20 +162,20 @@ def test_pages_of_any_size_equal_the_full_listing(
 
 
 def test_a_key_marker_alone_skips_all_uploads_of_the_key() -> None:
-    source = Stored([(b"a", b"1", True), (b"a", b"2", True), (b"b", b"1", True)])
-    question = UploadQuery(after=after_markers(b"a", b"", b"", b""))
-    listing = asyncio.run(list_uploads(source, question))
+    source = UploadSource([(b"a", b"1", True), (b"a", b"2", True), (b"b", b"1", True)])
+    query = UploadQuery(after=after_markers(b"a", b"", b"", b""))
+    listing = asyncio.run(list_uploads(source, query))
     assert [item.key for item in listing.items] == [b"b"]
-    question = UploadQuery(after=after_markers(b"a", b"1", b"", b""))
-    listing = asyncio.run(list_uploads(source, question))
+    query = UploadQuery(after=after_markers(b"a", b"1", b"", b""))
+    listing = asyncio.run(list_uploads(source, query))
     assert [(item.key, item.upload_id) for item in listing.items] == [(b"a", b"2"), (b"b", b"1")]
 
 
 def test_key_marker_inside_a_common_prefix_skips_the_whole_prefix() -> None:
-    source = Stored([(b"a/1", b"1", True), (b"a/2", b"1", True), (b"b", b"1", True)])
+    source = UploadSource([(b"a/1", b"1", True), (b"a/2", b"1", True), (b"b", b"1", True)])
     for key, upload_id in ((b"a/", b""), (b"a/1", b""), (b"a/1", b"1")):
-        question = UploadQuery(b"", b"/", after_markers(key, upload_id, b"", b"/"))
-        listing = asyncio.run(list_uploads(source, question))
+        query = UploadQuery(b"", b"/", after_markers(key, upload_id, b"", b"/"))
+        listing = asyncio.run(list_uploads(source, query))
         assert ([item.key for item in listing.items], listing.prefixes) == ([b"b"], [])
 
 
@@ -184,7 +184,7 @@ def test_upload_id_marker_is_ignored_without_a_key_marker() -> None:
 
 
 def test_zero_max_uploads_is_not_truncated() -> None:
-    source = Stored([(b"a", b"1", True)])
+    source = UploadSource([(b"a", b"1", True)])
     listing = asyncio.run(list_uploads(source, UploadQuery(uploads_max=0)))
     assert (listing.items, listing.prefixes, listing.next) == ([], [], None)
     assert source.pages == 0

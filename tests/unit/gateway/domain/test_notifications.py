@@ -12,9 +12,9 @@ from gateway.domain.notifications import (
 )
 
 
-def rule(*events: str, **said: str) -> NotificationRule:
-    given = {"id": "1", "kind": "Queue", "arn": destination_arn("hook"), **said}
-    return NotificationRule(events=tuple(f"s3:{event}" for event in events), **given)
+def rule(*events: str, **overrides: str) -> NotificationRule:
+    fields = {"id": "1", "kind": "Queue", "arn": destination_arn("hook"), **overrides}
+    return NotificationRule(events=tuple(f"s3:{event}" for event in events), **fields)
 
 
 @pytest.mark.parametrize(
@@ -38,7 +38,7 @@ def test_an_arn_names_a_destination(kind: str, arn: str, name: str | None) -> No
 
 
 @pytest.mark.parametrize(
-    ("event", "key", "told_by"),
+    ("event", "key", "rule_id"),
     [
         ("ObjectCreated:Put", "in/a.jpg", "images"),
         ("ObjectCreated:Copy", "in/a.jpg", "images"),
@@ -48,13 +48,13 @@ def test_an_arn_names_a_destination(kind: str, arn: str, name: str | None) -> No
         ("ObjectRemoved:DeleteMarkerCreated", "anything", None),
     ],
 )
-def test_event_selects_the_matching_rule(event: str, key: str, told_by: str | None) -> None:
+def test_event_selects_the_matching_rule(event: str, key: str, rule_id: str | None) -> None:
     rules = (
         rule("ObjectCreated:*", id="images", prefix="in/", suffix=".jpg"),
         rule("ObjectRemoved:Delete", id="gone"),
     )
     found = rule_for(rules, event, key)
-    assert (None if found is None else found.id) == told_by
+    assert (None if found is None else found.id) == rule_id
 
 
 @pytest.mark.parametrize(

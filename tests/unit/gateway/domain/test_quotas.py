@@ -32,11 +32,11 @@ amounts = st.builds(UsageAmount, st.integers(-100, 100), st.integers(-3, 3))
 def test_shrinking_is_always_allowed_and_allowed_growth_stays_in_quota(
     held: UsageAmount, growth: UsageAmount, size_bytes_max: int, objects_max: int
 ) -> None:
-    refused = exceeded_limit(Quota(size_bytes_max, objects_max), held, growth)
+    exceeded = exceeded_limit(Quota(size_bytes_max, objects_max), held, growth)
     if growth.size_bytes <= 0 and growth.objects <= 0:
-        assert refused is None
+        assert exceeded is None
     after = held.plus(growth)
-    if refused is None:
+    if exceeded is None:
         assert growth.size_bytes <= 0 or after.size_bytes <= size_bytes_max
         assert growth.objects <= 0 or after.objects <= objects_max
     else:
@@ -64,7 +64,7 @@ async def put(
     )
 
 
-async def admitted(rig: Rig, metadata: Metadata, keys_: list[str], size_bytes: int) -> int:
+async def count_accepted(rig: Rig, metadata: Metadata, keys_: list[str], size_bytes: int) -> int:
     """Run the writes concurrently and return how many were accepted."""
 
     async def one(key: str) -> bool:
@@ -77,7 +77,7 @@ async def admitted(rig: Rig, metadata: Metadata, keys_: list[str], size_bytes: i
     return sum(await asyncio.gather(*map(one, keys_)))
 
 
-async def versioned(rig: Rig, state: str) -> None:
+async def set_versioning(rig: Rig, state: str) -> None:
     def change(record: BucketRecord) -> BucketRecord:
         return msgspec.structs.replace(record, versioning=state)
 
@@ -90,16 +90,16 @@ async def load(*processes: Metadata) -> None:
         await metadata.quotas.mirror.load()
 
 
-async def counted(rig: Rig, duty: BucketAccounting) -> None:
+async def run_accounting(rig: Rig, job: BucketAccounting) -> None:
     """Run the keeper's accounting until it has nothing more to publish."""
     await rig.metadata.quotas.mirror.load()
     for _ in range(200):
         rig.clock.seconds += 1.0
-        more = await duty.work()
+        more = await job.work()
         for _ in range(10):
             await asyncio.sleep(0)
-        done = all(c.is_whole and not c.is_changed for c in duty._counts.values())
-        if not more and done and (duty._is_watch_live or not duty._counts):
+        done = all(c.is_whole and not c.is_changed for c in job._counts.values())
+        if not more and done and (job._is_watch_live or not job._counts):
             await rig.metadata.quotas.mirror.load()
             return
     raise AssertionError("accounting did not finish")
@@ -110,17 +110,17 @@ def test_one_process_never_exceeds_a_quota_by_its_own_writes() -> None:
         await set_bucket_quota(rig.metadata, "bucket", Quota(size_bytes_max=100))
         await load(rig.metadata)
         # No keeper runs. The process still counts its own writes, including those in flight.
-        assert await admitted(rig, rig.metadata, [f"k{i}" for i in range(30)], 10) == 10
+        assert await count_accepted(rig, rig.metadata, [f"k{i}" for i in range(30)], 10) == 10
         with pytest.raises(QuotaExceeded, match="bucket bucket, 100 bytes"):
             await put(rig, rig.metadata, "more", 1)
         entry = await rig.metadata.bucket("bucket", OWNER)
         found = await rig.memory.get_many([entry.object_key(f"k{i}") for i in range(30)])
-        there = f"k{next(i for i, kv in enumerate(found) if kv is not None)}"
-        await put(rig, rig.metadata, there, 10)  # replaces an object of the same size
-        await put(rig, rig.metadata, there, 4)
+        existing_key = f"k{next(i for i, kv in enumerate(found) if kv is not None)}"
+        await put(rig, rig.metadata, existing_key, 10)  # replaces an object of the same size
+        await put(rig, rig.metadata, existing_key, 4)
         await put(rig, rig.metadata, "more", 6)
         with pytest.raises(QuotaExceeded):
-            await put(rig, rig.metadata, there, 5)
+            await put(rig, rig.metadata, existing_key, 5)
 
     run(scenario)
 
@@ -129,7 +129,7 @@ def test_objects_are_limited_like_bytes() -> None:
     async def scenario(rig: Rig) -> None:
         await set_bucket_quota(rig.metadata, "bucket", Quota(objects_max=3))
         await load(rig.metadata)
-        assert await admitted(rig, rig.metadata, [f"k{i}" for i in range(9)], 1000) == 3
+        assert await count_accepted(rig, rig.metadata, [f"k{i}" for i in range(9)], 1000) == 3
         with pytest.raises(QuotaExceeded, match="3 objects"):
             await put(rig, rig.metadata, "empty", 0)
 
@@ -141,22 +141,22 @@ def test_each_process_overshoots_by_at_most_the_free_space_it_saw() -> None:
         await put(rig, rig.metadata, "before", 40)
         await set_bucket_quota(rig.metadata, "bucket", Quota(size_bytes_max=100))
         processes = [rig.metadata, rig.gateway(), rig.gateway()]
-        duty = BucketAccounting(rig.metadata, rig.clock, rig.randomness)
-        await counted(rig, duty)
+        job = BucketAccounting(rig.metadata, rig.clock, rig.randomness)
+        await run_accounting(rig, job)
         await load(*processes)
         # Each process sees 60 free bytes and none of the others' writes, so 3 * 60 bytes fit.
         found = [
-            await admitted(rig, one, [f"{n}-{i}" for i in range(20)], 10)
+            await count_accepted(rig, one, [f"{n}-{i}" for i in range(20)], 10)
             for n, one in enumerate(processes)
         ]
         assert found == [6, 6, 6]
         # After the keeper publishes the usage, every process sees it.
-        await counted(rig, duty)
+        await run_accounting(rig, job)
         await load(*processes)
         for one in processes:
             with pytest.raises(QuotaExceeded):
                 await put(rig, one, "more", 1)
-        await duty.close()
+        await job.close()
 
     run(scenario)
 
@@ -164,11 +164,11 @@ def test_each_process_overshoots_by_at_most_the_free_space_it_saw() -> None:
 def test_published_usage_replaces_the_local_estimate() -> None:
     async def scenario(rig: Rig) -> None:
         await set_bucket_quota(rig.metadata, "bucket", Quota(size_bytes_max=100))
-        duty = BucketAccounting(rig.metadata, rig.clock, rig.randomness)
+        job = BucketAccounting(rig.metadata, rig.clock, rig.randomness)
         await load(rig.metadata)
         for size_bytes in (30, 50, 70, 100):  # each write replaces the previous one
             await put(rig, rig.metadata, "k", size_bytes)
-            await counted(rig, duty)
+            await run_accounting(rig, job)
             entry = await rig.metadata.bucket("bucket", OWNER)
             quotas = rig.metadata.quotas
             assert quotas.usage[entry.bucket_id].amount == UsageAmount(size_bytes, 1)
@@ -178,9 +178,9 @@ def test_published_usage_replaces_the_local_estimate() -> None:
             entry.object_key("k"),
             previous=(await rig.metadata.lookup("bucket", "k", OWNER))[1],
         )
-        await counted(rig, duty)
+        await run_accounting(rig, job)
         await put(rig, rig.metadata, "other", 100)
-        await duty.close()
+        await job.close()
 
     run(scenario)
 
@@ -194,17 +194,17 @@ def test_account_quota_covers_all_its_buckets() -> None:
         with pytest.raises(QuotaExceeded, match="account"):
             await put(rig, rig.metadata, "k", 50, "second")
         await put(rig, rig.metadata, "k", 40, "second")
-        duty = BucketAccounting(rig.metadata, rig.clock, rig.randomness)
-        await counted(rig, duty)
+        job = BucketAccounting(rig.metadata, rig.clock, rig.randomness)
+        await run_accounting(rig, job)
         other = rig.gateway()
         await load(other)
         assert other.quotas.used_by_account(OWNER.account_id) == UsageAmount(100, 2)
         await set_account_quota(rig.metadata, "root", None)
-        await counted(rig, duty)
+        await run_accounting(rig, job)
         assert not rig.metadata.quotas.usage, "nothing is counted any more"
         assert not rig.metadata.quotas.active
         await put(rig, rig.metadata, "k", 1000)
-        await duty.close()
+        await job.close()
 
     run(scenario)
 
@@ -216,7 +216,7 @@ def test_buckets_deleted_before_accounting_use_no_quota() -> None:
         await set_account_quota(rig.metadata, "root", Quota(objects_max=2))
         other = rig.gateway()
         await load(rig.metadata, other)
-        duty = BucketAccounting(rig.metadata, rig.clock, rig.randomness)
+        job = BucketAccounting(rig.metadata, rig.clock, rig.randomness)
         for _ in range(5):
             await rig.metadata.create_bucket("brief", OWNER, "us-east-1")
             await put(rig, other, "k", 10, "brief")
@@ -224,11 +224,11 @@ def test_buckets_deleted_before_accounting_use_no_quota() -> None:
             await other.commits.delete(entry, entry.object_key("k"), previous=previous)
             await rig.metadata.delete_bucket("brief", OWNER)
             await load(rig.metadata, other)
-            await counted(rig, duty)
+            await run_accounting(rig, job)
             await load(other)
         assert other.quotas.used_by_account(OWNER.account_id) == UsageAmount()
         await put(rig, other, "k", 10)
-        await duty.close()
+        await job.close()
 
     run(scenario)
 
@@ -238,9 +238,9 @@ def test_versions_count_against_the_quota(state: str) -> None:
     async def scenario(rig: Rig) -> None:
         await set_bucket_quota(rig.metadata, "bucket", Quota(size_bytes_max=30, objects_max=3))
         await load(rig.metadata)
-        await versioned(rig, "Enabled")
+        await set_versioning(rig, "Enabled")
         await put(rig, rig.metadata, "k", 10)
-        await versioned(rig, state)
+        await set_versioning(rig, state)
         await put(rig, rig.metadata, "k", 10)
         if state == "Suspended":  # null versions replace one another
             for _ in range(3):
@@ -286,7 +286,7 @@ def test_invalid_quota_is_rejected() -> None:
             await set_bucket_quota(rig.metadata, "none", Quota(1))
         with pytest.raises(NoSuchAccount):
             await set_account_quota(rig.metadata, "none", Quota(1))
-        assert not await admitted(rig, rig.metadata, [], 1)
+        assert not await count_accepted(rig, rig.metadata, [], 1)
 
     run(scenario)
 

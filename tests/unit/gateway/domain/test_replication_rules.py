@@ -55,7 +55,7 @@ def test_winning_rule_decides_delete_marker_replication() -> None:
 
 
 @pytest.mark.parametrize(
-    ("statuses", "told"),
+    ("statuses", "expected"),
     [
         ((), ""),
         (("COMPLETED",), "COMPLETED"),
@@ -66,9 +66,9 @@ def test_winning_rule_decides_delete_marker_replication() -> None:
     ],
 )
 def test_a_version_is_completed_when_all_destinations_have_it(
-    statuses: tuple[str, ...], told: str
+    statuses: tuple[str, ...], expected: str
 ) -> None:
-    assert overall_status(statuses) == told
+    assert overall_status(statuses) == expected
 
 
 def test_legacy_destination_is_the_earlier_or_only_destination() -> None:

@@ -47,7 +47,7 @@ def test_s3_class_without_a_scheme_is_stored_as_standard() -> None:
 
 
 @pytest.mark.parametrize(
-    ("kept", "named", "blob", "stays"),
+    ("choice", "named", "blob", "stays"),
     [
         pytest.param(StorageChoice(), None, BlobLayout(Scheme(2, 1), LARGE), False, id="a weaker default"),
         pytest.param(StorageChoice(), None, BlobLayout(Scheme(3, 2), LARGE), True, id="as safe a default"),
@@ -61,16 +61,18 @@ def test_s3_class_without_a_scheme_is_stored_as_standard() -> None:
     ],
 )  # fmt: skip
 def test_blobs_are_reused_if_they_already_have_the_scheme(
-    kept: StorageChoice, named: tuple[int, int] | None, blob: BlobLayout, stays: bool
+    choice: StorageChoice, named: tuple[int, int] | None, blob: BlobLayout, stays: bool
 ) -> None:
-    assert already_has_scheme(kept, named, [blob], SCHEMES) is stays
-    good = BlobLayout(kept.scheme or SCHEMES.default, LARGE)
-    assert already_has_scheme(kept, named, [good, blob], SCHEMES) is stays
+    assert already_has_scheme(choice, named, [blob], SCHEMES) is stays
+    good = BlobLayout(choice.scheme or SCHEMES.default, LARGE)
+    assert already_has_scheme(choice, named, [good, blob], SCHEMES) is stays
 
 
 def _map(drives: int) -> ClusterMap:
-    places = (MapDrive(Slot(i), DriveId(bytes([i]) * 16), "n", f"h{i}", "z") for i in range(drives))
-    return ClusterMap(Epoch(1), tuple(places), Scheme(4, 2))
+    map_drives = (
+        MapDrive(Slot(i), DriveId(bytes([i]) * 16), "n", f"h{i}", "z") for i in range(drives)
+    )
+    return ClusterMap(Epoch(1), tuple(map_drives), Scheme(4, 2))
 
 
 def test_map_assigns_schemes_to_classes() -> None:

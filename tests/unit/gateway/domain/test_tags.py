@@ -15,7 +15,7 @@ from tests.support.doubles.s3_requests import request_of
 LETTERS = st.text(st.sampled_from("abcXYZ019 +-=._:/@é中"), min_size=1, max_size=20)
 
 
-def made(query: str = "", **headers: str) -> S3Request:
+def put_request(query: str = "", **headers: str) -> S3Request:
     """Return a PUT request with x-amz-* headers, which are passed without the prefix."""
     named = {f"x-amz-{name.replace('_', '-')}": text for name, text in headers.items()}
     return request_of("PUT", f"http://localhost/bucket/key?{query}", named)
@@ -110,11 +110,11 @@ def test_invalid_documents_are_malformed_xml(text: bytes) -> None:
     ],
 )
 def test_the_header_is_read_as_a_query(text: str, tags: Tags) -> None:
-    assert request_tags(made(tagging=text)) == tags
+    assert request_tags(put_request(tagging=text)) == tags
 
 
 def test_a_presigned_query_may_carry_the_header() -> None:
-    request = made("x-amz-tagging=k%3Dv&x-amz-tagging-directive=REPLACE")
+    request = put_request("x-amz-tagging=k%3Dv&x-amz-tagging-directive=REPLACE")
     assert request_tags(request) == (("k", "v"),)
     assert copy_tags(request) == (("k", "v"),)
 
@@ -122,21 +122,21 @@ def test_a_presigned_query_may_carry_the_header() -> None:
 @pytest.mark.parametrize("text", ["k=1&k=2", "k=%", "k=%zz", "%ff=1", "k=\xff"])
 def test_malformed_header_is_an_invalid_argument(text: str) -> None:
     with pytest.raises(S3Error) as caught:
-        request_tags(made(tagging=text))
+        request_tags(put_request(tagging=text))
     assert caught.value.code is ErrorCode.INVALID_ARGUMENT
 
 
 @pytest.mark.parametrize("text", ["a=1&=", "=v", "aws:k=v"])
 def test_tags_in_the_header_are_validated(text: str) -> None:
     with pytest.raises(TagError):
-        request_tags(made(tagging=text))
+        request_tags(put_request(tagging=text))
 
 
 def test_copy_uses_request_tags_only_with_replace_directive() -> None:
-    assert copy_tags(made(tagging="k=v")) is None
-    assert copy_tags(made(tagging="k=v", tagging_directive="COPY")) is None
-    assert copy_tags(made(tagging="k=v", tagging_directive="REPLACE")) == (("k", "v"),)
-    assert copy_tags(made(tagging_directive="REPLACE")) == ()
+    assert copy_tags(put_request(tagging="k=v")) is None
+    assert copy_tags(put_request(tagging="k=v", tagging_directive="COPY")) is None
+    assert copy_tags(put_request(tagging="k=v", tagging_directive="REPLACE")) == (("k", "v"),)
+    assert copy_tags(put_request(tagging_directive="REPLACE")) == ()
     with pytest.raises(S3Error) as caught:
-        copy_tags(made(tagging_directive="replace"))
+        copy_tags(put_request(tagging_directive="replace"))
     assert caught.value.code is ErrorCode.INVALID_ARGUMENT

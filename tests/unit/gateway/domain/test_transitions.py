@@ -159,15 +159,15 @@ def test_transition_document_round_trips() -> None:
     )
     assert fields["noncurrent_transitions"] == ({"storage_class": "COLD", "days": 1, "kept": 2},)
     rule = lifecycle_rule(fields)
-    (kept,) = unpack_lifecycle(pack_lifecycle((rule,)), "bucket")
-    assert kept == rule
-    shown = rule_element(lifecycle_fields(kept))
+    (stored,) = unpack_lifecycle(pack_lifecycle((rule,)), "bucket")
+    assert stored == rule
+    rendered = rule_element(lifecycle_fields(stored))
     for part in (
         "<Transition><Days>0</Days><StorageClass>COLD</StorageClass></Transition>",
         "<Transition><Days>9</Days><StorageClass>COLDER</StorageClass></Transition>",
         "<NewerNoncurrentVersions>2</NewerNoncurrentVersions>",
     ):
-        assert part in shown
+        assert part in rendered
 
 
 def test_stored_rules_without_transition_fields_are_readable() -> None:

@@ -23,9 +23,9 @@ Stored = list[tuple[bytes, int]]
 class Source:
     """A page source that returns at most `limit` versions, and sometimes fewer."""
 
-    def __init__(self, stored: Stored, stingy: bool) -> None:
+    def __init__(self, stored: Stored, short_pages: bool) -> None:
         self._stored = stored
-        self._stingy = stingy
+        self._stingy = short_pages
         self.reads = 0
         self.versions_read = 0
 
@@ -57,16 +57,16 @@ def follows(version: tuple[bytes, int], start: VersionPosition) -> bool:
 
 def model(stored: Stored, prefix: bytes, delimiter: bytes) -> list[bytes | tuple[bytes, int]]:
     """Return the full expected listing, with versions and common prefixes interleaved."""
-    answer: list[bytes | tuple[bytes, int]] = []
+    entries: list[bytes | tuple[bytes, int]] = []
     for key, order in stored:
         if not key.startswith(prefix):
             continue
         cut = key.find(delimiter, len(prefix)) if delimiter else -1
         if cut < 0:
-            answer.append((key, order))
-        elif (rolled := key[: cut + len(delimiter)]) not in answer:
-            answer.append(rolled)
-    return answer
+            entries.append((key, order))
+        elif (rolled := key[: cut + len(delimiter)]) not in entries:
+            entries.append(rolled)
+    return entries
 
 
 names = st.text(alphabet="ab/", min_size=1, max_size=4).map(str.encode)
@@ -81,10 +81,10 @@ names = st.text(alphabet="ab/", min_size=1, max_size=4).map(str.encode)
     st.booleans(),
 )
 def test_concatenated_pages_equal_the_full_listing(
-    counts: dict[bytes, int], prefix: bytes, delimiter: bytes, size: int, stingy: bool
+    counts: dict[bytes, int], prefix: bytes, delimiter: bytes, size: int, short_pages: bool
 ) -> None:
     stored = [(key, order) for key in sorted(counts) for order in range(10 * counts[key], 0, -10)]
-    joined = asyncio.run(joined_pages(Source(stored, stingy), prefix, delimiter, size))
+    joined = asyncio.run(joined_pages(Source(stored, short_pages), prefix, delimiter, size))
     assert joined == model(stored, prefix, delimiter)
 
 
@@ -119,14 +119,14 @@ def in_order(
 
 
 def test_zero_max_keys_reads_nothing() -> None:
-    source = Source([(b"a", 1)], stingy=False)
+    source = Source([(b"a", 1)], short_pages=False)
     listing = asyncio.run(list_versions(source, VersionQuery(keys_max=0)))
     assert (listing.items, listing.last, source.reads) == ([], None, 0)
 
 
 def test_listing_seeks_past_a_common_prefix_of_any_size() -> None:
     stored = [(b"a/%05d" % number, 1) for number in range(10_000)] + [(b"b", 1)]
-    source = Source(stored, stingy=False)
+    source = Source(stored, short_pages=False)
     listing = asyncio.run(list_versions(source, VersionQuery(b"", b"/", None, 5)))
     assert (listing.prefixes, [item.key for item in listing.items]) == ([b"a/"], [b"b"])
     assert source.reads <= 3
@@ -134,7 +134,7 @@ def test_listing_seeks_past_a_common_prefix_of_any_size() -> None:
 
 def test_many_common_prefixes_cost_little_each() -> None:
     stored = [(b"%04d/%d" % (number // 100, number % 100), 1) for number in range(11_000)]
-    source = Source(stored, stingy=False)
+    source = Source(stored, short_pages=False)
     listing = asyncio.run(list_versions(source, VersionQuery(b"", b"/", None, 100)))
     assert len(listing.prefixes) == 100
     assert source.versions_read < 100 * 20

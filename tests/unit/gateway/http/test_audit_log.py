@@ -15,7 +15,7 @@ from tests.support.doubles.http_doubles import finished_request
 from tests.support.waiting import eventually_async
 
 
-class Kept:
+class MemorySink:
     """A log sink that keeps lines in memory."""
 
     def __init__(self) -> None:
@@ -29,16 +29,16 @@ class Kept:
         pass
 
 
-def told(**fields: Any) -> list[dict[str, Any]]:
-    kept = Kept()
+def audit_entries(**fields: Any) -> list[dict[str, Any]]:
+    sink = MemorySink()
     arns = {"KEY1": "arn:aws:iam::1:user/ada"}
-    AuditLog(kept, SystemClock(), lambda key: arns.get(key, "")).write(finished_request(**fields))
-    assert all(line.isascii() and line.count("\n") == 1 for line in kept.lines)
-    return [json.loads(line) for line in kept.lines]
+    AuditLog(sink, SystemClock(), lambda key: arns.get(key, "")).write(finished_request(**fields))
+    assert all(line.isascii() and line.count("\n") == 1 for line in sink.lines)
+    return [json.loads(line) for line in sink.lines]
 
 
 def test_entry_has_caller_action_and_address_but_no_secret() -> None:
-    (line,) = told(
+    (line,) = audit_entries(
         access_key="KEY1", key="a\n{\x1b[2J\u009b}", operation="DeleteObject", status=204
     )
     assert line.pop("time") > 1e9
@@ -50,16 +50,18 @@ def test_entry_has_caller_action_and_address_but_no_secret() -> None:
 
 
 def test_unauthenticated_caller_is_not_named() -> None:
-    (line,) = told(access_key="KEY1", status=403, error_code="SignatureDoesNotMatch")
+    (line,) = audit_entries(access_key="KEY1", status=403, error_code="SignatureDoesNotMatch")
     assert "requester" not in line
     assert line["access_key"] == "KEY1"
-    (line,) = told(access_key="KEY1", status=403, error_code="AccessDenied")
+    (line,) = audit_entries(access_key="KEY1", status=403, error_code="AccessDenied")
     assert line["requester"].endswith("ada")
 
 
 def test_each_key_of_a_batch_has_its_line() -> None:
     deletes = [ObjectAccess("k1", "", 204), ObjectAccess("k2", "", 403, "AccessDenied")]
-    assert [(line.get("key"), line["status"]) for line in told(deletes=deletes, key="")] == [
+    assert [
+        (line.get("key"), line["status"]) for line in audit_entries(deletes=deletes, key="")
+    ] == [
         (None, 200),
         ("k1", 204),
         ("k2", 403),
@@ -67,8 +69,8 @@ def test_each_key_of_a_batch_has_its_line() -> None:
 
 
 def test_admin_entries_have_names_but_no_secrets() -> None:
-    made = {"name": "ada", "secret_key": "s3cret", "access_key": "KEY2"}
-    assert named_in(json.dumps(made).encode()) == "name=ada"
+    account = {"name": "ada", "secret_key": "s3cret", "access_key": "KEY2"}
+    assert named_in(json.dumps(account).encode()) == "name=ada"
     parameters = {"UserName": "bob", "SecretAccessKey": "s3cret", "PolicyDocument": "{}"}
     action = {"account": "ada", "action": "CreateUser", "parameters": parameters}
     assert named_in(json.dumps(action).encode()) == "account=ada action=CreateUser UserName=bob"
@@ -78,7 +80,7 @@ def test_admin_entries_have_names_but_no_secrets() -> None:
 
 
 def test_lines_are_delivered_to_the_webhook_or_counted_as_lost(monkeypatch: Any) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         taken: list[str] = []
         failures = [DeliveryFailed("away"), None]
 
@@ -103,11 +105,11 @@ def test_lines_are_delivered_to_the_webhook_or_counted_as_lost(monkeypatch: Any)
         lines.write_line("late\n")
         assert lines.lost_total == 10
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_shutdown_retries_an_offline_webhook(monkeypatch: Any) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         taken: list[str] = []
         tries: list[bytes] = []
 
@@ -131,4 +133,4 @@ def test_shutdown_retries_an_offline_webhook(monkeypatch: Any) -> None:
         await asyncio.wait_for(lines.close(), 2)
         assert (taken, lines.lost_total) == (["line"], 0)
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

@@ -258,11 +258,11 @@ def test_empty_body_gets_100_continue_before_a_success() -> None:
 
 
 def test_rejected_empty_body_with_expect_closes_the_connection() -> None:
-    async def refuse(_: HttpRequest) -> S3Response:
+    async def reject(_: HttpRequest) -> S3Response:
         return S3Response(403)
 
     async def scenario() -> None:
-        connection = Connection(refuse)
+        connection = Connection(reject)
         await connection.feed(EMPTY_PUT)
         assert connection.transport.sent.startswith(b"HTTP/1.1 403 ")
         assert b"Connection: close" in connection.transport.sent
@@ -333,24 +333,24 @@ def test_next_request_waits_until_the_response_is_drained() -> None:
 
 def test_stalled_body_times_out_for_client_and_reader() -> None:
     async def scenario() -> None:
-        told: list[str] = []
+        errors: list[str] = []
 
         async def read(request: HttpRequest) -> S3Response:
             try:
                 return await whole(request)
             except ClientDisconnected:
-                told.append(request.request_id)
+                errors.append(request.request_id)
                 raise
 
         connection = Connection(read)
         await connection.feed(PUT[:-5])
         connection.sweep_after(20)
-        assert not told
+        assert not errors
         connection.clock.seconds += 20
         connection.protocol.sweep(connection.clock.seconds)
         await settle()
         assert b"<Code>RequestTimeout</Code>" in connection.transport.sent
-        assert told == [connection.log[0].request_id]
+        assert errors == [connection.log[0].request_id]
         assert (connection.log[0].status, connection.log[0].error_code) == (400, "RequestTimeout")
 
     run(scenario())
@@ -401,7 +401,7 @@ def test_half_closed_client_gets_its_response() -> None:
 
 
 @pytest.mark.parametrize(
-    ("last", "answers"),
+    ("last", "response_count"),
     [
         (b"", 3),
         (GET[:9], 3),
@@ -410,7 +410,7 @@ def test_half_closed_client_gets_its_response() -> None:
         (PUT[:-5], 4),
     ],
 )
-def test_half_closed_client_gets_all_pipelined_responses(last: bytes, answers: int) -> None:
+def test_half_closed_client_gets_all_pipelined_responses(last: bytes, response_count: int) -> None:
     async def scenario() -> None:
         go = asyncio.Event()
 
@@ -424,9 +424,9 @@ def test_half_closed_client_gets_all_pipelined_responses(last: bytes, answers: i
         go.set()
         await settle()
         sent = bytes(connection.transport.sent)
-        assert sent.count(b"HTTP/1.1 ") == answers
+        assert sent.count(b"HTTP/1.1 ") == response_count
         assert sent.count(b"<Code>IncompleteBody</Code>") == (last == PUT[:-5])
-        assert len(connection.log) == answers
+        assert len(connection.log) == response_count
         assert connection.transport.closed
 
     run(scenario())
@@ -455,10 +455,10 @@ def test_an_exception_or_unsafe_header_of_the_application_is_an_internal_error()
 
 def test_unsent_handshake_bytes_do_not_block_responses() -> None:
     async def scenario() -> None:
-        async def answer(request: HttpRequest) -> S3Response:
+        async def respond(request: HttpRequest) -> S3Response:
             return S3Response(200, [], b"told")
 
-        connection = Connection(answer, ends_a_handshake=True)
+        connection = Connection(respond, ends_a_handshake=True)
         await connection.feed(GET)
         connection.transport.unstick()
         await connection.feed(GET)

@@ -82,7 +82,7 @@ def test_tls_info_from_the_proxy_applies_to_the_client() -> None:
 
 
 def test_only_the_header_is_consumed_from_the_connection() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         proxy, connection = socket.socketpair()
         with proxy, connection:
             connection.setblocking(False)
@@ -99,4 +99,4 @@ def test_only_the_header_is_consumed_from_the_connection() -> None:
             with pytest.raises(ConnectionError):
                 await receive_proxy_header(connection)
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

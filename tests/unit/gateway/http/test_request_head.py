@@ -15,7 +15,7 @@ def parse(text: bytes, *, headers_max: int = 100) -> RequestHead:
     return HeadParser(headers_max).parse(text)
 
 
-def refusal(text: bytes) -> ErrorResponse:
+def parse_error(text: bytes) -> ErrorResponse:
     with pytest.raises(InvalidHttpError) as caught:
         parse(text)
     return caught.value.response
@@ -62,7 +62,7 @@ def test_repeated_headers_are_joined_in_order() -> None:
     ],
 )
 def test_malformed_header_lines_are_bad_requests(line: bytes) -> None:
-    assert refusal(with_headers(line)) is error_responses.BAD_REQUEST
+    assert parse_error(with_headers(line)) is error_responses.BAD_REQUEST
 
 
 @pytest.mark.parametrize(
@@ -87,7 +87,7 @@ def test_malformed_header_lines_are_bad_requests(line: bytes) -> None:
     ],
 )
 def test_invalid_request_lines_are_rejected(start: bytes, expected: ErrorResponse) -> None:
-    assert refusal(with_headers(start=start)) is expected
+    assert parse_error(with_headers(start=start)) is expected
 
 
 @pytest.mark.parametrize(
@@ -106,10 +106,10 @@ def test_absolute_target_is_reduced_to_a_path_and_overrides_host(
 
 
 def test_host_is_required_once_and_checked() -> None:
-    assert refusal(b"GET / HTTP/1.1\r\n\r\n") is error_responses.BAD_HOST
-    assert refusal(with_headers(b"Host: again")) is error_responses.BAD_HOST
-    assert refusal(b"GET / HTTP/1.1\r\nHost: a b\r\n\r\n") is error_responses.BAD_HOST
-    assert refusal(b"GET / HTTP/1.1\r\nHost: a/b\r\n\r\n") is error_responses.BAD_HOST
+    assert parse_error(b"GET / HTTP/1.1\r\n\r\n") is error_responses.BAD_HOST
+    assert parse_error(with_headers(b"Host: again")) is error_responses.BAD_HOST
+    assert parse_error(b"GET / HTTP/1.1\r\nHost: a b\r\n\r\n") is error_responses.BAD_HOST
+    assert parse_error(b"GET / HTTP/1.1\r\nHost: a/b\r\n\r\n") is error_responses.BAD_HOST
     assert parse(b"GET / HTTP/1.1\r\nHost: [::1]:9000\r\n\r\n").headers["host"] == "[::1]:9000"
     assert not parse(b"GET / HTTP/1.0\r\n\r\n").keep_alive
 
@@ -133,12 +133,12 @@ def test_host_is_required_once_and_checked() -> None:
     ],
 )
 def test_invalid_body_framing_is_rejected(lines: list[bytes], expected: ErrorResponse) -> None:
-    assert refusal(with_headers(*lines)) is expected
+    assert parse_error(with_headers(*lines)) is expected
 
 
 def test_chunked_is_rejected_before_http_1_1() -> None:
     text = with_headers(b"Transfer-Encoding: chunked", start=b"PUT / HTTP/1.0")
-    assert refusal(text) is error_responses.BAD_REQUEST
+    assert parse_error(text) is error_responses.BAD_REQUEST
 
 
 def test_only_100_continue_with_a_framed_body_is_an_expectation() -> None:
@@ -207,7 +207,7 @@ def test_plausible_heads_are_rejected_or_have_one_framing(
     assert not ("transfer-encoding" in head.headers and "content-length" in head.headers)
 
 
-class _Witness:
+class _HeaderRecorder:
     def __init__(self) -> None:
         self.headers: list[tuple[bytes, bytes]] = []
 
@@ -221,7 +221,7 @@ _VALUES = st.text("ab:, \t;=\xe9\xff", max_size=12).map(lambda text: text.encode
 @given(st.lists(st.tuples(st.sampled_from([b"a", b"X-b", b"x-B", b"c!~"]), _VALUES), max_size=8))
 def test_headers_match_httptools(pairs: list[tuple[bytes, bytes]]) -> None:
     text = with_headers(*(name + b":" + value for name, value in pairs))
-    witness = _Witness()
+    witness = _HeaderRecorder()
     httptools.HttpRequestParser(witness).feed_data(text)
     expected: dict[str, list[str]] = {}
     for name, value in witness.headers:

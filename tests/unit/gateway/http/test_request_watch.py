@@ -17,7 +17,7 @@ from ops.monitoring.metrics import DriveCounts
 from tests.support.doubles.http_doubles import finished_request
 
 
-class Hands:
+class ManualClock:
     """A clock that the test advances manually."""
 
     def __init__(self) -> None:
@@ -34,13 +34,13 @@ class Hands:
 
 
 def test_watcher_gets_matching_requests_once_without_secrets() -> None:
-    watch = RequestWatch(Hands())  # type: ignore[arg-type]
+    watch = RequestWatch(ManualClock())  # type: ignore[arg-type]
     slow = TracePoll(
         "slow", filter=TraceFilter(bucket="b", key_prefix="a/", status="5", slower_ms=100)
     )
     every = TracePoll("all")
-    for question in (slow, every):
-        assert watch.collect(question).requests == []
+    for poll in (slow, every):
+        assert watch.collect(poll).requests == []
     assert watch.is_on
     watch.note(finished_request(key="a/1", status=503, total_seconds=0.2))
     watch.note(finished_request(key="a/2", status=503, total_seconds=0.05))
@@ -55,45 +55,45 @@ def test_watcher_gets_matching_requests_once_without_secrets() -> None:
 
 
 def test_watch_is_bounded_and_expires() -> None:
-    hands = Hands()
-    watch = RequestWatch(hands)  # type: ignore[arg-type]
+    clock = ManualClock()
+    watch = RequestWatch(clock)  # type: ignore[arg-type]
     for number in range(WATCHERS_MAX + 5):
         watch.collect(TracePoll(str(number)))
     last = TracePoll(str(WATCHERS_MAX + 4))
     for _ in range(BUFFERED_REQUESTS_MAX + 3):
         watch.note(finished_request())
-    sight = watch.collect(last)
-    assert (len(sight.requests), sight.lost) == (BUFFERED_REQUESTS_MAX, 3)
-    hands.now += WATCHER_TIMEOUT_SECONDS + 1
+    sample = watch.collect(last)
+    assert (len(sample.requests), sample.lost) == (BUFFERED_REQUESTS_MAX, 3)
+    clock.now += WATCHER_TIMEOUT_SECONDS + 1
     watch.note(finished_request())
     assert not watch.is_on, "after polling stops, nothing is recorded"
 
 
 def test_counts_are_by_operation_and_bucket_and_bounded() -> None:
-    watch = RequestWatch(Hands())  # type: ignore[arg-type]
-    question = TracePoll("top", counts=True)
-    watch.collect(question)
+    watch = RequestWatch(ManualClock())  # type: ignore[arg-type]
+    poll = TracePoll("top", counts=True)
+    watch.collect(poll)
     for number in range(STATS_ENTRIES_MAX + 10):
         watch.note(
             finished_request(bucket=f"b{number}", status=404 if number == 0 else 200, bytes_out=5)
         )
     watch.note(finished_request(bucket="b0", total_seconds=2.0))
-    places = {
-        (operation, bucket): place for operation, bucket, place in watch.collect(question).stats
+    stats_by_key = {
+        (operation, bucket): stats for operation, bucket, stats in watch.collect(poll).stats
     }
-    assert len(places) == STATS_ENTRIES_MAX + 1
-    first = places["GetObject", "b0"]
+    assert len(stats_by_key) == STATS_ENTRIES_MAX + 1
+    first = stats_by_key["GetObject", "b0"]
     assert (first.requests, first.errors, first.slowest_seconds) == (2, 1, 2.0)
-    assert places["…", "…"].requests == 10
+    assert stats_by_key["…", "…"].requests == 10
 
 
 def test_object_key_cannot_forge_a_trace_line() -> None:
-    shown = {
+    fields = {
         "at_ms": 0, "request_id": "ID1", "remote": "", "operation": "PutObject", "bucket": "b",
         "key": "a\n00:00 ID2 \x1b[31mfine", "status": 503, "error_code": "SlowDown", "bytes_in": 2_000_000,
         "bytes_out": 10, "total_ms": 12.3456, "access_key": "", "first_byte_ms": 1.0,
     }  # fmt: skip
-    assert request_line(msgspec.convert(shown, TracedRequest)) == (
+    assert request_line(msgspec.convert(fields, TracedRequest)) == (
         "00:00:00.000Z ID1 - PutObject b/a\\n00:00 ID2 \\x1b[31mfine 503 SlowDown 12.3 ms"
         " in 2 MB out 10 B"
     )

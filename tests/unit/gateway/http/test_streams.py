@@ -13,20 +13,20 @@ from tests.support.doubles.http_doubles import Application, Connection, run, set
 GET = b"GET /b/g HTTP/1.1\r\nHost: h\r\n\r\n"
 
 
-class Pieces:
+class FakeStream:
     """A stream that reuses one buffer and counts how many pieces were requested."""
 
     def __init__(self, count: int, *, fail_at: int = -1, size_bytes: int | None = None) -> None:
         self.size_bytes = 4 * count if size_bytes is None else size_bytes
         self.count, self.fail_at = count, fail_at
         self.error: Exception = RuntimeError("a shard is missing")
-        self.asked = 0
+        self.requested = 0
         self.closed = False
 
     async def chunks(self) -> AsyncIterator[Sequence[Buffer]]:
         try:
             for index in range(self.count):
-                self.asked += 1
+                self.requested += 1
                 if index == self.fail_at:
                     raise self.error
                 yield [b"%02d" % index, memoryview(b"ab")]
@@ -36,11 +36,11 @@ class Pieces:
 
 def test_stream_is_read_only_when_the_transport_is_drained() -> None:
     async def scenario() -> None:
-        stream = Pieces(3)
-        connection = Connection(answer_with(stream))
+        stream = FakeStream(3)
+        connection = Connection(respond_with(stream))
         connection.transport.stuck = True
         await connection.feed(GET)
-        assert stream.asked == 1
+        assert stream.requested == 1
         connection.transport.unstick()
         await settle()
         head, _, body = bytes(connection.transport.sent).partition(b"\r\n\r\n")
@@ -51,17 +51,17 @@ def test_stream_is_read_only_when_the_transport_is_drained() -> None:
     run(scenario())
 
 
-def answer_with(stream: Pieces) -> Application:
-    async def answer(request: HttpRequest) -> S3Response:
+def respond_with(stream: FakeStream) -> Application:
+    async def respond(request: HttpRequest) -> S3Response:
         return S3Response(200, body=stream)
 
-    return answer
+    return respond
 
 
-@pytest.mark.parametrize("stream", [Pieces(3, fail_at=1), Pieces(3, size_bytes=13)])
-def test_failed_or_short_stream_aborts_the_connection(stream: Pieces) -> None:
+@pytest.mark.parametrize("stream", [FakeStream(3, fail_at=1), FakeStream(3, size_bytes=13)])
+def test_failed_or_short_stream_aborts_the_connection(stream: FakeStream) -> None:
     async def scenario() -> None:
-        connection = Connection(answer_with(stream))
+        connection = Connection(respond_with(stream))
         await connection.feed(GET)
         assert connection.transport.aborted
         assert stream.closed
@@ -72,9 +72,9 @@ def test_failed_or_short_stream_aborts_the_connection(stream: Pieces) -> None:
 
 def test_unreadable_stream_data_is_not_logged_as_a_bug(caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
-        stream = Pieces(3, fail_at=1)
+        stream = FakeStream(3, fail_at=1)
         stream.error = DataUnreadable("lost")
-        connection = Connection(answer_with(stream))
+        connection = Connection(respond_with(stream))
         await connection.feed(GET)
         assert connection.transport.aborted
         (request,) = connection.log
@@ -85,12 +85,12 @@ def test_unreadable_stream_data_is_not_logged_as_a_bug(caplog: pytest.LogCapture
 
 
 def test_endless_stream_stops_on_disconnect_and_on_shutdown() -> None:
-    class Endless(Pieces):
+    class Endless(FakeStream):
         async def chunks(self) -> AsyncIterator[Sequence[Buffer]]:
             try:
                 yield [b"first"]
                 while True:
-                    self.asked += 1
+                    self.requested += 1
                     yield []
                     await asyncio.sleep(0)
             finally:
@@ -98,13 +98,13 @@ def test_endless_stream_stops_on_disconnect_and_on_shutdown() -> None:
 
     async def scenario() -> None:
         stream = Endless(0, size_bytes=ENDLESS)
-        connection = Connection(answer_with(stream))
+        connection = Connection(respond_with(stream))
         await connection.feed(GET)
         head, _, body = bytes(connection.transport.sent).partition(b"\r\n\r\n")
         assert b"Content-Length" not in head
         assert head.endswith(b"Connection: close")
         assert body == b"first"
-        assert stream.asked
+        assert stream.requested
         ends = [stream.closed]
         connection.protocol.shutdown()
         await settle()
@@ -123,7 +123,7 @@ def test_endless_stream_stops_on_disconnect_and_on_shutdown() -> None:
 )
 def test_stream_of_unknown_length_signals_its_end(request_head: bytes, sent: bytes) -> None:
     async def scenario() -> None:
-        connection = Connection(answer_with(Pieces(2, size_bytes=UNSIZED)))
+        connection = Connection(respond_with(FakeStream(2, size_bytes=UNSIZED)))
         await connection.feed(request_head)
         assert connection.transport.sent.endswith(sent)
         assert b"Content-Length" not in connection.transport.sent
@@ -135,8 +135,8 @@ def test_stream_of_unknown_length_signals_its_end(request_head: bytes, sent: byt
 
 def test_a_stream_is_closed_when_its_client_leaves() -> None:
     async def scenario() -> None:
-        stream = Pieces(3)
-        connection = Connection(answer_with(stream))
+        stream = FakeStream(3)
+        connection = Connection(respond_with(stream))
         connection.transport.stuck = True
         await connection.feed(GET)
         connection.transport.abort()

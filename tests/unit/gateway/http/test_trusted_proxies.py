@@ -55,16 +55,16 @@ def test_headers_naming_different_clients_are_rejected() -> None:
     assert origin(forwarded=f"for={CLIENT}", x_forwarded_for=CLIENT).remote == CLIENT
     with pytest.raises(InvalidHttpError):
         origin(forwarded="for=10.9.9.9", x_forwarded_for=CLIENT)
-    made_up = {"forwarded": f"for={CLIENT};proto=https", "x-forwarded-proto": "http"}
-    assert not PROXIES.origin(made_up, PEER).secure
+    forged = {"forwarded": f"for={CLIENT};proto=https", "x-forwarded-proto": "http"}
+    assert not PROXIES.origin(forged, PEER).secure
 
 
 @pytest.mark.parametrize(
-    ("told", "secure"), [("https", True), ("HTTPS", True), ("http", False), ("wss", False)]
+    ("header", "secure"), [("https", True), ("HTTPS", True), ("http", False), ("wss", False)]
 )
-def test_protocol_is_taken_from_the_client_hop(told: str, secure: bool) -> None:
+def test_protocol_is_taken_from_the_client_hop(header: str, secure: bool) -> None:
     for connection in (PEER, ClientInfo("10.0.0.1", True, "1.3")):
-        assert origin(connection, x_forwarded_for=CLIENT, x_forwarded_proto=told) == ClientInfo(
+        assert origin(connection, x_forwarded_for=CLIENT, x_forwarded_proto=header) == ClientInfo(
             CLIENT, secure
         )
     assert origin(ClientInfo("10.0.0.1", True, "1.3")) == ClientInfo("10.0.0.1", True, "1.3")
@@ -79,7 +79,7 @@ def test_protocol_and_host_may_be_listed_per_hop() -> None:
 
 
 @pytest.mark.parametrize(
-    ("received", "told", "host"),
+    ("received", "header", "host"),
     [
         ("upstream:9000", "s3.example.com", "s3.example.com"),
         ("s3.example.com", "S3.example.com", ""),
@@ -89,8 +89,8 @@ def test_protocol_and_host_may_be_listed_per_hop() -> None:
         ("[::1]:9000", "[2a00::1]", "[2a00::1]"),
     ],
 )
-def test_forwarded_host_replaces_the_received_host(received: str, told: str, host: str) -> None:
-    headers = {"host": received, "x-forwarded-host": told, "x-forwarded-proto": "https"}
+def test_forwarded_host_replaces_the_received_host(received: str, header: str, host: str) -> None:
+    headers = {"host": received, "x-forwarded-host": header, "x-forwarded-proto": "https"}
     assert PROXIES.origin(headers, PEER).host == host
 
 
@@ -100,14 +100,14 @@ def test_invalid_forwarded_host_is_rejected() -> None:
 
 
 def test_long_headers_are_parsed_quickly() -> None:
-    begun = time.process_time()
+    started = time.process_time()
     origin(x_forwarded_for="10.0.0.2," * 1500)
     for text in ('a="' + "\\" * 15_000, "a=" * 7000, "for=10.0.0.2," * 1000 + "for=1.1.1.1"):
         try:
             origin(forwarded=text)
         except InvalidHttpError:
             continue
-    assert time.process_time() - begun < 0.5
+    assert time.process_time() - started < 0.5
 
 
 def test_invalid_network_is_an_error() -> None:

@@ -19,7 +19,7 @@ from ops.cli.admin.main import admin
 from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.runtime.tls import server_context
 from tests.support.doubles.certificates import certificate_for_loopback
-from tests.support.doubles.vault_double import Elsewhere
+from tests.support.doubles.vault_double import FallbackKeyService
 from tests.support.doubles.web_token_maker import TokenMaker
 
 
@@ -78,10 +78,12 @@ def serving(tls=None):
             thread.join()
 
 
-async def call_vault(server, folder, times=1):
-    (folder / "token").write_text("t")
-    settings = VaultSettings(server.url, str(folder / "token"))
-    vault = VaultTransit(settings, Elsewhere(), clock=SystemClock(), randomness=SystemRandomness())
+async def call_vault(server, directory, times=1):
+    (directory / "token").write_text("t")
+    settings = VaultSettings(server.url, str(directory / "token"))
+    vault = VaultTransit(
+        settings, FallbackKeyService(), clock=SystemClock(), randomness=SystemRandomness()
+    )
     try:
         for _ in range(times):
             await vault.new_data_key("key", b"")
@@ -90,7 +92,7 @@ async def call_vault(server, folder, times=1):
         await vault.close()
 
 
-async def call_webhook(server, folder, times=1):
+async def call_webhook(server, directory, times=1):
     webhooks = WebhookClient()
     try:
         for _ in range(times):
@@ -101,11 +103,11 @@ async def call_webhook(server, folder, times=1):
         webhooks.close()
 
 
-async def call_identity_provider(server, folder):
+async def call_identity_provider(server, directory):
     await ProviderKeys(SystemClock()).get(server.url, read_token(TokenMaker().token({})))
 
 
-async def call_admin_port(server, folder):
+async def call_admin_port(server, directory):
     keys = {"OSTRAKA_ROOT_ACCESS_KEY": "a" * 20, "OSTRAKA_ROOT_SECRET_KEY": "s" * 40}
     CliRunner().invoke(admin, ["destination", "list", "--url", server.url, "--json"], env=keys)
 

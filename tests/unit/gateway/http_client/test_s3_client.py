@@ -23,7 +23,7 @@ OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 NO = b"HTTP/1.1 403 Forbidden\r\nContent-Length: 2\r\n\r\nno"
 CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 PIECE = b"p" * (1 << 20)
-SIGNATORY = SigningCredentials("AKIA", "olive-secret", "us-east-1")
+CREDENTIALS = SigningCredentials("AKIA", "olive-secret", "us-east-1")
 
 Script = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
@@ -48,12 +48,12 @@ def trusted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ssl.SSLContext:
     return context
 
 
-def running(scene: Coroutine[Any, Any, T]) -> T:
+def run_on_loop(coroutine: Coroutine[Any, Any, T]) -> T:
     with asyncio.Runner(loop_factory=LOOPS[0]) as runner:
-        return runner.run(scene)
+        return runner.run(coroutine)
 
 
-class Store:
+class ScriptedServer:
     """A server that runs one script per connection and repeats the last script."""
 
     def __init__(self, *scripts: Script) -> None:
@@ -91,7 +91,7 @@ async def body_of(reader: asyncio.StreamReader, head: bytes) -> bytes:
     return await reader.readexactly(int(fields.get(b"content-length", b"0")))
 
 
-def answering(*pieces: bytes) -> Script:
+def respond_with(*pieces: bytes) -> Script:
     """Return a script that reads each request completely and sends these pieces."""
 
     async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -108,17 +108,17 @@ def answering(*pieces: bytes) -> Script:
 
 
 @contextlib.asynccontextmanager
-async def asking(
-    store: Store,
+async def client_for(
+    store: ScriptedServer,
     stall_seconds: float = 5.0,
     context: ssl.SSLContext | None = None,
-    signatory: SigningCredentials = SIGNATORY,
+    credentials: SigningCredentials = CREDENTIALS,
 ) -> AsyncIterator[S3Client]:
     scheme = "http" if context is None else "https"
     listening = await asyncio.start_server(store.serve, "127.0.0.1", 0, limit=1 << 22, ssl=context)
     port = listening.sockets[0].getsockname()[1]
     client = S3Client(
-        f"{scheme}://127.0.0.1:{port}", signatory, SystemClock(), stall_seconds=stall_seconds
+        f"{scheme}://127.0.0.1:{port}", credentials, SystemClock(), stall_seconds=stall_seconds
     )
     try:
         yield client
@@ -142,16 +142,16 @@ async def reused(size_bytes: int) -> AsyncIterator[memoryview]:
         memory[:] = b"x" * len(memory)
 
 
-def got(*scripts: Script, stall_seconds: float = 5.0, body: bytes = b"") -> RemoteResponse:
+def fetch(*scripts: Script, stall_seconds: float = 5.0, body: bytes = b"") -> RemoteResponse:
     async def run() -> RemoteResponse:
-        async with asking(Store(*scripts), stall_seconds) as client:
+        async with client_for(ScriptedServer(*scripts), stall_seconds) as client:
             return await client.request("GET", "b", "k", body=body)
 
-    return running(run())
+    return run_on_loop(run())
 
 
 @pytest.mark.parametrize(
-    ("answer", "body"),
+    ("response", "body"),
     [
         (OK, b"ok"),
         (CONTINUE + OK, b"ok"),
@@ -164,27 +164,31 @@ def got(*scripts: Script, stall_seconds: float = 5.0, body: bytes = b"") -> Remo
     ],
 )
 @pytest.mark.parametrize("is_whole", [True, False])
-def test_responses_are_read_with_any_framing(answer: bytes, body: bytes, is_whole: bool) -> None:
+def test_responses_are_read_with_any_framing(response: bytes, body: bytes, is_whole: bool) -> None:
     async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await head_of(reader)
-        for piece in [answer] if is_whole else [answer[i : i + 1] for i in range(len(answer))]:
+        for piece in (
+            [response] if is_whole else [response[i : i + 1] for i in range(len(response))]
+        ):
             writer.write(piece)
             await writer.drain()
 
-    assert got(script).body == body
+    assert fetch(script).body == body
 
 
 def test_headers_come_in_lower_case_and_repeated_ones_are_joined() -> None:
-    told = got(
-        answering(
+    response = fetch(
+        respond_with(
             b"HTTP/1.1 301 Moved\r\nLocation: /x\r\nA: 1\r\na: 2\r\nContent-Length: 0\r\n\r\n"
         )
     )
-    assert told == RemoteResponse(301, {"location": "/x", "a": "1, 2", "content-length": "0"}, b"")
+    assert response == RemoteResponse(
+        301, {"location": "/x", "a": "1, 2", "content-length": "0"}, b""
+    )
 
 
 @pytest.mark.parametrize(
-    ("answer", "why"),
+    ("response", "reason"),
     [
         (b"", "without a complete response"),
         (b"\x00\xff all is well\n", "HttpParser"),
@@ -195,15 +199,15 @@ def test_headers_come_in_lower_case_and_repeated_ones_are_joined() -> None:
         (b"HTTP/1.1 200 OK\r\nContent-Length: 1048577\r\n\r\n" + b"a" * 1048577, "too large"),
     ],
 )
-def test_incomplete_or_oversized_response_is_a_failure(answer: bytes, why: str) -> None:
+def test_incomplete_or_oversized_response_is_a_failure(response: bytes, reason: str) -> None:
     async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await head_of(reader)
-        writer.write(answer)
+        writer.write(response)
         await writer.drain()
 
     with pytest.raises(RemoteRequestError) as raised:
-        got(script)
-    assert why in str(raised.value)
+        fetch(script)
+    assert reason in str(raised.value)
     assert str(raised.value).isprintable()
 
 
@@ -212,33 +216,33 @@ def test_error_response_is_returned_even_if_truncated() -> None:
         await head_of(reader)
         writer.write(b"HTTP/1.1 503 Slow Down\r\nContent-Length: 9\r\n\r\nsl")
 
-    assert got(script)[::2] == (503, b"sl")
+    assert fetch(script)[::2] == (503, b"sl")
 
 
 def test_request_that_outlives_its_client_leaks_no_connection() -> None:
     """This happens when one of several concurrent requests fails and the others are abandoned."""
 
     async def run() -> None:
-        asked, closed, left = asyncio.Event(), asyncio.Event(), asyncio.Event()
+        received, closed, left = asyncio.Event(), asyncio.Event(), asyncio.Event()
 
         async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             await head_of(reader)
-            asked.set()
+            received.set()
             await closed.wait()
             writer.write(OK)
             assert await reader.read() == b""
             left.set()
 
-        async with asking(Store(script)) as client:
-            question = asyncio.create_task(client.request("GET", "b", "k"))
-            await asked.wait()
+        async with client_for(ScriptedServer(script)) as client:
+            request = asyncio.create_task(client.request("GET", "b", "k"))
+            await received.wait()
             client.close()
             closed.set()
-            assert (await question).body == b"ok"
+            assert (await request).body == b"ok"
             async with asyncio.timeout(5):
                 await left.wait()
 
-    running(run())
+    run_on_loop(run())
 
 
 def test_connections_are_reused_until_closed() -> None:
@@ -248,8 +252,8 @@ def test_connections_are_reused_until_closed() -> None:
             writer.write(OK)
             await head_of(reader)  # then closes without a response
 
-        store = Store(once, answering(OK))
-        async with asking(store) as client:
+        store = ScriptedServer(once, respond_with(OK))
+        async with client_for(store) as client:
             for _ in range(4):
                 assert (await client.request("PUT", "b", "k", body=b"12345")).status == 200
             assert store.connections == 2
@@ -258,7 +262,7 @@ def test_connections_are_reused_until_closed() -> None:
             assert (await client.request("GET", "b", "k")).body == b"ok"
             assert store.connections == 3
 
-    running(run())
+    run_on_loop(run())
 
 
 @pytest.mark.parametrize("is_secure", [False, True])
@@ -278,13 +282,15 @@ def test_body_is_streamed_from_a_reused_buffer(is_secure: bool, trusted: ssl.SSL
         writer.write(OK)
 
     async def run() -> None:
-        async with asking(Store(slow), context=trusted if is_secure else None) as client:
-            answer = await client.request(
+        async with client_for(
+            ScriptedServer(slow), context=trusted if is_secure else None
+        ) as client:
+            response = await client.request(
                 "PUT", "b", "k", body=reused(size_bytes), size_bytes=size_bytes
             )
-            assert answer.status == 200
+            assert response.status == 200
 
-    running(run())
+    run_on_loop(run())
     assert bodies == [b"".join(bytes([number]) * (1 << 20) for number in range(20))]
 
 
@@ -295,23 +301,23 @@ def test_body_is_not_read_if_the_request_is_rejected_first() -> None:
         assert await reader.read() == b""
 
     async def run() -> None:
-        asked = 0
+        reads = 0
 
         async def body() -> AsyncIterator[bytes]:
-            nonlocal asked
-            asked += 1
+            nonlocal reads
+            reads += 1
             yield PIECE
 
-        async with asking(Store(script)) as client:
+        async with client_for(ScriptedServer(script)) as client:
             for _ in range(2):
-                answer = await client.request("PUT", "b", "k", body=body(), size_bytes=len(PIECE))
-                assert answer[::2] == (403, b"no")
-        assert asked == 0
+                response = await client.request("PUT", "b", "k", body=body(), size_bytes=len(PIECE))
+                assert response[::2] == (403, b"no")
+        assert reads == 0
 
-    running(run())
+    run_on_loop(run())
 
 
-def refuse_and_reset(listening: socket.socket) -> None:
+def reject_and_reset(listening: socket.socket) -> None:
     """Read part of the body, send an error response, and close with the rest unread."""
     connection, _ = listening.accept()
     with connection:
@@ -339,13 +345,13 @@ def test_error_response_is_read_after_a_reset_during_the_body(blocks: bool) -> N
             closed += 1
 
     async def run(port: int) -> RemoteResponse:
-        client = S3Client(f"http://127.0.0.1:{port}", SIGNATORY, SystemClock())
+        client = S3Client(f"http://127.0.0.1:{port}", CREDENTIALS, SystemClock())
         return await client.request("PUT", "b", "k", body=body(), size_bytes=64 << 20)
 
     with socket.create_server(("127.0.0.1", 0)) as listening:
-        server = threading.Thread(target=refuse_and_reset, args=(listening,))
+        server = threading.Thread(target=reject_and_reset, args=(listening,))
         server.start()
-        assert running(run(listening.getsockname()[1]))[::2] == (403, b"no")
+        assert run_on_loop(run(listening.getsockname()[1]))[::2] == (403, b"no")
         server.join()
     assert closed == 1
 
@@ -358,20 +364,20 @@ def test_body_is_sent_if_100_continue_never_arrives(monkeypatch: pytest.MonkeyPa
         writer.write(OK)
 
     async def run() -> None:
-        async with asking(Store(script)) as client:
+        async with client_for(ScriptedServer(script)) as client:
             assert (
                 await client.request("PUT", "b", "k", body=pieces(b"12", b"345"), size_bytes=5)
             )[0] == 200
 
-    running(run())
+    run_on_loop(run())
 
 
 @pytest.mark.parametrize(
-    ("given", "size_bytes"),
+    ("chunks", "size_bytes"),
     [((b"1234",), 5), ((b"12345", b"6"), 5), ((b"123456",), 5), ((), 5), ((b"1",), 0)],
 )
 def test_body_of_the_wrong_length_is_never_completed(
-    given: tuple[bytes, ...], size_bytes: int
+    chunks: tuple[bytes, ...], size_bytes: int
 ) -> None:
     whole: list[bytes] = []
 
@@ -383,10 +389,10 @@ def test_body_of_the_wrong_length_is_never_completed(
             writer.write(OK)
 
     async def run() -> None:
-        async with asking(Store(script)) as client:
+        async with client_for(ScriptedServer(script)) as client:
             assert (await client.request("GET", "b")).status == 200
             with pytest.raises(RemoteRequestError, match="bytes"):
-                await client.request("PUT", "b", "k", body=pieces(*given), size_bytes=size_bytes)
+                await client.request("PUT", "b", "k", body=pieces(*chunks), size_bytes=size_bytes)
             assert (
                 await client.request("PUT", "b", "k", body=pieces(b"", b"1", b""), size_bytes=1)
             )[0] == 200
@@ -394,7 +400,7 @@ def test_body_of_the_wrong_length_is_never_completed(
                 await client.request("PUT", "b", "k", body=pieces(b""), size_bytes=0)
             ).status == 200
 
-    running(run())
+    run_on_loop(run())
     assert whole == [b"", b"1", b""]
 
 
@@ -411,11 +417,11 @@ def test_body_error_propagates_and_leaves_the_upload_incomplete() -> None:
             yield b"12345"
             raise ConnectionError("a drive")
 
-        async with asking(Store(script)) as client:
+        async with client_for(ScriptedServer(script)) as client:
             with pytest.raises(ConnectionError, match="a drive"):
                 await client.request("PUT", "b", "k", body=damaged(), size_bytes=5)
 
-    running(run())
+    run_on_loop(run())
     assert whole == []
 
 
@@ -433,7 +439,7 @@ def test_only_transfers_without_progress_time_out() -> None:
             await asyncio.sleep(0.05)
 
     async def run() -> None:
-        async with asking(Store(drips, hangs), stall_seconds=0.3) as client:
+        async with client_for(ScriptedServer(drips, hangs), stall_seconds=0.3) as client:
             assert (await client.request("GET", "b")).status == 200
             client.close()
             for body, size_bytes in ((reused(64 << 20), 64 << 20), (pieces(b"1"), 1)):
@@ -442,14 +448,14 @@ def test_only_transfers_without_progress_time_out() -> None:
                     await client.request("PUT", "b", "k", body=body, size_bytes=size_bytes)
                 assert time.monotonic() - began < 5
 
-    running(run())
+    run_on_loop(run())
 
 
 def test_unreachable_or_untrusted_server_is_a_failure(
     trusted: ssl.SSLContext, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def run() -> None:
-        async with asking(Store(answering(OK)), context=trusted) as client:
+        async with client_for(ScriptedServer(respond_with(OK)), context=trusted) as client:
             assert (await client.request("GET", "b")).status == 200
             client.close()
             monkeypatch.delenv("SSL_CERT_FILE")
@@ -458,20 +464,20 @@ def test_unreachable_or_untrusted_server_is_a_failure(
         with pytest.raises(RemoteRequestError, match="Connect"):
             await client.request("GET", "b")
 
-    running(run())
+    run_on_loop(run())
 
 
 def test_header_injection_is_rejected() -> None:
     async def run() -> None:
-        async with asking(Store(answering(OK))) as client:
+        async with client_for(ScriptedServer(respond_with(OK))) as client:
             for headers in ({"a": "b\r\nc: d"}, {"a b": "c"}, {"a": "€"}):
                 with pytest.raises(RemoteRequestError):
                     await client.request("GET", "b", headers=headers)
             assert "olive" not in repr(vars(client))
-        store = Store(answering(OK))
-        for who in (("AK\r\nc: d", "s", "r"), ("AK", "s", "r", "t\r\nc: d")):
-            async with asking(store, signatory=SigningCredentials(*who)) as client:
+        store = ScriptedServer(respond_with(OK))
+        for fields in (("AK\r\nc: d", "s", "r"), ("AK", "s", "r", "t\r\nc: d")):
+            async with client_for(store, credentials=SigningCredentials(*fields)) as client:
                 with pytest.raises(RemoteRequestError, match="cannot be sent"):
                     await client.request("GET", "b")
 
-    running(run())
+    run_on_loop(run())

@@ -25,9 +25,9 @@ def loop_kind(request: pytest.FixtureRequest) -> None:
     LOOPS[0] = request.param
 
 
-def running(scene: Coroutine[Any, Any, T]) -> T:
+def run_on_loop(coroutine: Coroutine[Any, Any, T]) -> T:
     with asyncio.Runner(loop_factory=LOOPS[0]) as runner:
-        return runner.run(scene)
+        return runner.run(coroutine)
 
 
 class Server:
@@ -80,7 +80,7 @@ def outcome(server: Server) -> str:
                 return str(error)
             return ""
 
-    return running(run())
+    return run_on_loop(run())
 
 
 @pytest.mark.parametrize(
@@ -98,7 +98,7 @@ def test_success_response_means_delivered(pieces: tuple[bytes, ...]) -> None:
 
 
 @pytest.mark.parametrize(
-    ("pieces", "why"),
+    ("pieces", "reason"),
     [
         ((b"HTTP/1.1 302 Found\r\nLocation: /\r\nContent-Length: 0\r\n\r\n",), "302"),
         ((b"HTTP/1.1 500 No\r\nContent-Length: 0\r\n\r\n",), "500"),
@@ -107,10 +107,10 @@ def test_success_response_means_delivered(pieces: tuple[bytes, ...]) -> None:
         ((), "without a complete response"),
     ],
 )
-def test_other_responses_mean_not_delivered(pieces: tuple[bytes, ...], why: str) -> None:
-    told = outcome(Server(*pieces, closes=True))
-    assert why in told
-    assert told.isprintable()
+def test_other_responses_mean_not_delivered(pieces: tuple[bytes, ...], reason: str) -> None:
+    failure = outcome(Server(*pieces, closes=True))
+    assert reason in failure
+    assert failure.isprintable()
 
 
 def test_connections_are_reused_until_closed() -> None:
@@ -128,7 +128,7 @@ def test_connections_are_reused_until_closed() -> None:
         assert head.startswith("POST /a?b=c HTTP/1.1\r\nHost: 127.0.0.1:")
         assert "\r\nAuthorization: Bearer olive\r\n" in head
 
-    running(run())
+    run_on_loop(run())
 
 
 def test_hanging_webhooks_do_not_block_others(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -146,4 +146,4 @@ def test_hanging_webhooks_do_not_block_others(monkeypatch: pytest.MonkeyPatch) -
             with pytest.raises(DeliveryFailed, match="no response within"):
                 await post_slow()
 
-    running(run())
+    run_on_loop(run())

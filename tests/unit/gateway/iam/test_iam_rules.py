@@ -27,21 +27,21 @@ from gateway.iam.registry import ACTIONS
 from gateway.iam.request_form import IamForm, encode_marker, parse_form
 from gateway.iam.responses import EntryMap, error_response, success_response
 
-HOME, AWAY = "111111111111", "222222222222"
-ROLE = f"arn:aws:iam::{HOME}:role/r"
-ROOT, USER_ARN = f"arn:aws:iam::{HOME}:root", f"arn:aws:iam::{HOME}:user/u"
-AWAY_USER = f"arn:aws:iam::{AWAY}:user/u"
+OWN_ACCOUNT, OTHER_ACCOUNT = "111111111111", "222222222222"
+ROLE = f"arn:aws:iam::{OWN_ACCOUNT}:role/r"
+ROOT, USER_ARN = f"arn:aws:iam::{OWN_ACCOUNT}:root", f"arn:aws:iam::{OWN_ACCOUNT}:user/u"
+OTHER_USER = f"arn:aws:iam::{OTHER_ACCOUNT}:user/u"
 
 
-class NoFacts:
+class NoConditionKeys:
     def values(self, key: str) -> Sequence[str] | None:
         return None
 
 
-def question(
+def access_request(
     caller: PolicyCaller, action: str = "sts:AssumeRole", resource: str = ROLE
 ) -> AccessRequest:
-    return AccessRequest(caller, action, resource, NoFacts())
+    return AccessRequest(caller, action, resource, NoConditionKeys())
 
 
 def identity(effect: str, action: str = "*") -> Policy:
@@ -64,52 +64,58 @@ def trust(effect: str, *principals: str) -> Policy:
         (USER_ARN, trust("Allow", USER_ARN), (), True),
         (USER_ARN, trust("Allow", "*"), (), True),
         (USER_ARN, trust("Allow", ROOT), (), False),
-        (USER_ARN, trust("Allow", HOME), (identity("Allow"),), True),
+        (USER_ARN, trust("Allow", OWN_ACCOUNT), (identity("Allow"),), True),
         (USER_ARN, trust("Allow", USER_ARN), (identity("Deny"),), False),
         (USER_ARN, trust("Deny", USER_ARN), (identity("Allow"),), False),
-        (USER_ARN, trust("Allow", AWAY_USER), (identity("Allow"),), False),
+        (USER_ARN, trust("Allow", OTHER_USER), (identity("Allow"),), False),
         (ROOT, trust("Allow", ROOT), (), True),
         (ROOT, trust("Allow", USER_ARN), (), False),
-        (AWAY_USER, trust("Allow", AWAY_USER), (), False),
-        (AWAY_USER, trust("Allow", AWAY_USER), (identity("Allow", "s3:*"),), False),
-        (AWAY_USER, trust("Allow", AWAY_USER), (identity("Allow", "sts:*"),), True),
-        (AWAY_USER, trust("Allow", AWAY), (identity("Allow"),), True),
-        (f"arn:aws:iam::{AWAY}:root", trust("Allow", AWAY), (), True),
+        (OTHER_USER, trust("Allow", OTHER_USER), (), False),
+        (OTHER_USER, trust("Allow", OTHER_USER), (identity("Allow", "s3:*"),), False),
+        (OTHER_USER, trust("Allow", OTHER_USER), (identity("Allow", "sts:*"),), True),
+        (OTHER_USER, trust("Allow", OTHER_ACCOUNT), (identity("Allow"),), True),
+        (f"arn:aws:iam::{OTHER_ACCOUNT}:root", trust("Allow", OTHER_ACCOUNT), (), True),
     ],
 )
 def test_assuming_a_role_needs_trust_and_identity_policies_to_agree(
     arn: str, trusted: Policy, own: tuple[Policy, ...], expected: bool
 ) -> None:
     caller = PolicyCaller(arn.split(":")[4], arn)
-    assert may_assume(question(caller), trusted, HOME, own) is expected
+    assert may_assume(access_request(caller), trusted, OWN_ACCOUNT, own) is expected
 
 
 def test_session_policy_limits_every_grant() -> None:
-    arn = iam.session_arn(HOME, "r", "s")
-    caller = PolicyCaller(HOME, arn, role_arn=ROLE)
-    asked = question(caller, "s3:GetObject", "arn:aws:s3:::b/k")
-    rules, all_of_it = BucketRules(HOME), (identity("Allow"),)
-    assert is_permitted(asked, rules, None, all_of_it)
-    assert is_permitted(asked, rules, None, all_of_it, identity("Allow", "s3:Get*"))
-    assert not is_permitted(asked, rules, None, all_of_it, identity("Allow", "s3:Put*"))
-    assert not is_permitted(asked, rules, None, (), identity("Allow"))
-    assert is_denied(asked, rules, all_of_it, identity("Allow", "s3:Put*"))
-    assert not is_denied(asked, rules, all_of_it, identity("Allow"))
-    assert not is_allowed_by_identity(asked, all_of_it, identity("Deny"))
-    assert is_allowed_by_identity(asked, all_of_it)
+    arn = iam.session_arn(OWN_ACCOUNT, "r", "s")
+    caller = PolicyCaller(OWN_ACCOUNT, arn, role_arn=ROLE)
+    request = access_request(caller, "s3:GetObject", "arn:aws:s3:::b/k")
+    rules, all_of_it = BucketRules(OWN_ACCOUNT), (identity("Allow"),)
+    assert is_permitted(request, rules, None, all_of_it)
+    assert is_permitted(request, rules, None, all_of_it, identity("Allow", "s3:Get*"))
+    assert not is_permitted(request, rules, None, all_of_it, identity("Allow", "s3:Put*"))
+    assert not is_permitted(request, rules, None, (), identity("Allow"))
+    assert is_denied(request, rules, all_of_it, identity("Allow", "s3:Put*"))
+    assert not is_denied(request, rules, all_of_it, identity("Allow"))
+    assert not is_allowed_by_identity(request, all_of_it, identity("Deny"))
+    assert is_allowed_by_identity(request, all_of_it)
 
 
 def test_principal_matches_a_role_or_one_of_its_sessions() -> None:
-    arn = iam.session_arn(HOME, "r", "s")
-    caller = PolicyCaller(HOME, arn, role_arn=ROLE)
-    for named, expected in ((ROLE, True), (arn, True), (iam.session_arn(HOME, "r", "t"), False)):
-        assert may_assume(question(caller), trust("Allow", named), HOME, ()) is expected
+    arn = iam.session_arn(OWN_ACCOUNT, "r", "s")
+    caller = PolicyCaller(OWN_ACCOUNT, arn, role_arn=ROLE)
+    for named, expected in (
+        (ROLE, True),
+        (arn, True),
+        (iam.session_arn(OWN_ACCOUNT, "r", "t"), False),
+    ):
+        assert (
+            may_assume(access_request(caller), trust("Allow", named), OWN_ACCOUNT, ()) is expected
+        )
 
 
 def test_provider_is_allowed_only_by_arn_but_denied_by_wildcard() -> None:
-    provider = f"arn:aws:iam::{HOME}:oidc-provider/idp"
-    caller = PolicyCaller(HOME, provider, federated=provider)
-    assert not trusts_directly(trust("Allow", "*"), question(caller))
+    provider = f"arn:aws:iam::{OWN_ACCOUNT}:oidc-provider/idp"
+    caller = PolicyCaller(OWN_ACCOUNT, provider, federated=provider)
+    assert not trusts_directly(trust("Allow", "*"), access_request(caller))
     allowed, denied = (
         {"Effect": effect, "Principal": principal, "Action": "sts:*"}
         for effect, principal in (("Allow", {"Federated": provider}), ("Deny", "*"))
@@ -117,7 +123,7 @@ def test_provider_is_allowed_only_by_arn_but_denied_by_wildcard() -> None:
     for statements, expected in (([allowed], True), ([allowed, denied], False)):
         document = json.dumps({"Version": "2012-10-17", "Statement": statements})
         trusted = iam.read_trust_policy(document)
-        assert trusts_directly(trusted, question(caller)) is expected
+        assert trusts_directly(trusted, access_request(caller)) is expected
 
 
 @pytest.mark.parametrize(
@@ -131,19 +137,19 @@ def test_provider_is_allowed_only_by_arn_but_denied_by_wildcard() -> None:
 )
 def test_invalid_trust_policies_are_rejected(change: dict[str, Any]) -> None:
     statement = {"Effect": "Allow", "Principal": {"AWS": "*"}, "Action": "sts:AssumeRole"} | change
-    with pytest.raises(IamError) as refused:
+    with pytest.raises(IamError) as raised:
         iam.read_trust_policy(json.dumps({"Version": "2012-10-17", "Statement": [statement]}))
-    assert refused.value.code is IamErrorCode.MALFORMED_POLICY
+    assert raised.value.code is IamErrorCode.MALFORMED_POLICY
 
 
 @pytest.mark.parametrize(
     ("arn", "expected"),
     [
-        (f"arn:aws:iam::{HOME}:role/r", (HOME, "r")),
-        (f"arn:aws:iam::{HOME}:role/a/b/r", (HOME, "r")),
-        (f"arn:aws:iam::{HOME}:user/r", None),
+        (f"arn:aws:iam::{OWN_ACCOUNT}:role/r", (OWN_ACCOUNT, "r")),
+        (f"arn:aws:iam::{OWN_ACCOUNT}:role/a/b/r", (OWN_ACCOUNT, "r")),
+        (f"arn:aws:iam::{OWN_ACCOUNT}:user/r", None),
         ("arn:aws:iam:::role/r", None),
-        (f"arn:aws:iam::{HOME}:role/", None),
+        (f"arn:aws:iam::{OWN_ACCOUNT}:role/", None),
     ],
 )
 def test_role_arns_are_parsed(arn: str, expected: tuple[str, str] | None) -> None:
@@ -172,9 +178,9 @@ def test_built_in_policies_are_found_by_arn() -> None:
     ],
 )
 def test_invalid_parameters_are_rejected(fields: dict[str, str], read: Any) -> None:
-    with pytest.raises(IamError) as refused:
+    with pytest.raises(IamError) as raised:
         read(IamForm(fields))
-    assert refused.value.code is IamErrorCode.VALIDATION
+    assert raised.value.code is IamErrorCode.VALIDATION
 
 
 @given(st.text(min_size=1, max_size=64))
@@ -207,22 +213,22 @@ def test_lists_and_tags_are_read_in_order() -> None:
 
 
 def test_responses_have_the_xml_that_sdks_expect() -> None:
-    told = success_response(
+    response = success_response(
         "iam",
         "Do",
         {"A": "<", "B": True, "C": None, "D": [{"E": 1}], "F": EntryMap({"g": 2})},
         "id",
     )
-    assert isinstance(told.body, bytes)
-    assert told.body.decode().strip() == (
+    assert isinstance(response.body, bytes)
+    assert response.body.decode().strip() == (
         '<DoResponse xmlns="https://iam.amazonaws.com/doc/2010-05-08/"><DoResult><A>&lt;</A>'
         "<B>true</B><D><member><E>1</E></member></D><F><entry><key>g</key><value>2</value></entry>"
         "</F></DoResult><ResponseMetadata><RequestId>id</RequestId></ResponseMetadata></DoResponse>"
     )
-    refused = error_response("sts", "AccessDenied", 403, "no", "id")
-    assert refused.status == 403
-    assert isinstance(refused.body, bytes)
-    assert b"<Type>Sender</Type><Code>AccessDenied</Code>" in refused.body
+    error = error_response("sts", "AccessDenied", 403, "no", "id")
+    assert error.status == 403
+    assert isinstance(error.body, bytes)
+    assert b"<Type>Sender</Type><Code>AccessDenied</Code>" in error.body
 
 
 def test_each_action_is_registered_under_its_name() -> None:

@@ -58,16 +58,16 @@ def test_simulated_principal_uses_its_own_tags_and_arn(kind: str) -> None:
         }
         wire = HttpContext(context_of(rig), s3_request(), nothing)
         call = ActionCall(rig.metadata, OWNER, IamForm(form), wire)
-        answer: Any = await ACTIONS["SimulatePrincipalPolicy"].handle(call)
-        decisions = [each["EvalDecision"] for each in answer["EvaluationResults"]]
+        response: Any = await ACTIONS["SimulatePrincipalPolicy"].handle(call)
+        decisions = [each["EvalDecision"] for each in response["EvaluationResults"]]
         assert decisions == ["allowed", "implicitDeny"]
 
     asyncio.run(main())
 
 
-@pytest.mark.parametrize(("kind", "is_let"), [("user", True), ("role", False)])
+@pytest.mark.parametrize(("kind", "is_allowed"), [("user", True), ("role", False)])
 def test_custom_policy_simulation_uses_caller_arn_not_the_requester(
-    kind: str, is_let: bool
+    kind: str, is_allowed: bool
 ) -> None:
     async def main() -> None:
         rig = Rig()
@@ -87,8 +87,8 @@ def test_custom_policy_simulation_uses_caller_arn_not_the_requester(
         call = ActionCall(
             rig.metadata, admin, IamForm(form), HttpContext(context_of(rig), s3_request(), nothing)
         )
-        answer: Any = await ACTIONS["SimulateCustomPolicy"].handle(call)
-        decisions = [each["EvalDecision"] for each in answer["EvaluationResults"]]
-        assert decisions == ["allowed", "allowed" if is_let else "implicitDeny", "implicitDeny"]
+        response: Any = await ACTIONS["SimulateCustomPolicy"].handle(call)
+        decisions = [each["EvalDecision"] for each in response["EvaluationResults"]]
+        assert decisions == ["allowed", "allowed" if is_allowed else "implicitDeny", "implicitDeny"]
 
     asyncio.run(main())

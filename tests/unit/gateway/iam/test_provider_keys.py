@@ -23,7 +23,7 @@ UNKNOWN = read_token(MAKER.token({}, kid="new"))
 URL = "https://idp.example.com"
 
 
-class Fetches:
+class FakeFetcher:
     """A replacement for the network fetch that counts its calls."""
 
     def __init__(self) -> None:
@@ -38,13 +38,13 @@ class Fetches:
 
 
 @pytest.fixture
-def fetches(monkeypatch: pytest.MonkeyPatch) -> Fetches:
-    found = Fetches()
+def fetches(monkeypatch: pytest.MonkeyPatch) -> FakeFetcher:
+    found = FakeFetcher()
     monkeypatch.setattr(provider_keys, "_fetch_keys", found)
     return found
 
 
-def test_keys_are_cached_and_refetches_are_rate_limited(fetches: Fetches) -> None:
+def test_keys_are_cached_and_refetches_are_rate_limited(fetches: FakeFetcher) -> None:
     clock = TestClock()
     keys = ProviderKeys(clock)
 
@@ -64,7 +64,7 @@ def test_keys_are_cached_and_refetches_are_rate_limited(fetches: Fetches) -> Non
     asyncio.run(main())
 
 
-def test_offline_provider_is_not_contacted_for_every_request(fetches: Fetches) -> None:
+def test_offline_provider_is_not_contacted_for_every_request(fetches: FakeFetcher) -> None:
     clock = TestClock()
     keys = ProviderKeys(clock)
     fetches.works = False
@@ -82,23 +82,23 @@ def test_offline_provider_is_not_contacted_for_every_request(fetches: Fetches) -
 
 
 def test_concurrent_requests_share_one_fetch_and_time_out(
-    fetches: Fetches, monkeypatch: pytest.MonkeyPatch
+    fetches: FakeFetcher, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(provider_keys, "WAIT_SECONDS", 0.1)
-    answers = asyncio.Event()
+    released = asyncio.Event()
 
     async def slowly(url: str) -> tuple[ProviderKey, ...]:
-        await answers.wait()
+        await released.wait()
         return await fetches(url)
 
     monkeypatch.setattr(provider_keys, "_fetch_keys", slowly)
     keys = ProviderKeys(TestClock())
 
     async def main() -> None:
-        asking = [keys.get(URL, KNOWN) for _ in range(20)]
-        found = await asyncio.wait_for(asyncio.gather(*asking, return_exceptions=True), 5)
+        requests = [keys.get(URL, KNOWN) for _ in range(20)]
+        found = await asyncio.wait_for(asyncio.gather(*requests, return_exceptions=True), 5)
         assert {type(each) for each in found} == {ProviderUnreachable}
-        answers.set()
+        released.set()
         assert await keys.get(URL, KNOWN)
         assert fetches.count == 1
 

@@ -40,20 +40,20 @@ def test_session_ends_with_the_access_key_that_requested_it(
             "PutUserPolicy": {"PolicyName": "p", "PolicyDocument": document(Resource="*")},
             "CreateRole": {"RoleName": "r", "AssumeRolePolicyDocument": trust},
         }
-        for name, told in about.items():
-            await run_operator_action(rig.metadata, "root", name, {"UserName": "u", **told})
+        for name, value in about.items():
+            await run_operator_action(rig.metadata, "root", name, {"UserName": "u", **value})
         ends_ms = rig.clock.wall_ms + SPAN_MS // 2
         until = {"ExpirationDate": format_iso8601(ends_ms)} if ends else {}
-        made: Any = await run_operator_action(
+        created: Any = await run_operator_action(
             rig.metadata, "root", "CreateAccessKey", {"UserName": "u", **until}
         )
-        identity = await rig.metadata.identity(made["AccessKey"]["AccessKeyId"])
+        identity = await rig.metadata.identity(created["AccessKey"]["AccessKeyId"])
         assert identity is not None
         nothing: Any = None
         wire = HttpContext(context_of(rig), s3_request(), nothing)
         call = ActionCall(rig.metadata, identity.principal, IamForm(parameters), wire)
-        answer: Any = await ACTIONS[action].handle(call)
-        expires_ms = parse_iso8601(answer["Credentials"]["Expiration"])
+        response: Any = await ACTIONS[action].handle(call)
+        expires_ms = parse_iso8601(response["Credentials"]["Expiration"])
         assert expires_ms is not None
         assert (
             (expires_ms == ends_ms) if ends else (expires_ms >= rig.clock.wall_ms + SPAN_MS - 1000)
@@ -73,14 +73,14 @@ def test_chained_session_ends_with_the_original_access_key() -> None:
             "CreateRole": {"RoleName": "r", "AssumeRolePolicyDocument": trust},
             "PutRolePolicy": {"PolicyName": "p", "PolicyDocument": document(Resource="*")},
         }
-        for name, told in about.items():
+        for name, value in about.items():
             await run_operator_action(
-                rig.metadata, "root", name, {"UserName": "u", "RoleName": "r", **told}
+                rig.metadata, "root", name, {"UserName": "u", "RoleName": "r", **value}
             )
         ends_ms = rig.clock.wall_ms + SPAN_MS // 2
         until = {"UserName": "u", "ExpirationDate": format_iso8601(ends_ms)}
-        made: Any = await run_operator_action(rig.metadata, "root", "CreateAccessKey", until)
-        identity = await rig.metadata.identity(made["AccessKey"]["AccessKeyId"])
+        created: Any = await run_operator_action(rig.metadata, "root", "CreateAccessKey", until)
+        identity = await rig.metadata.identity(created["AccessKey"]["AccessKeyId"])
         nothing: Any = None
         wire = HttpContext(context_of(rig), s3_request(), nothing)
         role = {"RoleArn": ROLE, "RoleSessionName": "me"}
@@ -91,9 +91,11 @@ def test_chained_session_ends_with_the_original_access_key() -> None:
         ):
             assert identity is not None
             call = ActionCall(rig.metadata, identity.principal, IamForm(parameters), wire)
-            answer: Any = await ACTIONS[action].handle(call)
-            got = answer["Credentials"]
-            assert parse_iso8601(got["Expiration"]) == ends_ms
-            identity = await rig.metadata.session_identity(got["AccessKeyId"], got["SessionToken"])
+            response: Any = await ACTIONS[action].handle(call)
+            credentials = response["Credentials"]
+            assert parse_iso8601(credentials["Expiration"]) == ends_ms
+            identity = await rig.metadata.session_identity(
+                credentials["AccessKeyId"], credentials["SessionToken"]
+            )
 
     asyncio.run(main())

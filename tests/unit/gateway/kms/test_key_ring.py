@@ -47,23 +47,23 @@ def test_data_key_unwraps_only_with_its_master_key_and_context() -> None:
         ring, other = rings.ring(), rings.ring()
         await ring.create("a")
         await ring.create("b")
-        made = await ring.new_data_key("a", b"context")
-        assert made.key not in made.wrapped
-        assert await other.unwrap_data_key("a", made.wrapped, b"context") == made.key
-        flipped = made.wrapped[:-1] + bytes([made.wrapped[-1] ^ 1])
+        data_key = await ring.new_data_key("a", b"context")
+        assert data_key.key not in data_key.wrapped
+        assert await other.unwrap_data_key("a", data_key.wrapped, b"context") == data_key.key
+        flipped = data_key.wrapped[:-1] + bytes([data_key.wrapped[-1] ^ 1])
         for key_id, wrapped, context in (
-            ("a", made.wrapped, b""),
-            ("b", made.wrapped, b"context"),
+            ("a", data_key.wrapped, b""),
+            ("b", data_key.wrapped, b"context"),
             ("a", flipped, b"context"),
             ("a", b"", b"context"),
-            ("a", b"\0\0\0\x09" + made.wrapped[4:], b"context"),
+            ("a", b"\0\0\0\x09" + data_key.wrapped[4:], b"context"),
         ):
             with pytest.raises(KeyUnusable):
                 await other.unwrap_data_key(key_id, wrapped, context)
         with pytest.raises(KeyNotFound):
             await ring.new_data_key("c", b"")
         with pytest.raises(KeyNotFound):
-            await ring.unwrap_data_key("c", made.wrapped, b"")
+            await ring.unwrap_data_key("c", data_key.wrapped, b"")
 
     run(scenario)
 
@@ -76,8 +76,8 @@ def test_old_data_keys_unwrap_after_rotation() -> None:
         assert (await ring.rotate("a")).versions == 2
         new = await ring.new_data_key("a", b"")
         assert (old.wrapped[:4], new.wrapped[:4]) == (b"\0\0\0\x01", b"\0\0\0\x02")
-        for made in (old, new):  # the other ring has cached one version
-            assert await other.unwrap_data_key("a", made.wrapped, b"") == made.key
+        for data_key in (old, new):  # the other ring has cached one version
+            assert await other.unwrap_data_key("a", data_key.wrapped, b"") == data_key.key
         assert [(info.key_id, info.versions) for info in await other.list()] == [("a", 2)]
         with pytest.raises(KeyNotFound):
             await ring.rotate("b")
@@ -104,8 +104,8 @@ def test_key_names_must_be_unique_and_valid() -> None:
 def test_concurrent_gateways_create_the_default_key_once() -> None:
     async def scenario(rings: Rings) -> None:
         several = [rings.ring() for _ in range(8)]
-        made = await asyncio.gather(*(ring.new_data_key(STORE_KEY, b"") for ring in several))
-        for one in made:
+        data_key = await asyncio.gather(*(ring.new_data_key(STORE_KEY, b"") for ring in several))
+        for one in data_key:
             assert await several[0].unwrap_data_key(STORE_KEY, one.wrapped, b"") == one.key
         (info,) = await several[0].list()
         assert (info.key_id, info.versions) == (STORE_KEY, 1)
@@ -126,9 +126,9 @@ def test_lost_responses_do_not_create_a_second_version() -> None:
 def test_master_keys_are_sealed_with_the_cluster_key() -> None:
     async def scenario(rings: Rings) -> None:
         await rings.ring().create("a")
-        made = await rings.ring().new_data_key("a", b"")
+        data_key = await rings.ring().new_data_key("a", b"")
         with pytest.raises(UnsealFailed):
-            await rings.ring(b"d" * 32).unwrap_data_key("a", made.wrapped, b"")
+            await rings.ring(b"d" * 32).unwrap_data_key("a", data_key.wrapped, b"")
         (stored,) = (await rings.metastore.range(Range(b"e/a"))).kvs
         record = decode(KmsKeyRecord, stored.value)
         assert len(record.versions[0].sealed) == 12 + 32 + 16
@@ -145,23 +145,23 @@ def test_a_change_reaches_the_rings_that_watch() -> None:
         await ring.rotate("a")
         for _ in range(200):
             await asyncio.sleep(0.005)
-            made = await other.new_data_key("a", b"")
-            if made.wrapped[:4] == b"\0\0\0\x02":
+            data_key = await other.new_data_key("a", b"")
+            if data_key.wrapped[:4] == b"\0\0\0\x02":
                 break
         await other.close()
-        assert made.wrapped[:4] == b"\0\0\0\x02"
+        assert data_key.wrapped[:4] == b"\0\0\0\x02"
 
     run(scenario)
 
 
-class LateAnswers(FaultyMetastore):
-    """A metadata store that holds back read results until `told` is set."""
+class DelayedReads(FaultyMetastore):
+    """A metadata store that holds back read results until `released` is set."""
 
-    told: asyncio.Event
+    released: asyncio.Event
 
     async def get_many(self, keys: Sequence[bytes]) -> tuple[KeyValue | None, ...]:
         found = await self.inner.get_many(keys)
-        await self.told.wait()
+        await self.released.wait()
         return found
 
 
@@ -169,8 +169,8 @@ def test_a_key_that_is_rotated_while_it_is_read_is_read_again() -> None:
     async def scenario(rings: Rings) -> None:
         other = rings.ring()
         await other.create("a")
-        store = LateAnswers(rings.metastore, 1)
-        store.told = asyncio.Event()
+        store = DelayedReads(rings.metastore, 1)
+        store.released = asyncio.Event()
         ring = KeyRing(
             store,
             sealing_key=SealingKey(b"c" * 32),
@@ -183,7 +183,7 @@ def test_a_key_that_is_rotated_while_it_is_read_is_read_again() -> None:
         await asyncio.sleep(0.01)
         await other.rotate("a")
         await asyncio.sleep(0.01)  # the watch has delivered the change
-        store.told.set()
+        store.released.set()
         await wrapping
         assert (await ring.new_data_key("a", b"")).wrapped[:4] == b"\0\0\0\x02"
         await ring.close()
@@ -192,11 +192,11 @@ def test_a_key_that_is_rotated_while_it_is_read_is_read_again() -> None:
 
 
 def test_data_key_unwraps_only_with_the_same_customer_key() -> None:
-    made = new_customer_data_key(b"k" * 32, SystemRandomness())
-    assert unwrap_customer_data_key(b"k" * 32, made.wrapped) == made.key
+    data_key = new_customer_data_key(b"k" * 32, SystemRandomness())
+    assert unwrap_customer_data_key(b"k" * 32, data_key.wrapped) == data_key.key
     for key, wrapped in (
-        (b"l" * 32, made.wrapped),
-        (b"k" * 32, made.wrapped[:-1]),
+        (b"l" * 32, data_key.wrapped),
+        (b"k" * 32, data_key.wrapped[:-1]),
         (b"k" * 32, b""),
     ):
         with pytest.raises(KeyUnusable):

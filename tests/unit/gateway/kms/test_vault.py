@@ -21,10 +21,10 @@ from gateway.kms.interface import (
 from gateway.kms.settings import VaultSettings
 from gateway.kms.vault import VaultTransit
 from placement.runtime.clock import SystemRandomness
-from tests.support.doubles.vault_double import TOKEN, Elsewhere, FakeVault
+from tests.support.doubles.vault_double import TOKEN, FakeVault, FallbackKeyService
 
 
-class HandClock:
+class ManualClock:
     """A monotonic clock that the test sets manually."""
 
     def __init__(self) -> None:
@@ -60,46 +60,48 @@ def serving() -> Iterator[FakeVault]:
     server.server_close()
 
 
-class Bench:
+class VaultHarness:
     """A Vault client that is connected to the fake server."""
 
-    def __init__(self, double: FakeVault, folder: Path) -> None:
-        self.token = folder / "token"
+    def __init__(self, double: FakeVault, directory: Path) -> None:
+        self.token = directory / "token"
         self.token.write_text(TOKEN + "\n")
-        self.clock = HandClock()
+        self.clock = ManualClock()
         settings = VaultSettings(double.url, str(self.token))
         self.vault = VaultTransit(
-            settings, Elsewhere(), clock=self.clock, randomness=SystemRandomness()
+            settings, FallbackKeyService(), clock=self.clock, randomness=SystemRandomness()
         )
 
 
-def run(double: FakeVault, folder: Path, scenario: Callable[[Bench], Awaitable[None]]) -> None:
+def run(
+    double: FakeVault, directory: Path, scenario: Callable[[VaultHarness], Awaitable[None]]
+) -> None:
     async def main() -> None:
-        bench = Bench(double, folder)
+        harness = VaultHarness(double, directory)
         try:
-            await scenario(bench)
+            await scenario(harness)
         finally:
-            await bench.vault.close()
+            await harness.vault.close()
 
     asyncio.run(main())
 
 
 def test_concurrent_requests_each_get_their_own_response(double: FakeVault, tmp_path: Path) -> None:
-    async def scenario(bench: Bench) -> None:
-        keys = await asyncio.gather(*(bench.vault.new_data_key("team-a", b"") for _ in range(12)))
-        bench.clock.seconds += 61
+    async def scenario(harness: VaultHarness) -> None:
+        keys = await asyncio.gather(*(harness.vault.new_data_key("team-a", b"") for _ in range(12)))
+        harness.clock.seconds += 61
         for key in keys:
             assert key.wrapped.startswith(b"vault:v1:")
-            assert await bench.vault.unwrap_data_key("team-a", key.wrapped, b"") == key.key
+            assert await harness.vault.unwrap_data_key("team-a", key.wrapped, b"") == key.key
 
     run(double, tmp_path, scenario)
 
 
 def test_a_token_cannot_inject_headers_and_is_not_logged(double, tmp_path, caplog):
-    async def scenario(bench: Bench) -> None:
-        bench.token.write_text(f"{TOKEN}\nX-Vault-Namespace: hidden")
+    async def scenario(harness: VaultHarness) -> None:
+        harness.token.write_text(f"{TOKEN}\nX-Vault-Namespace: hidden")
         with pytest.raises(KeyServiceUnavailable):
-            await bench.vault.new_data_key("team-a", b"")
+            await harness.vault.new_data_key("team-a", b"")
 
     run(double, tmp_path, scenario)
     assert double.requests == []
@@ -107,18 +109,18 @@ def test_a_token_cannot_inject_headers_and_is_not_logged(double, tmp_path, caplo
 
 
 def test_vault_wraps_and_unwraps_a_data_key(double: FakeVault, tmp_path: Path) -> None:
-    async def scenario(bench: Bench) -> None:
-        made = await bench.vault.new_data_key("team-a", b'{"a":"b"}')
-        assert made.wrapped.startswith(b"vault:v1:")
-        fresh = Bench(double, tmp_path)
-        opened = await fresh.vault.unwrap_data_key("team-a", made.wrapped, b'{"a":"b"}')
-        assert opened == made.key
+    async def scenario(harness: VaultHarness) -> None:
+        data_key = await harness.vault.new_data_key("team-a", b'{"a":"b"}')
+        assert data_key.wrapped.startswith(b"vault:v1:")
+        fresh = VaultHarness(double, tmp_path)
+        opened = await fresh.vault.unwrap_data_key("team-a", data_key.wrapped, b'{"a":"b"}')
+        assert opened == data_key.key
         with pytest.raises(KeyUnusable):
-            await fresh.vault.unwrap_data_key("team-a", made.wrapped, b"")
+            await fresh.vault.unwrap_data_key("team-a", data_key.wrapped, b"")
         await fresh.vault.close()
         path, body = double.requests[0]
         assert path == "/v1/transit/encrypt/team-a"
-        assert base64.b64decode(body["plaintext"]) == made.key
+        assert base64.b64decode(body["plaintext"]) == data_key.key
         assert base64.b64decode(body["associated_data"]) == b'{"a":"b"}'
 
     run(double, tmp_path, scenario)
@@ -127,10 +129,10 @@ def test_vault_wraps_and_unwraps_a_data_key(double: FakeVault, tmp_path: Path) -
 def test_default_key_gets_a_valid_vault_name(double: FakeVault, tmp_path: Path) -> None:
     """AWS calls the default key aws/s3, but Vault key names cannot contain a slash."""
 
-    async def scenario(bench: Bench) -> None:
-        made = await bench.vault.new_data_key("aws/s3", b"")
-        bench.clock.seconds += 61
-        assert await bench.vault.unwrap_data_key("aws/s3", made.wrapped, b"") == made.key
+    async def scenario(harness: VaultHarness) -> None:
+        data_key = await harness.vault.new_data_key("aws/s3", b"")
+        harness.clock.seconds += 61
+        assert await harness.vault.unwrap_data_key("aws/s3", data_key.wrapped, b"") == data_key.key
         assert {path.rpartition("/")[2] for path, _ in double.requests} == {"aws-s3"}
 
     run(double, tmp_path, scenario)
@@ -147,38 +149,42 @@ def test_standby_redirect_to_the_active_server_is_followed(double, tmp_path, mon
 
         monkeypatch.setattr(client, "connect", connect_to_doubles_only)
 
-        async def scenario(bench: Bench) -> None:
-            made = await bench.vault.new_data_key("team-a", b"")
-            bench.clock.seconds += 61
-            assert await bench.vault.unwrap_data_key("team-a", made.wrapped, b"") == made.key
+        async def scenario(harness: VaultHarness) -> None:
+            data_key = await harness.vault.new_data_key("team-a", b"")
+            harness.clock.seconds += 61
+            assert (
+                await harness.vault.unwrap_data_key("team-a", data_key.wrapped, b"") == data_key.key
+            )
             assert len(double.requests) == len(standby.requests) == 2
             # Redirect loops and plaintext redirects to another host are not followed.
             for elsewhere in (standby.url, "http://vault.example.com", "https://127.0.0.1:9", ""):
                 standby.active = elsewhere or "/v1"
                 with pytest.raises(KeyServiceUnavailable):
-                    await bench.vault.new_data_key("team-a", b"")
+                    await harness.vault.new_data_key("team-a", b"")
 
         run(standby, tmp_path, scenario)
 
 
 def test_unwrapped_key_is_cached_for_a_minute(double: FakeVault, tmp_path: Path) -> None:
-    async def scenario(bench: Bench) -> None:
-        made = await bench.vault.new_data_key("team-a", b"")
+    async def scenario(harness: VaultHarness) -> None:
+        data_key = await harness.vault.new_data_key("team-a", b"")
         for _ in range(3):
-            assert await bench.vault.unwrap_data_key("team-a", made.wrapped, b"") == made.key
+            assert (
+                await harness.vault.unwrap_data_key("team-a", data_key.wrapped, b"") == data_key.key
+            )
         assert len(double.requests) == 1
-        bench.clock.seconds += 61
-        await bench.vault.unwrap_data_key("team-a", made.wrapped, b"")
+        harness.clock.seconds += 61
+        await harness.vault.unwrap_data_key("team-a", data_key.wrapped, b"")
         assert [path for path, _ in double.requests][1:] == ["/v1/transit/decrypt/team-a"]
 
     run(double, tmp_path, scenario)
 
 
 def test_closed_connection_is_reopened(double: FakeVault, tmp_path: Path) -> None:
-    async def scenario(bench: Bench) -> None:
+    async def scenario(harness: VaultHarness) -> None:
         double.drop = True
         for _ in range(12):
-            await bench.vault.new_data_key("team-a", b"")
+            await harness.vault.new_data_key("team-a", b"")
 
     run(double, tmp_path, scenario)
 
@@ -186,37 +192,37 @@ def test_closed_connection_is_reopened(double: FakeVault, tmp_path: Path) -> Non
 def test_keys_wrapped_by_the_ring_are_unwrapped_by_the_ring(
     double: FakeVault, tmp_path: Path
 ) -> None:
-    async def scenario(bench: Bench) -> None:
-        assert await bench.vault.unwrap_data_key("a", b"\0\0\0\x01rest", b"") == b"elsewhere"
+    async def scenario(harness: VaultHarness) -> None:
+        assert await harness.vault.unwrap_data_key("a", b"\0\0\0\x01rest", b"") == b"elsewhere"
         assert double.requests == []
 
     run(double, tmp_path, scenario)
 
 
 def test_a_renewed_token_is_used_at_once(double: FakeVault, tmp_path: Path) -> None:
-    async def scenario(bench: Bench) -> None:
-        bench.token.write_text("expired")
+    async def scenario(harness: VaultHarness) -> None:
+        harness.token.write_text("expired")
         with pytest.raises(KeyServiceDenied):
-            await bench.vault.new_data_key("team-a", b"")
-        bench.token.write_text(TOKEN)
-        await bench.vault.new_data_key("team-a", b"")
-        bench.token.unlink()
+            await harness.vault.new_data_key("team-a", b"")
+        harness.token.write_text(TOKEN)
+        await harness.vault.new_data_key("team-a", b"")
+        harness.token.unlink()
         with pytest.raises(KeyServiceUnavailable):
-            await bench.vault.new_data_key("team-a", b"")
+            await harness.vault.new_data_key("team-a", b"")
 
     run(double, tmp_path, scenario)
 
 
 def test_key_that_cannot_be_created_is_unknown(double: FakeVault, tmp_path: Path) -> None:
-    async def scenario(bench: Bench) -> None:
+    async def scenario(harness: VaultHarness) -> None:
         double.denied = {("encrypt", "invented"), ("encrypt", "team-a")}
         with pytest.raises(KeyNotFound):
-            await bench.vault.new_data_key("invented", b"")
+            await harness.vault.new_data_key("invented", b"")
         with pytest.raises(KeyServiceDenied):
-            await bench.vault.new_data_key("team-a", b"")
+            await harness.vault.new_data_key("team-a", b"")
         double.denied.add(("decrypt", "invented"))
         with pytest.raises(KeyServiceDenied):
-            await bench.vault.new_data_key("invented", b"")
+            await harness.vault.new_data_key("invented", b"")
 
     run(double, tmp_path, scenario)
 
@@ -237,10 +243,10 @@ def test_key_that_cannot_be_created_is_unknown(double: FakeVault, tmp_path: Path
 def test_vault_errors_are_translated(
     double: FakeVault, tmp_path: Path, status: int, content: bytes, error: type[Exception]
 ) -> None:
-    async def scenario(bench: Bench) -> None:
+    async def scenario(harness: VaultHarness) -> None:
         double.failing = (status, content)
         with pytest.raises(error):
-            await bench.vault.new_data_key("team-a", b"")
+            await harness.vault.new_data_key("team-a", b"")
 
     run(double, tmp_path, scenario)
 
@@ -250,13 +256,13 @@ def test_queued_requests_time_out_while_vault_hangs(
 ) -> None:
     monkeypatch.setattr(vault, "WAIT_SECONDS", 0.1)
 
-    async def scenario(bench: Bench) -> None:
-        monkeypatch.setattr(bench.vault._client, "request", lambda *_: asyncio.sleep(10))
+    async def scenario(harness: VaultHarness) -> None:
+        monkeypatch.setattr(harness.vault._client, "request", lambda *_: asyncio.sleep(10))
         count = 3 * vault.CONCURRENT_REQUESTS_MAX
-        asked = [bench.vault.new_data_key("team-a", b"") for _ in range(count)]
+        requests = [harness.vault.new_data_key("team-a", b"") for _ in range(count)]
         async with asyncio.timeout(5):
-            told = await asyncio.gather(*asked, return_exceptions=True)
-        assert {type(one) for one in told} == {KeyServiceUnavailable}
+            results = await asyncio.gather(*requests, return_exceptions=True)
+        assert {type(one) for one in results} == {KeyServiceUnavailable}
 
     run(double, tmp_path, scenario)
 
@@ -267,7 +273,7 @@ def test_offline_vault_is_unavailable(tmp_path: Path) -> None:
         token.write_text(TOKEN)
         settings = VaultSettings(f"http://127.0.0.1:{closed.getsockname()[1]}", str(token))
         vault = VaultTransit(
-            settings, Elsewhere(), clock=HandClock(), randomness=SystemRandomness()
+            settings, FallbackKeyService(), clock=ManualClock(), randomness=SystemRandomness()
         )
         with pytest.raises(KeyServiceUnavailable):
             await vault.new_data_key("team-a", b"")
@@ -279,7 +285,7 @@ def test_offline_vault_is_unavailable(tmp_path: Path) -> None:
     with pytest.raises(ValueError, match="not an http"):
         VaultTransit(
             VaultSettings("ftp://x", ""),
-            Elsewhere(),
-            clock=HandClock(),
+            FallbackKeyService(),
+            clock=ManualClock(),
             randomness=SystemRandomness(),
         )

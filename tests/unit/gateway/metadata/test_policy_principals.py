@@ -46,11 +46,11 @@ class World(Rig):
 
     async def user(self, name: str, *, is_old: bool = False) -> IamEntity:
         """Create a user. With `is_old`, the user predates policies that store principal IDs."""
-        made = await self.identities.create(self.account, USER, name, BLANK)
+        created = await self.identities.create(self.account, USER, name, BLANK)
         if is_old:
-            record = msgspec.structs.replace(made.record, written_arn=None)
-            await self.memory.txn(Txn((), (Put(made.key, encode(record)),)))
-        return made
+            record = msgspec.structs.replace(created.record, written_arn=None)
+            await self.memory.txn(Txn((), (Put(created.key, encode(record)),)))
+        return created
 
     async def bind(self, text: bytes) -> tuple[PolicyPrincipal, ...]:
         policy = read_policy(text, with_principals=True)
@@ -91,10 +91,10 @@ def test_policy_does_not_match_a_recreated_user() -> None:
         await world.user("bob")
         assert await world.match(policy, "bob") is PrincipalMatch.NONE
         await world.identities.delete(world.account, USER, "rob")
-        shown = await policy_with_current_arns(world.identities, text, bound)
-        assert json.loads(shown) == json.loads(document(bob.record.unique_id))
+        rendered = await policy_with_current_arns(world.identities, text, bound)
+        assert json.loads(rendered) == json.loads(document(bob.record.unique_id))
         with pytest.raises(MalformedPolicy):  # AWS also shows the unique ID of a deleted principal
-            await world.bind(shown)
+            await world.bind(rendered)
 
     run(scenario)
 
@@ -159,19 +159,19 @@ def test_legacy_policy_matches_only_legacy_users() -> None:
 def test_trust_policy_binds_sessions_and_shows_current_arns() -> None:
     async def scenario(world: World) -> None:
         bob = await world.user("bob")
-        player = await world.identities.create(world.account, ROLE, "player", BLANK)
+        role_entity = await world.identities.create(world.account, ROLE, "player", BLANK)
         session = iam.session_arn(world.account, "player", "today")
         text = document(bob.arn, session)
         bound = await world.bind(text)
         assert {each.unique_id for each in bound} == {
-            bob.record.unique_id, f"{player.record.unique_id}:today"
+            bob.record.unique_id, f"{role_entity.record.unique_id}:today"
         }  # fmt: skip
         record = msgspec.structs.replace(BLANK, document=pack_policy(text), principals=bound)
         role = await world.identities.create(world.account, ROLE, "trusting", record)
         assert await roles_with_current_arns(world.identities, [role, bob]) == [role, bob]
         await world.identities.delete(world.account, ROLE, "player")
-        told, _ = await roles_with_current_arns(world.identities, [role, bob])
-        gone = document(bob.arn, f"{player.record.unique_id}:today")
-        assert json.loads(unpack_policy(told.record.document)) == json.loads(gone)
+        current, _ = await roles_with_current_arns(world.identities, [role, bob])
+        with_ids = document(bob.arn, f"{role_entity.record.unique_id}:today")
+        assert json.loads(unpack_policy(current.record.document)) == json.loads(with_ids)
 
     run(scenario)

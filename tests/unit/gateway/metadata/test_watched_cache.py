@@ -11,19 +11,19 @@ from tests.support.doubles.metadata_doubles import SeededRandomness, TestClock
 def test_cache_follows_a_store_restored_to_an_older_state() -> None:
     """The restored store has lower revisions than the cache has seen."""
 
-    async def scene() -> None:
-        clock, told = TestClock(), dict[bytes, bytes | None]()
+    async def scenario() -> None:
+        clock, changes = TestClock(), dict[bytes, bytes | None]()
         older, newer = MemoryMetastore(clock), MemoryMetastore(clock)
         for value in (b"1", b"2", b"3"):
             await newer.txn(Txn((), (Put(b"a/limit", value),)))
         await older.txn(Txn((), (Put(b"a/limit", b"1"),)))
         cache = WatchedCache(
-            newer, b"a/", clock=clock, randomness=SeededRandomness(1), changed=told.__setitem__
+            newer, b"a/", clock=clock, randomness=SeededRandomness(1), changed=changes.__setitem__
         )
         await cache.load()
-        assert told == {b"a/limit": b"3"}
+        assert changes == {b"a/limit": b"3"}
         cache._metastore = older
         await cache.load()
-        assert told == {b"a/limit": b"1"}
+        assert changes == {b"a/limit": b"1"}
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

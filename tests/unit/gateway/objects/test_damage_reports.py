@@ -17,7 +17,7 @@ DRIVE, BLOB = DriveId(b"d" * 16), BlobId(b"b" * 16)
 def test_a_shard_is_reported_again_when_it_is_still_damaged_after_a_while(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         node = MemoryNode([DRIVE])
         reports = DamageReports({"n": node})
         for _ in range(3):
@@ -29,4 +29,4 @@ def test_a_shard_is_reported_again_when_it_is_still_damaged_after_a_while(
         await reports.close()
         assert len(node.reported) == 2
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

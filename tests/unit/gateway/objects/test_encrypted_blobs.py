@@ -37,7 +37,7 @@ def plain(size: int) -> bytes:
     return (b"0123456789abcdefghijklmnopqrstuvwxyz!" * (size // 37 + 1))[:size]
 
 
-class Plain:
+class PlaintextBody:
     """An in-memory plaintext body."""
 
     def __init__(self, data: bytes) -> None:
@@ -55,10 +55,10 @@ class Plain:
         return bytes(self._rest)
 
 
-async def sealed(data: bytes, cipher: BlobCipher, step: int) -> tuple[bytes, Digests]:
+async def encrypt_body(data: bytes, cipher: BlobCipher, step: int) -> tuple[bytes, Digests]:
     """Encrypt the data, reading `step` bytes at a time. Return the ciphertext and digests."""
     digests = Digests()
-    body = EncryptingBody(Plain(data), cipher, digests)
+    body = EncryptingBody(PlaintextBody(data), cipher, digests)
     whole, buffer = b"", memoryview(bytearray(step))
     while True:
         count = await body.read_into(buffer)
@@ -92,7 +92,9 @@ def ref(size: int) -> BlobRef:
     return BlobRef(blob=b"b" * 16, k=1, m=0, stripe_size_bytes=1 << 20, size_bytes=size)
 
 
-async def opened(stored: bytes, cipher: BlobCipher, offset: int, length: int, step: int) -> bytes:
+async def decrypt_range(
+    stored: bytes, cipher: BlobCipher, offset: int, length: int, step: int
+) -> bytes:
     pieces = [EncryptedPiece(ref(len(stored)), cipher, offset, length)]
     stream = await read_encrypted(Blobs(stored, step), pieces)  # type: ignore[arg-type]
     assert stream.size_bytes == length
@@ -122,7 +124,7 @@ def test_the_blocks_of_a_range_cover_it_and_nothing_else(data: st.DataObject) ->
 @pytest.mark.parametrize("size", EDGES)
 def test_ciphertext_is_independent_of_the_read_size(size: int, step: int) -> None:
     data = plain(size)
-    whole, digests = asyncio.run(sealed(data, BlobCipher(KEY, b"s"), step))
+    whole, digests = asyncio.run(encrypt_body(data, BlobCipher(KEY, b"s"), step))
     assert whole == BlobCipher(KEY, b"s").seal_all(data)
     assert BlobCipher(KEY, b"s").open_all(whole) == data
     once = Digests()
@@ -138,7 +140,7 @@ def test_ranges_are_decrypted_for_any_buffer_size(step: int) -> None:
         for offset in (0, 1, P - 1, P, 3 * P + 5, len(data) - 1):
             for length in (1, 2, P, 2 * P + 1, len(data)):
                 end = min(offset + length, len(data))
-                found = await opened(stored, cipher, offset, end - offset, step)
+                found = await decrypt_range(stored, cipher, offset, end - offset, step)
                 assert found == data[offset:end]
 
     asyncio.run(scenario())

@@ -59,7 +59,7 @@ class Body:
         raise NotImplementedError
 
 
-def staged_in(folder: Path, size_bytes: int, scheme: Scheme = SCHEME) -> StagedFiles:
+def staged_in(directory: Path, size_bytes: int, scheme: Scheme = SCHEME) -> StagedFiles:
     """Create a staged file for every shard, as a storage node does."""
     ref = BlobRef(
         blob=BLOB,
@@ -70,7 +70,7 @@ def staged_in(folder: Path, size_bytes: int, scheme: Scheme = SCHEME) -> StagedF
     )
     shards = []
     for index in range(scheme.width):
-        path = folder / f"{index}"
+        path = directory / f"{index}"
         path.touch()
         drive = DriveId(bytes([index]) * 16)
         shards.append(StagedShard(drive, ShardId(BLOB, index), index, str(path)))
@@ -85,8 +85,8 @@ def expected_shards(data: bytes, scheme: Scheme) -> list[bytes]:
     for start in range(0, len(data), size):
         fragments = codec.encode(data[start : start + size])
         for index, fragment in enumerate(fragments):
-            place = shard_seed(BLOB, index, scheme.k) if len(data) > size else None
-            seed = stripe_seed(place, start // size)
+            checksum_seed = shard_seed(BLOB, index, scheme.k) if len(data) > size else None
+            seed = stripe_seed(checksum_seed, start // size)
             shards[index] += checksum_bytes(fragment, seed) + bytes(fragment)
     return [bytes(shard) for shard in shards]
 
@@ -124,8 +124,8 @@ def write(
     return writer
 
 
-def contents(folder: Path, width: int) -> list[bytes]:
-    return [(folder / f"{index}").read_bytes() for index in range(width)]
+def contents(directory: Path, width: int) -> list[bytes]:
+    return [(directory / f"{index}").read_bytes() for index in range(width)]
 
 
 def free_memory(memory: WriteBuffers) -> tuple[int, int]:
@@ -168,12 +168,12 @@ def test_filesystem_without_direct_io_falls_back_to_buffered_writes(
 ) -> None:
     real_open = os.open
 
-    def refuse(path: str, flags: int, mode: int = 0o777) -> int:
+    def reject(path: str, flags: int, mode: int = 0o777) -> int:
         if flags & os.O_DIRECT:
             raise OSError(errno.EINVAL, "no direct I/O here")
         return real_open(path, flags, mode)
 
-    monkeypatch.setattr(os, "open", refuse)
+    monkeypatch.setattr(os, "open", reject)
     data = random.Random(2).randbytes(9 * STRIPE)
     staged = staged_in(tmp_path, len(data))
     write(staged, data)
@@ -185,15 +185,15 @@ def test_device_with_larger_blocks_falls_back_to_buffered_writes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     real_write = os.pwrite
-    refused: list[int] = []
+    rejected: list[int] = []
 
-    def refuse(descriptor: int, part: memoryview, offset: int) -> int:
-        if not refused:
-            refused.append(offset)
+    def reject(descriptor: int, part: memoryview, offset: int) -> int:
+        if not rejected:
+            rejected.append(offset)
             raise OSError(errno.EINVAL, "not aligned")
         return real_write(descriptor, part[:5000], offset)  # also simulate short writes
 
-    monkeypatch.setattr(os, "pwrite", refuse)
+    monkeypatch.setattr(os, "pwrite", reject)
     data = random.Random(3).randbytes(6 * STRIPE)
     staged = staged_in(tmp_path, len(data))
     write(staged, data)
@@ -268,7 +268,7 @@ def test_idle_buffers_are_freed(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario() -> None:
         pool = BufferPool(4096, 3)
         taken = [await pool.acquire() for _ in range(3)]
-        there = [weakref.ref(buffer) for buffer in taken]
+        weak_refs = [weakref.ref(buffer) for buffer in taken]
         for buffer in taken:
             pool.release(buffer)
         del taken, buffer
@@ -276,10 +276,10 @@ def test_idle_buffers_are_freed(monkeypatch: pytest.MonkeyPatch) -> None:
             kept = await pool.acquire()
             await asyncio.sleep(0.005)
             pool.release(kept)
-        assert [ref() is not None for ref in there] == [False, False, True]
+        assert [ref() is not None for ref in weak_refs] == [False, False, True]
         del kept
         await asyncio.sleep(0.1)
-        assert not any(ref() for ref in there)
+        assert not any(ref() for ref in weak_refs)
         again = [pool.try_acquire() for _ in range(4)]
         assert [buffer is not None for buffer in again] == [True, True, True, False]
 
@@ -287,7 +287,7 @@ def test_idle_buffers_are_freed(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_cancelled_waiter_does_not_block_the_queue() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         pool = BufferPool(4096, 1, late_max=1)
         held = await pool.acquire()
         leaving = asyncio.create_task(pool.acquire())
@@ -305,27 +305,27 @@ def test_cancelled_waiter_does_not_block_the_queue() -> None:
         assert leaving.cancelled()
         pool.release(other)
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_many_bodies_share_few_buffers(tmp_path: Path) -> None:
     memory = WriteBuffers(SCHEME, 3)
     data = [random.Random(i).randbytes(5 * STRIPE + i) for i in range(12)]
-    folders = [tmp_path / f"f{i}" for i in range(12)]
-    for folder in folders:
-        folder.mkdir()
+    directories = [tmp_path / f"f{i}" for i in range(12)]
+    for directory in directories:
+        directory.mkdir()
 
     async def all_at_once(pools: WriterThreads) -> None:
         async with asyncio.TaskGroup() as group:
-            for folder, one in zip(folders, data, strict=True):
-                staged = staged_in(folder, len(one))
+            for directory, one in zip(directories, data, strict=True):
+                staged = staged_in(directory, len(one))
                 writer = LargeWriter(staged, Digests(None), memory, pools)
                 group.create_task(writer.receive(Body(one), never))
 
     with threads() as pools:
         asyncio.run(asyncio.wait_for(all_at_once(pools), 30))
-    for folder, one in zip(folders, data, strict=True):
-        assert contents(folder, 6) == expected_shards(one, SCHEME)
+    for directory, one in zip(directories, data, strict=True):
+        assert contents(directory, 6) == expected_shards(one, SCHEME)
     assert free_memory(memory) == (3, 2)
 
 
@@ -334,7 +334,7 @@ def test_stuck_disk_is_abandoned_but_its_file_stays_open_until_it_returns(
 ) -> None:
     monkeypatch.setattr(large_blobs, "LATE_SECONDS", 0.2)
     monkeypatch.setattr(large_blobs, "STALLED_SECONDS", 5.0)
-    answers = threading.Event()
+    unstuck = threading.Event()
     real_write = ShardFile.write
     real_init = ShardFile.__init__
 
@@ -344,7 +344,7 @@ def test_stuck_disk_is_abandoned_but_its_file_stays_open_until_it_returns(
 
     def stick(self: ShardFile, part: memoryview, offset: int) -> None:
         if self.device == 3:
-            answers.wait(20)
+            unstuck.wait(20)
         real_write(self, part, offset)
 
     monkeypatch.setattr(ShardFile, "__init__", init)
@@ -357,7 +357,7 @@ def test_stuck_disk_is_abandoned_but_its_file_stays_open_until_it_returns(
         writer = LargeWriter(staged, Digests(None), memory, pools)
         await writer.receive(Body(data), never)
         stuck = len(open_files(tmp_path))
-        answers.set()
+        unstuck.set()
         for _ in range(500):
             await asyncio.sleep(0.01)
             if len(open_files(tmp_path)) < stuck:
@@ -381,20 +381,20 @@ def test_disks_stuck_in_open_are_abandoned_without_blocking_encoding(
 ) -> None:
     """As with a hung network mount, more writers are blocked than there are encoding threads."""
     monkeypatch.setattr(large_blobs, "LATE_SECONDS", 0.2)
-    answers = threading.Event()
+    unstuck = threading.Event()
     real_init = ShardFile.__init__
 
     def stick(self: ShardFile, path: str, *, direct: bool) -> None:
         if Path(path).name in ("1", "3"):
-            answers.wait(20)
+            unstuck.wait(20)
         real_init(self, path, direct=direct)
 
     monkeypatch.setattr(ShardFile, "__init__", stick)
     data = random.Random(9).randbytes(5 * STRIPE)
     staged = []
     for number in range(6):
-        (folder := tmp_path / f"f{number}").mkdir()
-        staged.append(staged_in(folder, len(data)))
+        (directory := tmp_path / f"f{number}").mkdir()
+        staged.append(staged_in(directory, len(data)))
     memory = WriteBuffers(SCHEME, 6)
 
     async def receive_all(pools: WriterThreads) -> None:
@@ -402,14 +402,14 @@ def test_disks_stuck_in_open_are_abandoned_without_blocking_encoding(
             for one in staged:
                 writer = LargeWriter(one, Digests(None), memory, pools)
                 group.create_task(writer.receive(Body(data), never))
-        answers.set()
+        unstuck.set()
         await asyncio.sleep(0.2)
 
     with threads() as pools:
         try:
             asyncio.run(receive_all(pools))
         finally:
-            answers.set()
+            unstuck.set()
     expected = expected_shards(data, SCHEME)
     for number, one in enumerate(staged):
         assert one.failed == {1, 3}
@@ -424,7 +424,7 @@ def test_a_client_that_leaves_while_a_disk_is_stuck_frees_memory(
     """Otherwise a few such clients would hold all buffers and block every later large write."""
     monkeypatch.setattr(large_blobs, "LATE_SECONDS", 0.2)
     monkeypatch.setattr(large_blobs, "STALLED_SECONDS", 5.0)
-    answers = threading.Event()
+    unstuck = threading.Event()
     real_init = ShardFile.__init__
 
     def init(self: ShardFile, path: str, *, direct: bool) -> None:
@@ -433,7 +433,7 @@ def test_a_client_that_leaves_while_a_disk_is_stuck_frees_memory(
 
     def stick(self: ShardFile, part: memoryview, offset: int) -> None:
         if self.device == 3:
-            answers.wait(20)
+            unstuck.wait(20)
 
     monkeypatch.setattr(ShardFile, "__init__", init)
     monkeypatch.setattr(ShardFile, "write", stick)
@@ -447,7 +447,7 @@ def test_a_client_that_leaves_while_a_disk_is_stuck_frees_memory(
             await writer.receive(Body(data, breaks_after=7 * STRIPE), never)
         await asyncio.sleep(1.0)
         free = free_memory(memory)
-        answers.set()
+        unstuck.set()
         await asyncio.sleep(0.2)
         return free
 
@@ -472,17 +472,17 @@ class StallingBody(Body):
 
 
 def slow_among_others(
-    folder: Path, memory: WriteBuffers, slow: int
+    directory: Path, memory: WriteBuffers, slow: int
 ) -> tuple[list[BaseException | None], list[StagedFiles]]:
     """Stall `slow` bodies in their second batch, and receive one more body while they stall.
 
     Return the outcomes of the stalled bodies after they resume, and the staged files of all bodies.
     """
-    folders = [folder / f"f{i}" for i in range(slow + 1)]
-    for one in folders:
+    directories = [directory / f"f{i}" for i in range(slow + 1)]
+    for one in directories:
         one.mkdir()
     data = random.Random(6).randbytes(7 * STRIPE + 1)
-    staged = [staged_in(one, len(data)) for one in folders]
+    staged = [staged_in(one, len(data)) for one in directories]
 
     async def all_at_once(pools: WriterThreads) -> list[BaseException | None]:
         goes_on = asyncio.Event()
@@ -503,7 +503,7 @@ def slow_among_others(
     with threads() as pools:
         ends = asyncio.run(all_at_once(pools))
     expected = expected_shards(data, SCHEME)
-    for end, one in zip([*ends, None], folders, strict=True):
+    for end, one in zip([*ends, None], directories, strict=True):
         assert end is not None or contents(one, 6) == expected
     return ends, staged
 
@@ -526,9 +526,9 @@ def test_client_stalled_too_long_is_rejected_when_others_wait(
     monkeypatch.setattr(large_blobs, "FILL_SECONDS", 0.5)
     memory = WriteBuffers(SCHEME, 2)
     ends, _ = slow_among_others(tmp_path, memory, 12)
-    refused = [end for end in ends if end is not None]
-    assert refused
-    for end in refused:
+    rejected = [end for end in ends if end is not None]
+    assert rejected
+    for end in rejected:
         assert isinstance(end, S3Error)
         assert end.code is ErrorCode.REQUEST_TIMEOUT
     assert free_memory(memory) == (2, 1)

@@ -77,10 +77,19 @@ def test_envelopes_contain_group_owner_and_record(tmp_path: Path) -> None:
         blob = stored.ref.blob
         for drive in f.nodes["n0"].drives.values():
             for shard, (_, envelope) in drive.shards.items():
-                told = decode_envelope(envelope)
-                assert (told.blob, told.index, told.k, told.m) == (blob, shard.index, 4, 2)
-                assert (told.group, told.owner_key, told.record) == (blob, b"o/owner", b"record")
-                assert told.size_bytes == 20_000
+                decoded = decode_envelope(envelope)
+                assert (decoded.blob, decoded.index, decoded.k, decoded.m) == (
+                    blob,
+                    shard.index,
+                    4,
+                    2,
+                )
+                assert (decoded.group, decoded.owner_key, decoded.record) == (
+                    blob,
+                    b"o/owner",
+                    b"record",
+                )
+                assert decoded.size_bytes == 20_000
 
     run(one_node(tmp_path), scenario)
 
@@ -151,11 +160,11 @@ def test_blob_is_unavailable_when_nodes_are_unreachable() -> None:
 
 
 @pytest.mark.parametrize(
-    ("flipped", "away", "expected"),
+    ("flipped", "offline", "expected"),
     [(3, 0, BlobDamaged), (2, 1, BlobUnavailable), (1, 2, BlobUnavailable), (3, 1, BlobDamaged)],
 )
 def test_blob_is_damaged_only_if_offline_drives_could_not_restore_it(
-    flipped: int, away: int, expected: type[BlobDamaged], tmp_path: Path
+    flipped: int, offline: int, expected: type[BlobDamaged], tmp_path: Path
 ) -> None:
     async def scenario(f: Fixture) -> None:
         stored = await f.write(bytes(50_000))
@@ -163,7 +172,7 @@ def test_blob_is_damaged_only_if_offline_drives_could_not_restore_it(
         for drive in drives[:flipped]:
             for shard in drive.shards:
                 drive.flip(shard, 100)
-        f.fail(*[drive.drive_id for drive in drives[flipped : flipped + away]])
+        f.fail(*[drive.drive_id for drive in drives[flipped : flipped + offline]])
         with pytest.raises(BlobDamaged) as raised:
             await f.read(stored)
         assert type(raised.value) is expected
@@ -353,12 +362,12 @@ def test_write_to_a_full_store_reports_that_it_is_full(tmp_path: Path) -> None:
         for drive in f.all_drives():
             f.topology.record_outcome(drive, Outcome.DRIVE_FULL)
         for size in (1000, LARGE):
-            with pytest.raises(StoreFull) as refused:
+            with pytest.raises(StoreFull) as raised:
                 await f.write(bytes(size))
-            answer = to_s3_error(refused.value)
-            assert answer is not None
-            assert answer.code.status == 503
-            assert answer.message.startswith("The store is full: ")
+            error = to_s3_error(raised.value)
+            assert error is not None
+            assert error.code.status == 503
+            assert error.message.startswith("The store is full: ")
 
     run(one_node(tmp_path), scenario)
 
@@ -402,7 +411,7 @@ def test_a_discarded_blob_leaves_nothing(size: int, tmp_path: Path) -> None:
     run(one_node(tmp_path), scenario)
 
 
-class CutBody(BytesBody):
+class TruncatedBody(BytesBody):
     """A body whose client disconnects partway."""
 
     async def read_into(self, buffer: memoryview) -> int:
@@ -417,7 +426,7 @@ def test_disconnect_during_the_body_frees_files_and_buffers(
     async def scenario(f: Fixture) -> None:
         for _ in range(4):  # more writes than there are buffers
             with pytest.raises(ConnectionResetError):
-                await f.store.stage(CutBody(bytes(LARGE)), LARGE, Digests())
+                await f.store.stage(TruncatedBody(bytes(LARGE)), LARGE, Digests())
         assert not f.nodes["n0"].staged
         stored = await f.write(bytes(LARGE))
         assert await f.read(stored) == bytes(LARGE)

@@ -57,7 +57,7 @@ def map_of(epoch: int) -> Txn:
 
 
 def test_map_older_than_the_compacted_history_needs_only_one_watch() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         metastore = CountedWatches(SystemClock())
         await metastore.txn(map_of(1))
         later = await metastore.txn(Txn((), (Put(b"x", b""),)))
@@ -70,11 +70,11 @@ def test_map_older_than_the_compacted_history_needs_only_one_watch() -> None:
         assert metastore.watches == 1
         await topology.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_map_of_a_newer_format_blocks_requests_and_is_reported() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         metastore = MemoryMetastore(SystemClock())
         await metastore.txn(map_of(1))
         topology = Topology({}, metastore, SystemClock())
@@ -90,7 +90,7 @@ def test_map_of_a_newer_format_blocks_requests_and_is_reported() -> None:
         assert topology.map.epoch == 3
         await topology.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 class SlowReads(MemoryMetastore):
@@ -107,41 +107,41 @@ class SlowReads(MemoryMetastore):
 
 
 def test_a_map_that_was_read_slowly_does_not_replace_a_newer_one() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         metastore = SlowReads(SystemClock())
         await metastore.txn(map_of(1))
         topology = Topology({}, metastore, SystemClock())
         await topology.start()
         await metastore.txn(map_of(2))
-        metastore.held = said = asyncio.Event()
+        metastore.held = released = asyncio.Event()
         slow = asyncio.create_task(topology.refresh())
         await asyncio.sleep(0.01)
         metastore.held = None
         await metastore.txn(map_of(3))
         await topology.refresh()
         revision = topology.map_revision
-        said.set()
+        released.set()
         await slow
         assert (topology.map.epoch, topology.map_revision) == (3, revision)
         await topology.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-class Babbling:
+class IncompatibleConnection:
     """A connection to a node of another version, whose responses cannot be decoded."""
 
     def call(self, verb: int, *_: object, **options: object) -> "asyncio.Future[Reply]":
-        answer: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
-        answer.set_result(Reply(memoryview(b"\x09"), memoryview(b"")))
-        return answer
+        response: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
+        response.set_result(Reply(memoryview(b"\x09"), memoryview(b"")))
+        return response
 
 
 def test_node_with_an_unknown_protocol_is_skipped() -> None:
     async def scenario(f: Fixture) -> None:
         stored = await f.write(bytes(50_000))
         nodes = cast("dict[str, NodeInterface]", f.nodes)
-        nodes["n1"] = NodeClient(cast("RpcClient", Babbling()))
+        nodes["n1"] = NodeClient(cast("RpcClient", IncompatibleConnection()))
         assert await f.read(stored) == bytes(50_000)
         await f.topology.poll()
         assert len(f.topology.writable) == 4
@@ -161,7 +161,7 @@ class RecoveringNode(MemoryNode):
 
 
 def test_drive_rebuilding_its_index_takes_writes_and_is_not_repaired() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         metastore, drive = MemoryMetastore(SystemClock()), DriveId(b"d" * 16)
         await metastore.txn(map_of(1))
         topology = Topology({"n": RecoveringNode([drive])}, metastore, SystemClock())
@@ -173,13 +173,13 @@ def test_drive_rebuilding_its_index_takes_writes_and_is_not_repaired() -> None:
         assert view.awaited == {drive}
         await topology.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_drive_that_leaves_during_an_index_rebuild_is_offline() -> None:
     """Otherwise the keeper would wait for the drive even after it is marked out, blocking moves."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         metastore, drive = MemoryMetastore(SystemClock()), DriveId(b"d" * 16)
         await metastore.txn(map_of(1))
         record = DriveRecord(
@@ -198,4 +198,4 @@ def test_drive_that_leaves_during_an_index_rebuild_is_offline() -> None:
         assert topology.recovering == frozenset()
         await topology.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

@@ -24,7 +24,7 @@ from tests.support.doubles.chunked_bodies import (
     SCOPE,
     STAMP,
     TRAILER,
-    Trickle,
+    PendingBody,
     encode,
     headers_for,
     payload_of,
@@ -47,9 +47,9 @@ def decode(raw: bytes, size: int, form: str, step: int | None = None) -> bytes:
     produced = 0
     for start in range(0, len(raw), step):
         piece = memoryview(raw)[start : start + step]
-        used, made = decoder.decode_into(piece, target[produced:])
+        used, written = decoder.decode_into(piece, target[produced:])
         assert used == len(piece)
-        produced += made
+        produced += written
     decoder.finish()
     assert produced == size
     return bytes(target)
@@ -57,10 +57,10 @@ def decode(raw: bytes, size: int, form: str, step: int | None = None) -> bytes:
 
 @pytest.mark.parametrize("form", FORMS)
 @pytest.mark.parametrize("size", [0, 1, 8191, 8192, 8193, 20_000])
-@pytest.mark.parametrize("odd", [False, True])
-def test_body_is_decoded_whole_and_byte_by_byte(form: str, size: int, odd: bool) -> None:
+@pytest.mark.parametrize("minio_style", [False, True])
+def test_body_is_decoded_whole_and_byte_by_byte(form: str, size: int, minio_style: bool) -> None:
     data = DATA[:size]
-    raw = encode(data, form, odd=odd)
+    raw = encode(data, form, minio_style=minio_style)
     assert decode(raw, size, form) == data
     assert decode(raw, size, form, step=len(raw)) == data
     assert decode(raw, size, form, step=1) == data
@@ -226,28 +226,32 @@ def test_random_bytes_end_in_an_s3_error(raw: bytes, form: str, size: int) -> No
     size=st.integers(0, 20_000),
     chunk=st.integers(8192, 12_000),
     room=st.integers(1, 9000),
-    odd=st.booleans(),
+    minio_style=st.booleans(),
 )
-def test_payload_reads_in_place(form: str, size: int, chunk: int, room: int, odd: bool) -> None:
+def test_payload_reads_in_place(
+    form: str, size: int, chunk: int, room: int, minio_style: bool
+) -> None:
     async def read() -> bytes:
-        payload = payload_of(encode(DATA[:size], form, chunk, odd=odd), size, form, here=False)
+        payload = payload_of(
+            encode(DATA[:size], form, chunk, minio_style=minio_style), size, form, buffered=False
+        )
         digests = payload.digests(ChecksumAlgorithm.CRC64NVME)
-        got = b""
+        received = b""
         buffer = memoryview(bytearray(room))
         while count := await payload.read_into(buffer):
             digests.update(buffer[:count])
-            got += buffer[:count]
+            received += buffer[:count]
         payload.verify(digests)
-        return got
+        return received
 
     assert asyncio.run(read()) == DATA[:size]
 
 
 @pytest.mark.parametrize("form", FORMS)
-@pytest.mark.parametrize("here", [True, False])
-def test_payload_is_read_in_one_call(form: str, here: bool) -> None:
+@pytest.mark.parametrize("buffered", [True, False])
+def test_payload_is_read_in_one_call(form: str, buffered: bool) -> None:
     for size in (0, 5, 9000):
-        payload = payload_of(encode(DATA[:size], form), size, form, here=here)
+        payload = payload_of(encode(DATA[:size], form), size, form, buffered=buffered)
         assert asyncio.run(payload.read_document(10_000)) == DATA[:size]
 
 
@@ -255,7 +259,7 @@ def test_payload_is_read_in_one_call(form: str, here: bool) -> None:
 @pytest.mark.parametrize("size", [0, 5, 256 * 1024 - 20])
 def test_data_after_the_last_chunk_is_not_read_to_the_end(form: str, size: int) -> None:
     data = bytes(size)
-    raw = Trickle(encode(data, form, chunk=size or 1) + bytes(2 * 1024 * 1024))
+    raw = PendingBody(encode(data, form, chunk=size or 1) + bytes(2 * 1024 * 1024))
     payload = make_payload(headers_for(size, form), raw, verified(form))
     assert asyncio.run(payload.read_document(size)) == data
     rest = memoryview(bytearray(1024 * 1024))
@@ -263,13 +267,13 @@ def test_data_after_the_last_chunk_is_not_read_to_the_end(form: str, size: int) 
 
 
 @pytest.mark.parametrize("form", FORMS)
-@pytest.mark.parametrize("here", [True, False])
-def test_declared_size_alone_allocates_no_memory(form: str, here: bool) -> None:
+@pytest.mark.parametrize("buffered", [True, False])
+def test_declared_size_alone_allocates_no_memory(form: str, buffered: bool) -> None:
     size = 4 * 1024 * 1024
     tracemalloc.start()
     try:
         for raw in (encode(b"abc", form), f"{size:x}\r\nabc".encode()):
-            payload = payload_of(raw, size, form, here=here)
+            payload = payload_of(raw, size, form, buffered=buffered)
             with pytest.raises(S3Error) as caught:
                 asyncio.run(payload.read_document(size))
             assert caught.value.code.code == "IncompleteBody"
@@ -285,7 +289,7 @@ def test_a_wrong_trailing_checksum_is_a_bad_digest() -> None:
         (STREAMING_SIGNED_TRAILER, "AAAAAA==", ErrorCode.BAD_DIGEST),
         (STREAMING_UNSIGNED_TRAILER, "nonsense", ErrorCode.INVALID_REQUEST),
     ):
-        payload = payload_of(encode(b"abc", form, checksum=checksum), 3, form, here=True)
+        payload = payload_of(encode(b"abc", form, checksum=checksum), 3, form, buffered=True)
         with pytest.raises(S3Error) as caught:
             asyncio.run(payload.read_document(10))
         assert caught.value.code is code
@@ -294,7 +298,7 @@ def test_a_wrong_trailing_checksum_is_a_bad_digest() -> None:
 def test_truncated_payload_is_incomplete() -> None:
     form = STREAMING_SIGNED
     raw = encode(DATA[:9000], form)
-    for here in (True, False):
+    for buffered in (True, False):
         for end in (
             0,
             10,
@@ -303,7 +307,7 @@ def test_truncated_payload_is_incomplete() -> None:
             8500,
             len(raw) - 1,
         ):  # stop before the last 2 bytes, because the final line break is optional
-            payload = payload_of(raw[:end], 9000, form, here=here)
+            payload = payload_of(raw[:end], 9000, form, buffered=buffered)
             with pytest.raises(S3Error) as caught:
                 asyncio.run(payload.read_document(10_000))
             assert caught.value.code is ErrorCode.BODY_TERMINATED

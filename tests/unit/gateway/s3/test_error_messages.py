@@ -59,7 +59,7 @@ PREFIX = "<KeyPrefixEquals>k</KeyPrefixEquals>"
 
 
 @pytest.mark.parametrize(
-    ("refused", "message"),
+    ("failing_call", "message"),
     [
         (
             lambda: signed(f"Credential={SCOPE}, SignedHeaders=host"),
@@ -117,9 +117,9 @@ PREFIX = "<KeyPrefixEquals>k</KeyPrefixEquals>"
         ),
     ],
 )
-def test_error_messages_match_s3(refused: Callable[[], object], message: str) -> None:
+def test_error_messages_match_s3(failing_call: Callable[[], object], message: str) -> None:
     with pytest.raises(S3Error) as caught:
-        refused()
+        failing_call()
     assert caught.value.message == message
 
 

@@ -41,7 +41,7 @@ def read(data: bytes, piece_bytes: int = 1000) -> tuple[list[tuple[str, bytes]],
     return asyncio.run(main())
 
 
-def refused(data: bytes, piece_bytes: int = 1000) -> ErrorCode:
+def parse_error_code(data: bytes, piece_bytes: int = 1000) -> ErrorCode:
     with pytest.raises(S3Error) as raised:
         read(data, piece_bytes)
     return raised.value.code
@@ -98,23 +98,29 @@ def test_large_file_is_read_in_large_and_odd_sized_pieces() -> None:
 def test_form_truncated_anywhere_is_rejected() -> None:
     whole = form([("key", "k"), ("b", "")], b"content", end=b"--")
     for length in range(len(whole)):
-        assert refused(whole[:length]) is ErrorCode.MALFORMED_POST_REQUEST, length
+        assert parse_error_code(whole[:length]) is ErrorCode.MALFORMED_POST_REQUEST, length
 
 
 def test_everything_but_the_file_has_a_size_limit() -> None:
     big = "v" * FORM_LIMIT_BYTES
-    assert refused(form([("a", big)], b"x")) is ErrorCode.MAX_POST_PRE_DATA_LENGTH_EXCEEDED
+    assert parse_error_code(form([("a", big)], b"x")) is ErrorCode.MAX_POST_PRE_DATA_LENGTH_EXCEEDED
     many = [(f"f{i}", "") for i in range(400)]
-    assert refused(form(many, b"x")) is ErrorCode.MAX_POST_PRE_DATA_LENGTH_EXCEEDED
+    assert parse_error_code(form(many, b"x")) is ErrorCode.MAX_POST_PRE_DATA_LENGTH_EXCEEDED
     assert read(form([("a", "v" * (FORM_LIMIT_BYTES - 400))], b"x"))[2] == b"x"
     late = form([], b"x", after=[("submit", big)])
-    assert refused(late) is ErrorCode.MAX_POST_PRE_DATA_LENGTH_EXCEEDED
-    assert refused(b"p" * (FORM_LIMIT_BYTES + 1)) is ErrorCode.MAX_POST_PRE_DATA_LENGTH_EXCEEDED
+    assert parse_error_code(late) is ErrorCode.MAX_POST_PRE_DATA_LENGTH_EXCEEDED
+    assert (
+        parse_error_code(b"p" * (FORM_LIMIT_BYTES + 1))
+        is ErrorCode.MAX_POST_PRE_DATA_LENGTH_EXCEEDED
+    )
 
 
 def test_a_form_has_exactly_one_file() -> None:
-    assert refused(form([("key", "k")], None)) is ErrorCode.INCORRECT_NUMBER_OF_FILES
-    assert refused(form([], b"1", after=[("file", "2")])) is ErrorCode.INCORRECT_NUMBER_OF_FILES
+    assert parse_error_code(form([("key", "k")], None)) is ErrorCode.INCORRECT_NUMBER_OF_FILES
+    assert (
+        parse_error_code(form([], b"1", after=[("file", "2")]))
+        is ErrorCode.INCORRECT_NUMBER_OF_FILES
+    )
 
 
 @pytest.mark.parametrize(
@@ -133,7 +139,10 @@ def test_a_form_has_exactly_one_file() -> None:
     ],
 )
 def test_malformed_form_is_rejected(broken: bytes) -> None:
-    assert refused(broken + form([], b"x")[:0] + DELIMITER) is ErrorCode.MALFORMED_POST_REQUEST
+    assert (
+        parse_error_code(broken + form([], b"x")[:0] + DELIMITER)
+        is ErrorCode.MALFORMED_POST_REQUEST
+    )
 
 
 @pytest.mark.parametrize(
@@ -172,14 +181,16 @@ def test_the_boundary_is_taken_from_the_content_type() -> None:
 
 @given(
     size=st.integers(0, 40),
-    least=st.integers(0, 40),
-    most=st.integers(0, 40),
+    minimum=st.integers(0, 40),
+    maximum=st.integers(0, 40),
     piece_bytes=st.integers(1, 50),
 )
-def test_file_size_limits_are_enforced(size: int, least: int, most: int, piece_bytes: int) -> None:
+def test_file_size_limits_are_enforced(
+    size: int, minimum: int, maximum: int, piece_bytes: int
+) -> None:
     async def main() -> ErrorCode | None:
         _, file = await read_form(PlainBody(form([], b"x" * size)), BOUNDARY.encode())
-        file.bounds = (least, most)
+        file.bounds = (minimum, maximum)
         try:
             assert await drain(file, piece_bytes) == b"x" * size
         except S3Error as error:
@@ -187,9 +198,9 @@ def test_file_size_limits_are_enforced(size: int, least: int, most: int, piece_b
         return None
 
     outcome = asyncio.run(main())
-    if size > most:
+    if size > maximum:
         assert outcome is ErrorCode.ENTITY_TOO_LARGE
-    elif size < least:
+    elif size < minimum:
         assert outcome is ErrorCode.ENTITY_TOO_SMALL
     else:
         assert outcome is None

@@ -26,37 +26,37 @@ def encoded(document: object) -> str:
     return base64.b64encode(text.encode()).decode()
 
 
-def demand(conditions: Sequence[object], fields: dict[str, str], now_ms: int = 0) -> None:
+def enforce(conditions: Sequence[object], fields: dict[str, str], now_ms: int = 0) -> None:
     parse_policy(encoded({"expiration": LATER, "conditions": conditions})).check(fields, now_ms)
 
 
-def refusal(conditions: Sequence[object], fields: dict[str, str]) -> str:
+def failure_message(conditions: Sequence[object], fields: dict[str, str]) -> str:
     with pytest.raises(S3Error) as raised:
-        demand(conditions, fields)
+        enforce(conditions, fields)
     assert raised.value.code is ErrorCode.ACCESS_DENIED
     assert raised.value.message.startswith("Invalid according to Policy: ")
     return raised.value.message.partition(": ")[2]
 
 
 def test_form_that_satisfies_its_policy_is_accepted() -> None:
-    demand(NAMED, FIELDS)
-    demand([{"bUcKeT": "b"}, ["StArTs-WiTh", "$KeY", ""]], FIELDS)
-    demand([*NAMED, ["eq", "$acl", "private"]], {**FIELDS, "acl": "private"})
+    enforce(NAMED, FIELDS)
+    enforce([{"bUcKeT": "b"}, ["StArTs-WiTh", "$KeY", ""]], FIELDS)
+    enforce([*NAMED, ["eq", "$acl", "private"]], {**FIELDS, "acl": "private"})
 
 
 def test_failed_condition_is_named_in_the_error() -> None:
-    assert refusal([{"bucket": "c"}, *NAMED], FIELDS) == (
+    assert failure_message([{"bucket": "c"}, *NAMED], FIELDS) == (
         'Policy Condition failed: ["eq", "$bucket", "c"]'
     )
-    assert "failed" in refusal([{"bucket": "b"}, ["starts-with", "$key", "home/"]], FIELDS)
-    assert "failed" in refusal([*NAMED, ["starts-with", "$x-amz-meta-a", "v"]], FIELDS)
-    assert "failed" in refusal([{"bucket": "b"}, ["starts-with", "$key", "User/"]], FIELDS)
+    assert "failed" in failure_message([{"bucket": "b"}, ["starts-with", "$key", "home/"]], FIELDS)
+    assert "failed" in failure_message([*NAMED, ["starts-with", "$x-amz-meta-a", "v"]], FIELDS)
+    assert "failed" in failure_message([{"bucket": "b"}, ["starts-with", "$key", "User/"]], FIELDS)
 
 
 def test_every_non_exempt_field_needs_a_condition() -> None:
     extra = {**FIELDS, "x-amz-meta-a": "1", "other": "2"}
-    assert refusal(NAMED, extra) == "Extra input fields: x-amz-meta-a, other"
-    assert refusal([{"key": FIELDS["key"]}], FIELDS) == "Extra input fields: bucket"
+    assert failure_message(NAMED, extra) == "Extra input fields: x-amz-meta-a, other"
+    assert failure_message([{"key": FIELDS["key"]}], FIELDS) == "Extra input fields: bucket"
     free = {
         "x-ignore-this": "1",
         "policy": "p",
@@ -65,14 +65,14 @@ def test_every_non_exempt_field_needs_a_condition() -> None:
         "x-amz-signature": "s",
         "x-amz-checksum-crc32": "AAAAAA==",
     }
-    demand(NAMED, {**FIELDS, **free})
-    assert "x-amz-date" in refusal(NAMED, {**FIELDS, "x-amz-date": "d"})
+    enforce(NAMED, {**FIELDS, **free})
+    assert "x-amz-date" in failure_message(NAMED, {**FIELDS, "x-amz-date": "d"})
 
 
 def test_starts_with_applies_to_every_listed_content_type() -> None:
     conditions = [*NAMED, ["starts-with", "$Content-Type", "image/"]]
-    demand(conditions, {**FIELDS, "content-type": "image/jpg,image/png, image/gif"})
-    assert refusal(conditions, {**FIELDS, "content-type": "image/jpg,text/html"})
+    enforce(conditions, {**FIELDS, "content-type": "image/jpg,image/png, image/gif"})
+    assert failure_message(conditions, {**FIELDS, "content-type": "image/jpg,text/html"})
 
 
 def test_policy_expires_at_its_expiration_time() -> None:
@@ -277,9 +277,9 @@ def test_fields_become_headers_only_if_valid() -> None:
 
 
 def test_redirect_includes_bucket_key_and_etag() -> None:
-    told = "bucket=b&key=a%2F%20%26&etag=%22e%22"
-    assert redirect_url("http://h/p", "b", "a/ &", '"e"') == f"http://h/p?{told}"
-    assert redirect_url("https://h/p?x=1#f", "b", "a/ &", '"e"') == f"https://h/p?x=1&{told}#f"
+    query = "bucket=b&key=a%2F%20%26&etag=%22e%22"
+    assert redirect_url("http://h/p", "b", "a/ &", '"e"') == f"http://h/p?{query}"
+    assert redirect_url("https://h/p?x=1#f", "b", "a/ &", '"e"') == f"https://h/p?x=1&{query}#f"
     for target in (
         "",
         "p",

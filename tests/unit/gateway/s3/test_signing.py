@@ -32,9 +32,9 @@ def test_signatures_match_the_documented_examples() -> None:
             "34b48302e7b5fa45bde8084f4b7868a86f0a534bc59db6670ed5711ef69dc6f7",
         ),
     ):
-        made = authorization_header(EXAMPLE, "GET", target, {**HEADERS, **more})
-        assert made.endswith(f",Signature={signature}")
-    assert made.startswith(
+        header = authorization_header(EXAMPLE, "GET", target, {**HEADERS, **more})
+        assert header.endswith(f",Signature={signature}")
+    assert header.startswith(
         "AWS4-HMAC-SHA256 Credential=AKIAIOSFODNN7EXAMPLE/20130524/us-east-1/s3/aws4_request,"
         "SignedHeaders=host;x-amz-content-sha256;x-amz-date,"
     )

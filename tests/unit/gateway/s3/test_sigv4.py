@@ -250,10 +250,10 @@ def test_conditions_in_a_presigned_query_apply() -> None:
 
 
 def test_a_presigned_url_may_come_with_a_payload_hash_that_it_does_not_sign() -> None:
-    for told in ("UNSIGNED-PAYLOAD", "any text, with which the body will be compared"):
+    for payload_hash in ("UNSIGNED-PAYLOAD", "any text, with which the body will be compared"):
         request = presigned("PUT", "http://h/b/k")
-        request.headers["x-amz-content-sha256"] = told
-        assert verify(request) == VerifiedSignature(told)
+        request.headers["x-amz-content-sha256"] = payload_hash
+        assert verify(request) == VerifiedSignature(payload_hash)
     request = signed("PUT", "http://h/b/k")
     names = request.headers["authorization"]
     request.headers["authorization"] = names.replace("x-amz-content-sha256;", "")

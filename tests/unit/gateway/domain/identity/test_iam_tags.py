@@ -39,22 +39,22 @@ def test_other_entities_tag_keys_are_case_sensitive(kind: EntityKind) -> None:
 def test_at_most_fifty_tags_are_allowed() -> None:
     full = tuple((f"k{number:02}", "") for number in range(TAGS_MAX))
     assert len(merge_tags(USER, full, (("k07", "new"),))) == TAGS_MAX
-    with pytest.raises(IamError) as refused:
+    with pytest.raises(IamError) as raised:
         merge_tags(USER, full, (("one more", ""),))
-    assert refused.value.code is IamErrorCode.LIMIT_EXCEEDED
+    assert raised.value.code is IamErrorCode.LIMIT_EXCEEDED
 
 
 @pytest.mark.parametrize("tags", [[("a", "1"), ("A", "2")], [("aws:x", "")], [("AWS:x", "")]])
 def test_invalid_tags_are_rejected(tags: list[tuple[str, str]]) -> None:
-    with pytest.raises(IamError) as refused:
+    with pytest.raises(IamError) as raised:
         validate_tags(USER, tags)
-    assert refused.value.code is IamErrorCode.INVALID_INPUT
+    assert raised.value.code is IamErrorCode.INVALID_INPUT
     if tags[0][0] == "a":
         assert validate_tags(POLICY, tags) == tuple(tags)
 
 
 @pytest.mark.parametrize(
-    ("key", "value", "taken"),
+    ("key", "value", "accepted"),
     [
         ("Größe: 5/6", "a+b=c@d", True),
         ("a\u00a0b", "", True),
@@ -66,22 +66,22 @@ def test_invalid_tags_are_rejected(tags: list[tuple[str, str]]) -> None:
         ("a", "x" * 257, False),
     ],
 )
-def test_tag_characters_and_lengths_are_validated(key: str, value: str, taken: bool) -> None:
+def test_tag_characters_and_lengths_are_validated(key: str, value: str, accepted: bool) -> None:
     form = IamForm({"Tags.member.1.Key": key, "Tags.member.1.Value": value})
-    if taken:
+    if accepted:
         assert form.tags(USER) == ((key, value),)
         return
-    with pytest.raises(IamError) as refused:
+    with pytest.raises(IamError) as raised:
         form.tags(USER)
-    assert refused.value.code is IamErrorCode.VALIDATION
+    assert raised.value.code is IamErrorCode.VALIDATION
 
 
 @pytest.mark.parametrize(("name", "value"), [("Flag", "yes"), ("Choice", "c"), ("Choice", "")])
 def test_unknown_flag_or_choice_is_a_validation_error(name: str, value: str) -> None:
     form = IamForm({name: value})
-    with pytest.raises(IamError) as refused:
+    with pytest.raises(IamError) as raised:
         form.flag(name) if name == "Flag" else form.choice(name, ("a", "b"))
-    assert refused.value.code is IamErrorCode.VALIDATION
+    assert raised.value.code is IamErrorCode.VALIDATION
 
 
 def test_conditions_match_tag_keys_case_insensitively() -> None:

@@ -40,10 +40,10 @@ def test_unknown_s3_action_is_rejected(action: str, element: str) -> None:
 
 
 def test_every_operations_permission_is_a_known_action() -> None:
-    asked = {
+    required = {
         operation.permission
         for operation in OPERATIONS
         if isinstance(operation.permission, str) and operation.permission.startswith("s3:")
     }
-    assert len(asked) > 30
-    assert asked <= S3_ACTIONS
+    assert len(required) > 30
+    assert required <= S3_ACTIONS

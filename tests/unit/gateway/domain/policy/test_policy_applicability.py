@@ -110,7 +110,7 @@ def test_condition_keys_must_apply_to_every_action(action: Any, key: str, fits: 
 
 
 @pytest.mark.parametrize(
-    ("principal", "known"),
+    ("principal", "valid"),
     [
         ({"Service": "logging.s3.amazonaws.com"}, True),
         ({"Service": ["delivery.logs.amazonaws.com", "cloudtrail.amazonaws.com"]}, True),
@@ -122,9 +122,9 @@ def test_condition_keys_must_apply_to_every_action(action: Any, key: str, fits: 
         ({"Federated": "arn:aws:iam::1:oidc-provider/x"}, False),
     ],
 )
-def test_service_and_federated_principal_names_are_validated(principal: Any, known: bool) -> None:
+def test_service_and_federated_principal_names_are_validated(principal: Any, valid: bool) -> None:
     policy = policy_of(Action="s3:GetObject", Resource=OBJECTS, Principal=principal)
-    if known:
+    if valid:
         reject_inapplicable_statements(policy)
         return
     with pytest.raises(MalformedPolicy, match="Invalid principal in policy"):

@@ -40,7 +40,7 @@ def document(**changes: Any) -> bytes:
     return json.dumps({"Version": "2012-10-17", "Statement": [statement]}).encode()
 
 
-REFUSED = [
+INVALID_POLICIES = [
     (b"", "Policies must be valid JSON and the first byte must be '{'"),
     (b"[]", "Policies must be valid JSON and the first byte must be '{'"),
     (b"{", "This policy contains invalid Json"),
@@ -86,7 +86,7 @@ REFUSED = [
 ]
 
 
-@pytest.mark.parametrize(("text", "message"), REFUSED)
+@pytest.mark.parametrize(("text", "message"), INVALID_POLICIES)
 def test_invalid_policy_is_rejected_with_aws_message(text: bytes, message: str) -> None:
     with pytest.raises(MalformedPolicy) as caught:
         read_bucket_policy(text, "b")
@@ -158,19 +158,19 @@ OPERATORS = [
 ]
 
 
-@pytest.mark.parametrize(("operator", "wanted", "given_values", "holds"), OPERATORS)
+@pytest.mark.parametrize(("operator", "policy_values", "request_values", "holds"), OPERATORS)
 def test_operators_compare_as_documented(
-    operator: str, wanted: Any, given_values: tuple[str, ...] | None, holds: bool | str
+    operator: str, policy_values: Any, request_values: tuple[str, ...] | None, holds: bool | str
 ) -> None:
-    text = document(Condition={operator: {"aws:Referer": wanted}})
+    text = document(Condition={operator: {"aws:Referer": policy_values}})
     if isinstance(holds, str):
         with pytest.raises(MalformedPolicy, match=holds):
             read_bucket_policy(text, "b")
         return
     policy = read_bucket_policy(text, "b")
-    keys = Keys() if given_values is None else Keys({"aws:referer": given_values})
-    question = AccessRequest(ANONYMOUS_CALLER, "s3:GetObject", "arn:aws:s3:::b/k", keys)
-    assert bool(evaluate((policy,), question).allowed) is holds
+    keys = Keys() if request_values is None else Keys({"aws:referer": request_values})
+    request = AccessRequest(ANONYMOUS_CALLER, "s3:GetObject", "arn:aws:s3:::b/k", keys)
+    assert bool(evaluate((policy,), request).allowed) is holds
 
 
 PATTERNS = [
@@ -205,17 +205,17 @@ def test_a_variable_can_be_any_part_of_an_arn(account: str, matches: bool) -> No
     role = "arn:aws:iam::111111111111:role/admin"
     mine = "arn:aws:iam::${aws:PrincipalAccount}:role/admin"
     keys = Keys({"aws:principalarn": (role,), "aws:principalaccount": (account,)})
-    question = AccessRequest(ANONYMOUS_CALLER, "s3:GetObject", "arn:aws:s3:::b/k", keys)
+    request = AccessRequest(ANONYMOUS_CALLER, "s3:GetObject", "arn:aws:s3:::b/k", keys)
     for operator, allowed in (("ArnLike", matches), ("ArnNotEquals", not matches)):
         policy = read_bucket_policy(document(Condition={operator: {"aws:PrincipalArn": mine}}), "b")
-        assert bool(evaluate((policy,), question).allowed) is allowed
+        assert bool(evaluate((policy,), request).allowed) is allowed
 
 
 def test_pattern_with_many_wildcards_matches_quickly() -> None:
     pattern = Pattern("*a" * 500 + "b", variables=False)
-    begun = time.monotonic()
+    started = time.monotonic()
     assert not pattern.matches("a" * 2000, lambda _: None)
-    assert time.monotonic() - begun < 1
+    assert time.monotonic() - started < 1
 
 
 PUBLICITY = [

@@ -16,7 +16,7 @@ ROLE = f"arn:aws:iam::{OWNER}:role/potter"
 SESSION = f"arn:aws:sts::{OWNER}:assumed-role/potter/today"
 
 
-class NoFacts:
+class NoConditionKeys:
     def values(self, key: str) -> None:
         """Return None: the request has no condition keys."""
 
@@ -44,8 +44,8 @@ def bucket(owner: str, *principals: str, effect: str = "Allow") -> BucketRules:
 
 def may_get(rules: BucketRules, session: Policy | None, *policies: Policy) -> bool:
     caller = PolicyCaller(OWNER, SESSION, "a" * 64, "AROA:today", ROLE)
-    question = AccessRequest(caller, "s3:GetObject", "arn:aws:s3:::b/k", NoFacts())
-    return is_permitted(question, rules, None, policies, session)
+    request = AccessRequest(caller, "s3:GetObject", "arn:aws:s3:::b/k", NoConditionKeys())
+    return is_permitted(request, rules, None, policies, session)
 
 
 PUT_ONLY = identity("Allow", "s3:PutObject")

@@ -15,9 +15,9 @@ ORDER = [MapDrive(Slot(i), drive, "n", "h", "z") for i, drive in enumerate(DRIVE
 SIZE = 10_000
 
 
-def read(loads: DriveLoads, drive: DriveId, seconds: float, *, answered: bool = True) -> None:
+def read(loads: DriveLoads, drive: DriveId, seconds: float, *, completed: bool = True) -> None:
     loads.record_start(drive, SIZE)
-    loads.record_end(drive, SIZE, seconds, completed=answered)
+    loads.record_end(drive, SIZE, seconds, completed=completed)
 
 
 def busy_minute(loads: DriveLoads, seconds: float) -> None:
@@ -78,9 +78,9 @@ def test_abandoned_read_only_raises_the_latency_estimate() -> None:
     loads = DriveLoads()
     busy_minute(loads, 0.01)
     before = loads.wait_seconds(DRIVES[0])
-    read(loads, DRIVES[0], 0.0001, answered=False)
+    read(loads, DRIVES[0], 0.0001, completed=False)
     assert loads.wait_seconds(DRIVES[0]) == before
-    read(loads, DRIVES[0], 1.0, answered=False)
+    read(loads, DRIVES[0], 1.0, completed=False)
     assert loads.wait_seconds(DRIVES[0]) > before
 
 

@@ -34,7 +34,7 @@ def test_a_key_is_presumed_new_after_enough_new_ones_in_a_row() -> None:
     assert not newness.expects_new_key(b"a")
 
 
-class Rigged(Service):
+class PredictingService(Service):
     """A service that already predicts new keys and counts its reads, plus a second gateway."""
 
     reads = 0
@@ -55,9 +55,9 @@ class Rigged(Service):
         faulty.get_many = counted  # type: ignore[method-assign]
 
 
-def with_service(tmp_path: Path, test: Callable[[Rigged], Awaitable[None]]) -> None:
+def with_service(tmp_path: Path, test: Callable[[PredictingService], Awaitable[None]]) -> None:
     async def main() -> None:
-        service = Rigged(tmp_path)
+        service = PredictingService(tmp_path)
         await service.start()
         try:
             await test(service)
@@ -68,7 +68,7 @@ def with_service(tmp_path: Path, test: Callable[[Rigged], Awaitable[None]]) -> N
 
 
 def test_a_new_key_costs_no_read(tmp_path: Path) -> None:
-    async def test(service: Rigged) -> None:
+    async def test(service: PredictingService) -> None:
         await service.put("new", BODY)
         assert service.reads == 0
         assert await bytes_of(await service.get("new")) == BODY
@@ -77,12 +77,12 @@ def test_a_new_key_costs_no_read(tmp_path: Path) -> None:
 
 
 def test_mispredicted_overwrite_restarts_and_leaves_one_blob(tmp_path: Path) -> None:
-    async def test(service: Rigged) -> None:
+    async def test(service: PredictingService) -> None:
         await service.put("key", BODY)
         shards = service.shards()
-        answer = await service.put("key", BODY[::-1])
+        response = await service.put("key", BODY[::-1])
         assert await bytes_of(await service.get("key")) == BODY[::-1]
-        assert headers_of(answer)["etag"] == headers_of(await service.head("key"))["etag"]
+        assert headers_of(response)["etag"] == headers_of(await service.head("key"))["etag"]
         # The first attempt's blob is deleted. The replaced object's blob is queued as garbage.
         assert service.shards() == shards + 3
         reads = service.reads
@@ -93,7 +93,7 @@ def test_mispredicted_overwrite_restarts_and_leaves_one_blob(tmp_path: Path) -> 
 
 
 def test_write_to_deleted_bucket_fails(tmp_path: Path) -> None:
-    async def test(service: Rigged) -> None:
+    async def test(service: PredictingService) -> None:
         for number in range(NEW_KEY_THRESHOLD):
             await service.call("DeleteObject", "DELETE", f"before-{number}")
         stale = service.rig.metadata.buckets.cached["bucket"]
@@ -108,30 +108,30 @@ def test_write_to_deleted_bucket_fails(tmp_path: Path) -> None:
 
 
 def test_concurrently_changed_bucket_settings_apply(tmp_path: Path) -> None:
-    async def test(service: Rigged) -> None:
+    async def test(service: PredictingService) -> None:
         await service.put("key", BODY)
         stale = service.rig.metadata.buckets.cached["bucket"]
         await service.other.change_bucket(
             "bucket", OWNER, lambda record: msgspec.structs.replace(record, versioning=ENABLED)
         )
         service.rig.metadata.buckets.cached["bucket"] = stale
-        answer = await service.put("key", BODY[::-1])
-        assert "x-amz-version-id" in headers_of(answer)
+        response = await service.put("key", BODY[::-1])
+        assert "x-amz-version-id" in headers_of(response)
 
     with_service(tmp_path, test)
 
 
 def test_body_with_wrong_md5_is_rejected(tmp_path: Path) -> None:
-    async def test(service: Rigged) -> None:
-        with pytest.raises(S3Error) as refusal:
+    async def test(service: PredictingService) -> None:
+        with pytest.raises(S3Error) as raised:
             await service.put("key", BODY, content_md5="AAAAAAAAAAAAAAAAAAAAAA==")
-        assert refusal.value.code is ErrorCode.BAD_DIGEST
+        assert raised.value.code is ErrorCode.BAD_DIGEST
 
     with_service(tmp_path, test)
 
 
 def test_write_survives_lost_responses(tmp_path: Path) -> None:
-    async def test(service: Rigged) -> None:
+    async def test(service: PredictingService) -> None:
         service.rig.faulty.lost_responses = 0.2  # no response is lost five times in a row
         for number in range(20):
             await service.put(f"key-{number}", BODY)

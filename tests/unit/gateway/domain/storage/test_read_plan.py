@@ -19,60 +19,60 @@ def drives(count: int) -> tuple[MapDrive, ...]:
 def test_data_shards_are_read_first() -> None:
     plan = ReadPlan(4, 2, [drives(6)])
     plan.begin(range(4))
-    assert [ask.index for ask in plan.next_reads()] == [0, 1, 2, 3]
+    assert [read.index for read in plan.next_reads()] == [0, 1, 2, 3]
     assert plan.next_reads() == ()
 
 
 def test_unhealthy_drive_is_replaced_by_a_spare_from_the_start() -> None:
     plan = ReadPlan(4, 2, [drives(6)], avoid={Slot(1)})
     plan.begin(range(4))
-    assert [ask.index for ask in plan.next_reads()] == [0, 2, 3, 4]
+    assert [read.index for read in plan.next_reads()] == [0, 2, 3, 4]
 
 
 def test_read_order_is_healthy_then_loaded_then_unhealthy() -> None:
     loaded = [DriveId(bytes([i]) * 16) for i in (1, 2)]
     plan = ReadPlan(4, 2, [drives(6)], avoid={Slot(0)}, loaded=loaded)
     plan.begin(range(4))
-    asks = plan.next_reads()
-    assert [ask.index for ask in asks] == [3, 4, 5, 1]
-    plan.record_failure(asks[0])
-    plan.record_failure(asks[1])
-    assert {ask.index for ask in plan.next_reads()} == {0, 2}
+    reads = plan.next_reads()
+    assert [read.index for read in reads] == [3, 4, 5, 1]
+    plan.record_failure(reads[0])
+    plan.record_failure(reads[1])
+    assert {read.index for read in plan.next_reads()} == {0, 2}
 
 
 def test_chosen_copy_is_read_before_the_others() -> None:
     plan = ReadPlan(1, 2, [drives(3)], first=1)
     plan.begin([0])
-    (ask,) = plan.next_reads()
-    assert ask.index == 1
-    plan.record_failure(ask)
-    (ask,) = plan.next_reads()
-    assert ask.index == 0
+    (read,) = plan.next_reads()
+    assert read.index == 1
+    plan.record_failure(read)
+    (read,) = plan.next_reads()
+    assert read.index == 0
 
 
 def test_range_in_one_fragment_reads_one_shard_then_k_on_failure() -> None:
     plan = ReadPlan(4, 2, [drives(6)])
     plan.begin([2])
-    (ask,) = plan.next_reads()
-    assert ask.index == 2
-    plan.record_failure(ask)
-    assert [ask.index for ask in plan.next_reads()] == [0, 1, 3, 4]
+    (read,) = plan.next_reads()
+    assert read.index == 2
+    plan.record_failure(read)
+    assert [read.index for read in plan.next_reads()] == [0, 1, 3, 4]
 
 
 def test_slow_shards_trigger_hedged_reads_and_first_k_win() -> None:
     plan = ReadPlan(4, 2, [drives(6)])
     plan.begin(range(4))
-    asks = plan.next_reads()
-    for ask in asks[:3]:
-        plan.record_success(ask)
-    plan.record_late(asks[3])
+    reads = plan.next_reads()
+    for read in reads[:3]:
+        plan.record_success(read)
+    plan.record_late(reads[3])
     (spare,) = plan.next_reads()
     assert spare.index == 4
     plan.record_success(spare)
     assert plan.done
     plan.abandon()
     plan.begin(range(4))
-    assert 3 in [ask.index for ask in plan.next_reads()]
+    assert 3 in [read.index for read in plan.next_reads()]
 
 
 @given(
@@ -93,17 +93,17 @@ def test_any_failures_end_with_k_good_shards_or_a_search(
         plan.begin(range(k))
         good: set[int] = set()
         for _ in range(100):
-            asks = plan.next_reads()
+            reads = plan.next_reads()
             if plan.done:
                 break
-            for ask in asks:
-                if ask.index in dead and ask.drive[0] < 100:
-                    failed.add(ask)
-                    plan.record_failure(ask)
+            for read in reads:
+                if read.index in dead and read.drive[0] < 100:
+                    failed.add(read)
+                    plan.record_failure(read)
                 else:
-                    good.add(ask.index)
-                    plan.record_success(ask)
-            if not asks:
+                    good.add(read.index)
+                    plan.record_success(read)
+            if not reads:
                 if not plan.needs_search:
                     break
                 found = [ShardSource(i, DriveId(bytes([100 + i]) * 16), "node") for i in elsewhere]

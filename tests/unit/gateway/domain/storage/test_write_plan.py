@@ -91,9 +91,9 @@ def test_write_commits_exactly_when_quorum_is_met(scheme: Scheme, size: int) -> 
     width, k = plan.scheme.width, plan.scheme.k
     for count in range(width + 1):
         for stored in combinations(range(width), count):
-            verdict = check_quorum(plan, stored)
-            assert verdict.can_commit == (count == width or count >= k + 1)
-            assert set(verdict.marks) == {plan.targets[i].slot for i in range(width)} - {
+            result = check_quorum(plan, stored)
+            assert result.can_commit == (count == width or count >= k + 1)
+            assert set(result.marks) == {plan.targets[i].slot for i in range(width)} - {
                 plan.targets[i].slot for i in stored
             }
 
@@ -109,9 +109,9 @@ def test_marks_name_every_drive_of_the_order_that_holds_no_shard(
         return
     stored = data.draw(st.sets(st.integers(0, plan.scheme.width - 1)))
     holders = {plan.targets[i].slot for i in stored}
-    verdict = check_quorum(plan, stored)
-    assert set(verdict.marks) >= {d.slot for d in order[: plan.scheme.width]} - holders
-    assert not set(verdict.marks) & holders
+    result = check_quorum(plan, stored)
+    assert set(result.marks) >= {d.slot for d in order[: plan.scheme.width]} - holders
+    assert not set(result.marks) & holders
 
 
 def test_replacements_are_live_and_were_not_tried() -> None:

@@ -36,7 +36,7 @@ def run(test: Callable[[], Awaitable[None]]) -> None:
     asyncio.run(main())
 
 
-async def stranger(rig: Rig) -> Principal:
+async def other_principal(rig: Rig) -> Principal:
     account = await rig.metadata.accounts.create("stranger")
     identity = await rig.metadata.identity(account.access_key)
     assert identity is not None
@@ -56,7 +56,7 @@ def test_only_the_owner_can_access_a_bucket() -> None:
 
     async def main() -> None:
         await rig.ready()
-        other = await stranger(rig)
+        other = await other_principal(rig)
         with pytest.raises(NotBucketOwner):
             await rig.metadata.bucket("bucket", other)
         with pytest.raises(NotBucketOwner):
@@ -86,9 +86,9 @@ def test_exactly_one_racing_creation_wins(seed: int, lost: float) -> None:
 
     async def main() -> None:
         await rig.ready()
-        made = await asyncio.gather(*(attempt() for _ in range(4)))
+        created = await asyncio.gather(*(attempt() for _ in range(4)))
         entry = await rig.metadata.bucket("new", OWNER)
-        assert {each for each in made if each is not None} <= {entry.bucket_id}
+        assert {each for each in created if each is not None} <= {entry.bucket_id}
 
     run(main)
 
@@ -250,7 +250,7 @@ def test_bucket_list_is_paginated() -> None:
         await rig.ready("aa-0")
         for number in range(1, 5):
             await rig.metadata.create_bucket(f"aa-{number}", OWNER, "eu" if number > 2 else REGION)
-        other = await stranger(rig)
+        other = await other_principal(rig)
         await rig.metadata.create_bucket("aa-stranger", other, REGION)
 
         async def page(
@@ -294,8 +294,8 @@ def test_object_listing_pages_are_contiguous(
         seen: list[bytes] = []
         after = None
         while True:
-            question = ListingQuery(prefix.encode(), delimiter.encode(), after, keys_max)
-            listing = await list_keys(pages, question)
+            query = ListingQuery(prefix.encode(), delimiter.encode(), after, keys_max)
+            listing = await list_keys(pages, query)
             seen += sorted(listing.keys + listing.prefixes)
             after = listing.next
             if after is None:

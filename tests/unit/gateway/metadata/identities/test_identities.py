@@ -32,8 +32,8 @@ class World(Rig):
 
     async def begin(self) -> "World":
         lost, self.faulty.lost_responses = self.faulty.lost_responses, 0.0
-        made = await self.metadata.accounts.create("alice")
-        self.account = made.record.account_id
+        created = await self.metadata.accounts.create("alice")
+        self.account = created.record.account_id
         self.identities = self.metadata.identities
         await self.identities.create(self.account, USER, "bob", BLANK)
         await self.identities.create(self.account, GROUP, "team", BLANK)
@@ -54,19 +54,19 @@ def run(test: Callable[[World], Awaitable[None]], *, lost_responses: float = 0.0
     asyncio.run(main())
 
 
-def refusal_of(error: pytest.ExceptionInfo[IamError]) -> IamErrorCode:
+def error_code_of(error: pytest.ExceptionInfo[IamError]) -> IamErrorCode:
     return error.value.code
 
 
 def test_exactly_one_racing_user_creation_wins() -> None:
     async def test(world: World) -> None:
         other = world.gateway().identities
-        made = await asyncio.gather(
+        created = await asyncio.gather(
             world.identities.create(world.account, USER, "Eve", BLANK),
             other.create(world.account, USER, "eve", BLANK),
             return_exceptions=True,
         )
-        assert sum(isinstance(each, IamEntity) for each in made) == 1
+        assert sum(isinstance(each, IamEntity) for each in created) == 1
 
     run(test)
 
@@ -118,18 +118,18 @@ def test_lost_responses_neither_repeat_nor_lose_a_change(seed: int) -> None:
     async def main() -> None:
         world = await World(seed, lost_responses=0.25).begin()
         identities, account = world.identities, world.account
-        made = await grants.create_access_key(identities, account, "bob")
+        created = await grants.create_access_key(identities, account, "bob")
         await grants.attach(identities, account, USER, "bob", world.policy)
         await grants.add_to_group(identities, account, "team", "bob")
         await identities.rename(account, USER, "bob", new_name="rob", new_path=None)
         bob = await identities.find(account, USER, "rob")
-        assert bob.record.access_keys == (made.record.access_key,)
+        assert bob.record.access_keys == (created.record.access_key,)
         assert (
             await identities.count_attachments(await identities.find(account, POLICY, "all")) == 1
         )
         await grants.remove_from_group(identities, account, "team", "rob")
         await grants.detach(identities, account, USER, "rob", world.policy)
-        await grants.delete_access_key(identities, account, "rob", made.record.access_key)
+        await grants.delete_access_key(identities, account, "rob", created.record.access_key)
         await identities.delete(account, USER, "rob")
         await identities.delete(account, GROUP, "team")
         await identities.delete(account, POLICY, "all")
@@ -142,14 +142,14 @@ def test_lost_responses_neither_repeat_nor_lose_a_change(seed: int) -> None:
 
 def test_user_gets_its_own_and_its_groups_policies() -> None:
     async def test(world: World) -> None:
-        made = await grants.create_access_key(world.identities, world.account, "bob")
+        created = await grants.create_access_key(world.identities, world.account, "bob")
         await grants.put_inline(world.identities, world.account, GROUP, "team", "g", ALLOW)
         await grants.add_to_group(world.identities, world.account, "team", "bob")
         await grants.attach(world.identities, world.account, USER, "bob", world.policy)
-        identity = await world.metadata.identity(made.record.access_key)
+        identity = await world.metadata.identity(created.record.access_key)
         assert identity is not None
         principal, secret = identity
-        assert (principal.user, principal.is_root, secret) == ("bob", False, made.secret)
+        assert (principal.user, principal.is_root, secret) == ("bob", False, created.secret)
         assert len(principal.policies) == 2
         assert principal.fast_path_account != world.account
         assert principal.arn == f"arn:aws:iam::{world.account}:user/bob"
@@ -160,26 +160,26 @@ def test_user_gets_its_own_and_its_groups_policies() -> None:
 def test_access_key_is_valid_until_it_expires() -> None:
     async def test(world: World) -> None:
         ends = world.clock.wall_ms + 1000
-        made = await grants.create_access_key(
+        created = await grants.create_access_key(
             world.identities, world.account, "bob", expires_ms=ends
         )
         for _ in range(2):  # the second time from the cache
-            assert await world.metadata.identity(made.record.access_key) is not None
+            assert await world.metadata.identity(created.record.access_key) is not None
         world.clock.wall_ms = ends
-        assert await world.metadata.identity(made.record.access_key) is None
+        assert await world.metadata.identity(created.record.access_key) is None
 
     run(test)
 
 
 def test_unreadable_policy_denies_everything() -> None:
     async def test(world: World) -> None:
-        made = await grants.create_access_key(world.identities, world.account, "bob")
+        created = await grants.create_access_key(world.identities, world.account, "bob")
 
         async def damage(entity: IamEntity) -> EntityChange:
             return EntityChange(msgspec.structs.replace(entity.record, inline=(("p", b"rubbish"),)))
 
         await world.identities.change(world.account, USER, "bob", damage)
-        identity = await world.metadata.identity(made.record.access_key)
+        identity = await world.metadata.identity(created.record.access_key)
         assert identity is not None
         (policy,) = identity.principal.policies
         assert not policy.statements[0].allows
@@ -190,14 +190,16 @@ def test_unreadable_policy_denies_everything() -> None:
 def test_session_ends_on_expiry_or_with_its_role_or_account() -> None:
     async def test(world: World) -> None:
         role = msgspec.structs.replace(BLANK, document=pack_policy(TRUST.encode()))
-        made = await world.identities.create(world.account, ROLE, "writer", role)
+        created = await world.identities.create(world.account, ROLE, "writer", role)
         accounts = world.metadata.accounts
-        session = accounts.sessions.issue(world.account, made.record.unique_id, 900, name="night")
+        session = accounts.sessions.issue(
+            world.account, created.record.unique_id, 900, name="night"
+        )
         identity = await accounts.session_identity(session.access_key, session.token)
         assert identity is not None
         principal = identity.principal
         assert principal.arn == f"arn:aws:sts::{world.account}:assumed-role/writer/night"
-        assert principal.role_arn == made.arn
+        assert principal.role_arn == created.arn
         assert principal.fast_path_account != world.account
         assert not principal.user
         assert identity.secret not in repr(session)
@@ -206,7 +208,7 @@ def test_session_ends_on_expiry_or_with_its_role_or_account() -> None:
         world.clock.wall_ms += 901_000
         with pytest.raises(SessionExpired):
             await accounts.session_identity(session.access_key, session.token)
-        again = accounts.sessions.issue(world.account, made.record.unique_id, 900, name="n")
+        again = accounts.sessions.issue(world.account, created.record.unique_id, 900, name="n")
         await world.identities.delete(world.account, ROLE, "writer")
         accounts.clear()
         assert await accounts.session_identity(again.access_key, again.token) is None
@@ -221,9 +223,9 @@ def test_account_with_iam_entities_cannot_be_deleted() -> None:
         for kind, name in ((USER, "bob"), (GROUP, "team"), (POLICY, "all")):
             await world.identities.delete(world.account, kind, name)
         await world.metadata.accounts.delete("alice")
-        with pytest.raises(IamError) as refused:
+        with pytest.raises(IamError) as raised:
             await world.identities.find(world.account, USER, "bob")
-        assert refusal_of(refused) is IamErrorCode.NO_SUCH_ENTITY
+        assert error_code_of(raised) is IamErrorCode.NO_SUCH_ENTITY
 
     run(test)
 

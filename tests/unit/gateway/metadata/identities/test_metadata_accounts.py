@@ -31,20 +31,20 @@ def test_account_ids_and_keys_have_aws_formats() -> None:
     rig = Rig()
 
     async def main() -> None:
-        made = await rig.metadata.accounts.create("alice", email="alice@example.org")
-        assert re.fullmatch(r"[0-9]{12}", made.record.account_id)
-        assert re.fullmatch(r"[0-9a-f]{64}", made.record.canonical_id)
-        assert re.fullmatch(r"AKIA[A-Z2-7]{16}", made.access_key)
-        assert re.fullmatch(r"[A-Za-z0-9+/]{40}", made.secret_key)
-        identity = await rig.metadata.identity(made.access_key)
+        created = await rig.metadata.accounts.create("alice", email="alice@example.org")
+        assert re.fullmatch(r"[0-9]{12}", created.record.account_id)
+        assert re.fullmatch(r"[0-9a-f]{64}", created.record.canonical_id)
+        assert re.fullmatch(r"AKIA[A-Z2-7]{16}", created.access_key)
+        assert re.fullmatch(r"[A-Za-z0-9+/]{40}", created.secret_key)
+        identity = await rig.metadata.identity(created.access_key)
         assert identity is not None
         principal, secret = identity
         assert (principal.name, principal.email, secret) == (
             "alice",
             "alice@example.org",
-            made.secret_key,
+            created.secret_key,
         )
-        assert made.secret_key not in repr(made) + repr(identity)
+        assert created.secret_key not in repr(created) + repr(identity)
         assert await rig.metadata.identity("AKIANOBODY") is None
 
     run(main)
@@ -94,8 +94,8 @@ def test_an_account_with_buckets_and_root_cannot_be_deleted() -> None:
 
     async def main() -> None:
         await rig.ready()
-        made = await rig.metadata.accounts.create("alice")
-        identity = await rig.metadata.identity(made.access_key)
+        created = await rig.metadata.accounts.create("alice")
+        identity = await rig.metadata.identity(created.access_key)
         assert identity is not None
         await rig.metadata.create_bucket("hers", identity.principal, "us-east-1")
         with pytest.raises(AccountInUse):
@@ -103,8 +103,8 @@ def test_an_account_with_buckets_and_root_cannot_be_deleted() -> None:
         with pytest.raises(AccountInUse):
             await rig.metadata.accounts.delete(keys.ROOT_ACCOUNT_ID)
         await rig.metadata.delete_bucket("hers", identity.principal)
-        await rig.metadata.accounts.delete(made.record.account_id)
-        assert await rig.metadata.identity(made.access_key) is None
+        await rig.metadata.accounts.delete(created.record.account_id)
+        assert await rig.metadata.identity(created.access_key) is None
         with pytest.raises(NoSuchAccount):
             await rig.metadata.create_bucket("late", identity.principal, "us-east-1")
         with pytest.raises(NoSuchAccount):
@@ -140,14 +140,14 @@ def test_deleted_identity_stays_cached_for_a_bounded_time() -> None:
     rig = Rig()
 
     async def main() -> None:
-        made = await rig.metadata.accounts.create("alice")
+        created = await rig.metadata.accounts.create("alice")
         other = rig.gateway()
-        assert await other.identity(made.access_key) is not None
+        assert await other.identity(created.access_key) is not None
         await rig.metadata.accounts.delete("alice")
-        assert other.cached_identity(made.access_key) is not None
+        assert other.cached_identity(created.access_key) is not None
         rig.clock.seconds += IDENTITY_AGE_SECONDS_MAX + 0.1
-        assert other.cached_identity(made.access_key) is None
-        assert await other.identity(made.access_key) is None
+        assert other.cached_identity(created.access_key) is None
+        assert await other.identity(created.access_key) is None
 
     run(main)
 
@@ -156,17 +156,17 @@ def test_the_watch_drops_identities_that_changed() -> None:
     rig = Rig()
 
     async def main() -> None:
-        made = await rig.metadata.accounts.create("alice")
+        created = await rig.metadata.accounts.create("alice")
         watching = rig.gateway()
         watching.start()
         try:
             for _ in range(20):
                 await asyncio.sleep(0)
-            assert await watching.identity(made.access_key) is not None
+            assert await watching.identity(created.access_key) is not None
             await rig.metadata.accounts.delete("alice")
             for _ in range(20):
                 await asyncio.sleep(0)
-            assert watching.cached_identity(made.access_key) is None
+            assert watching.cached_identity(created.access_key) is None
         finally:
             await watching.close()
 
@@ -177,10 +177,10 @@ def test_secrets_are_sealed_and_open_only_with_the_cluster_key() -> None:
     rig = Rig()
 
     async def main() -> None:
-        made = await rig.metadata.accounts.create("alice")
-        (found,) = await rig.memory.get_many([keys.access_key(made.access_key)])
+        created = await rig.metadata.accounts.create("alice")
+        (found,) = await rig.memory.get_many([keys.access_key(created.access_key)])
         assert found is not None
-        assert made.secret_key.encode() not in found.value
+        assert created.secret_key.encode() not in found.value
         foreign = Metadata(
             rig.memory,
             clock=rig.clock,
@@ -188,7 +188,7 @@ def test_secrets_are_sealed_and_open_only_with_the_cluster_key() -> None:
             sealing_key=SealingKey(bytes(32)),
         )
         with pytest.raises(UnsealFailed):
-            await foreign.identity(made.access_key)
+            await foreign.identity(created.access_key)
 
     run(main)
 

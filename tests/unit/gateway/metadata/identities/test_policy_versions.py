@@ -65,9 +65,9 @@ def test_default_version_can_be_changed() -> None:
 
 def test_default_version_cannot_be_deleted() -> None:
     both = FIRST.with_new(b"second", 20, as_default=True)
-    with pytest.raises(IamError) as refused:
+    with pytest.raises(IamError) as raised:
         both.without(both.default)
-    assert refused.value.code is IamErrorCode.DELETE_CONFLICT
+    assert raised.value.code is IamErrorCode.DELETE_CONFLICT
     assert both.without(FIRST.default).newest_first == (both.default,)
 
 
@@ -75,9 +75,9 @@ def test_at_most_five_versions_and_numbers_are_never_reused() -> None:
     versions = FIRST
     for number in range(2, VERSIONS_MAX + 1):
         versions = versions.with_new(b"", number, as_default=False)
-    with pytest.raises(IamError) as refused:
+    with pytest.raises(IamError) as raised:
         versions.with_new(b"", 9, as_default=True)
-    assert refused.value.code is IamErrorCode.LIMIT_EXCEEDED
+    assert raised.value.code is IamErrorCode.LIMIT_EXCEEDED
     newest = versions.newest_first[0]
     again = versions.without(newest).with_new(b"", 9, as_default=False)
     assert again.newest_first[0].number == newest.number + 1
@@ -150,12 +150,12 @@ def run(test: Callable[[World], Awaitable[None]], *, lost_responses: float = 0.0
 def test_only_the_default_version_is_evaluated() -> None:
     async def test(world: World) -> None:
         identities, account = world.identities, world.account
-        made = await grants.create_access_key(identities, account, "bob")
+        created = await grants.create_access_key(identities, account, "bob")
         await grants.attach(identities, account, USER, "bob", world.arn)
 
         async def allowed() -> bool:
             world.metadata.accounts.clear()
-            identity = await world.metadata.identity(made.record.access_key)
+            identity = await world.metadata.identity(created.record.access_key)
             assert identity is not None
             (policy,) = identity.principal.policies
             return bool(policy.statements[0].allows)
@@ -173,13 +173,13 @@ def test_only_the_default_version_is_evaluated() -> None:
 def test_concurrently_created_versions_get_distinct_numbers() -> None:
     async def test(world: World) -> None:
         gateways = [world.identities, world.gateway().identities, world.gateway().identities]
-        made = await asyncio.gather(
+        created = await asyncio.gather(
             *(
                 create_version(each, world.account, world.arn, b"%d" % number, as_default=True)
                 for number, each in enumerate(gateways)
             )
         )
-        assert sorted(each.number for each in made) == [2, 3, 4]
+        assert sorted(each.number for each in created) == [2, 3, 4]
         assert await world.numbers() == [4, 3, 2, 1]
 
     run(test)
@@ -191,8 +191,8 @@ def test_lost_responses_do_not_duplicate_versions(seed: int) -> None:
         world = await World(seed, lost_responses=0.25).begin()
         identities, account, arn = world.identities, world.account, world.arn
         for number in (2, 3):
-            made = await create_version(identities, account, arn, DENY, as_default=True)
-            assert made.number == number
+            created = await create_version(identities, account, arn, DENY, as_default=True)
+            assert created.number == number
         await delete_version(identities, account, arn, "v2")
         await set_default_version(identities, account, arn, "v1")
         assert await world.numbers() == [3, 1]
@@ -206,9 +206,9 @@ def test_policy_with_non_default_versions_cannot_be_deleted() -> None:
     async def test(world: World) -> None:
         identities, account = world.identities, world.account
         await create_version(identities, account, world.arn, DENY, as_default=True)
-        with pytest.raises(IamError) as refused:
+        with pytest.raises(IamError) as raised:
             await identities.delete(account, POLICY, "all")
-        assert refused.value.code is IamErrorCode.DELETE_CONFLICT
+        assert raised.value.code is IamErrorCode.DELETE_CONFLICT
         await delete_version(identities, account, world.arn, "v1")
         await identities.delete(account, POLICY, "all")
 
@@ -221,9 +221,9 @@ def test_missing_versions_are_errors() -> None:
         elsewhere = world.arn.replace("/all", "/path/all")
         for arn, version in ((world.arn, "v2"), (world.arn, "v1.x"), (elsewhere, "v1")):
             for change in (set_default_version, delete_version):
-                with pytest.raises(IamError) as refused:
+                with pytest.raises(IamError) as raised:
                     await change(identities, account, arn, version)
-                assert refused.value.code is IamErrorCode.NO_SUCH_ENTITY
+                assert raised.value.code is IamErrorCode.NO_SUCH_ENTITY
 
     run(test)
 

@@ -13,12 +13,17 @@ from gateway.s3.message import ResponseStream
 from ops.keeper.gc.garbage import GRACE_SECONDS
 from placement.buffer import Buffer
 from placement.metastore.interface import Range, Txn, prefix_end
-from tests.support.doubles.garbage_collection import GROUP, RECORD_KEY, Scene, a_record
+from tests.support.doubles.garbage_collection import (
+    GROUP,
+    RECORD_KEY,
+    CollectorHarness,
+    make_record,
+)
 
-RECORD = msgspec.structs.replace(a_record(), size_bytes=1000)
+RECORD = msgspec.structs.replace(make_record(), size_bytes=1000)
 
 
-class Reads(Scene):
+class ReaderHarness(CollectorHarness):
     """A reading process, alongside the garbage collection job."""
 
     def __init__(self) -> None:
@@ -49,75 +54,75 @@ async def more() -> AsyncIterator[Sequence[Buffer]]:
 
 def test_garbage_collection_waits_for_readers_and_reports_held_data() -> None:
     async def run() -> None:
-        scene = Reads()
-        stream = await scene.begin()
+        harness = ReaderHarness()
+        stream = await harness.begin()
         assert not isinstance(stream, bytes)
-        await scene.metastore.txn(Txn((), (garbage_write(RECORD_KEY, RECORD, 0),)))
-        await scene.garbage.work()
-        assert await scene.round(REGISTER_AFTER_SECONDS) == [GROUP]
+        await harness.metastore.txn(Txn((), (garbage_write(RECORD_KEY, RECORD, 0),)))
+        await harness.garbage.work()
+        assert await harness.round(REGISTER_AFTER_SECONDS) == [GROUP]
         for _ in range(3):
-            await scene.work(GRACE_SECONDS)
-            entry = await scene.entry()
+            await harness.work(GRACE_SECONDS)
+            entry = await harness.entry()
             assert entry is not None
             assert not entry.claimed
-            assert scene.garbage.read_bytes == 1000
-            await scene.round(0)
+            assert harness.garbage.read_bytes == 1000
+            await harness.round(0)
         assert [group async for group in stream.chunks()] == [(b"some",), (b"more",)]
-        assert await scene.round(1) == []
-        await scene.work(1)
-        entry = await scene.entry()
+        assert await harness.round(1) == []
+        await harness.work(1)
+        entry = await harness.entry()
         assert entry is not None
         assert entry.claimed
-        assert scene.garbage.read_bytes == 0
-        await scene.close()
+        assert harness.garbage.read_bytes == 0
+        await harness.close()
 
     asyncio.run(run())
 
 
 def test_short_and_unconsumed_reads_are_not_registered() -> None:
     async def run() -> None:
-        scene = Reads()
-        assert await scene.begin(b"at hand") == b"at hand"
-        ended, dropped = await scene.begin(), await scene.begin()
+        harness = ReaderHarness()
+        assert await harness.begin(b"at hand") == b"at hand"
+        ended, dropped = await harness.begin(), await harness.begin()
         assert not isinstance(ended, bytes)
         async for _ in ended.chunks():
             pass
         assert not isinstance(dropped, bytes)
         del dropped
-        before = (await scene.metastore.range(Range(b"a"))).revision
-        assert await scene.round(REGISTER_AFTER_SECONDS) == []
-        assert (await scene.metastore.range(Range(b"a"))).revision == before
-        assert not scene.reads._lease
-        await scene.close()
+        before = (await harness.metastore.range(Range(b"a"))).revision
+        assert await harness.round(REGISTER_AFTER_SECONDS) == []
+        assert (await harness.metastore.range(Range(b"a"))).revision == before
+        assert not harness.reads._lease
+        await harness.close()
 
     asyncio.run(run())
 
 
 def test_registration_survives_a_lost_lease_and_expires_after_a_day() -> None:
     async def run() -> None:
-        scene = Reads()
-        stream = await scene.begin()
-        assert await scene.round(REGISTER_AFTER_SECONDS) == [GROUP]
-        await scene.metastore.lease_revoke(scene.reads._lease)
-        scene.reads.forget_lease()
-        assert await scene.round(1) == [GROUP]
-        assert await scene.round(READ_SECONDS_MAX) == []
+        harness = ReaderHarness()
+        stream = await harness.begin()
+        assert await harness.round(REGISTER_AFTER_SECONDS) == [GROUP]
+        await harness.metastore.lease_revoke(harness.reads._lease)
+        harness.reads.forget_lease()
+        assert await harness.round(1) == [GROUP]
+        assert await harness.round(READ_SECONDS_MAX) == []
         assert stream
-        await scene.close()
+        await harness.close()
 
     asyncio.run(run())
 
 
 def test_exiting_process_releases_its_reads() -> None:
     async def run() -> None:
-        scene = Reads()
-        stream = await scene.begin()
-        assert await scene.round(REGISTER_AFTER_SECONDS) == [GROUP]
-        await scene.reads.close()
-        found = await scene.metastore.range(Range(keys.LONG_READS, prefix_end(keys.LONG_READS)))
+        harness = ReaderHarness()
+        stream = await harness.begin()
+        assert await harness.round(REGISTER_AFTER_SECONDS) == [GROUP]
+        await harness.reads.close()
+        found = await harness.metastore.range(Range(keys.LONG_READS, prefix_end(keys.LONG_READS)))
         assert found.kvs == ()
         assert stream
-        await scene.metastore.close()
+        await harness.metastore.close()
 
     asyncio.run(run())
 
@@ -127,14 +132,14 @@ def test_failed_read_is_released_even_if_its_error_is_retained() -> None:
         raise OSError
 
     async def run() -> None:
-        scene = Reads()
-        kept: list[OSError] = []
+        harness = ReaderHarness()
+        errors: list[OSError] = []
         try:
-            await scene.reads.protect(RECORD, fail)
+            await harness.reads.protect(RECORD, fail)
         except OSError as error:
-            kept.append(error)
-        assert await scene.round(REGISTER_AFTER_SECONDS) == []
-        assert kept
-        await scene.close()
+            errors.append(error)
+        assert await harness.round(REGISTER_AFTER_SECONDS) == []
+        assert errors
+        await harness.close()
 
     asyncio.run(run())

@@ -126,8 +126,10 @@ def test_stale_previous_record_causes_a_retry_and_loses_nothing() -> None:
     run(main)
 
 
-@pytest.mark.parametrize("what", ["write", "delete"])
-def test_race_loser_rereads_after_the_backoff(what: str, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("operation", ["write", "delete"])
+def test_race_loser_rereads_after_the_backoff(
+    operation: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """If the read came before the backoff, any write during the backoff would win again."""
     rig = Rig()
     pauses: list[float] = []
@@ -143,7 +145,7 @@ def test_race_loser_rereads_after_the_backoff(what: str, monkeypatch: pytest.Mon
         await put(rig, "k", rig.record())
         monkeypatch.setattr(rig.clock, "sleep", others_write)
         commits, record_key, record = rig.metadata.commits, entry.object_key("k"), rig.record()
-        if what == "write":
+        if operation == "write":
             await commits.commit(entry, record_key, record, stored=stored(record), previous=stale)
         else:
             await commits.delete(entry, record_key, previous=stale)
@@ -538,8 +540,8 @@ async def deletions(
     rig: Rig, names: list[str]
 ) -> tuple[BucketEntry, tuple[MetadataError | None, ...]]:
     entry = await rig.metadata.bucket("bucket", OWNER)
-    asked = [DeleteRequest(entry.object_key(name)) for name in names]
-    return entry, await rig.metadata.commits.delete_many(entry, asked)
+    requests = [DeleteRequest(entry.object_key(name)) for name in names]
+    return entry, await rig.metadata.commits.delete_many(entry, requests)
 
 
 def test_a_hundred_keys_go_in_one_transaction_within_the_limits() -> None:
@@ -584,13 +586,13 @@ def test_rejected_key_does_not_fail_the_rest_of_the_batch() -> None:
         for name in "abc":
             await put(rig, name, rig.record())
         entry = await rig.metadata.bucket("bucket", OWNER)
-        asked = [
+        requests = [
             DeleteRequest(entry.object_key("a")),
             DeleteRequest(entry.object_key("b"), DeleteConditions(if_match=parse_etags("x"))),
             DeleteRequest(entry.object_key("c")),
             DeleteRequest(entry.object_key("none"), DeleteConditions(if_match=ANY)),
         ]
-        outcomes = await rig.metadata.commits.delete_many(entry, asked)
+        outcomes = await rig.metadata.commits.delete_many(entry, requests)
         assert outcomes[0] is outcomes[2] is None
         assert isinstance(outcomes[1], PreconditionFailed)
         assert isinstance(outcomes[3], NoSuchKey)

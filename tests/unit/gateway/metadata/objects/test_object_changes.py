@@ -20,18 +20,18 @@ class Writer:
     def __init__(self, rig: Rig) -> None:
         self.rig, self.metadata = rig, rig.gateway()
 
-    async def found(self, key: str) -> tuple[BucketEntry, ObjectEntry | None]:
+    async def lookup(self, key: str) -> tuple[BucketEntry, ObjectEntry | None]:
         return await self.metadata.lookup("bucket", key, OWNER)
 
     async def put(self, key: str, **fields: object) -> ObjectRecord:
-        entry, previous = await self.found(key)
+        entry, previous = await self.lookup(key)
         record = msgspec.structs.replace(self.rig.record(), **fields)
         return await self.metadata.commits.commit(
             entry, entry.object_key(key), record, stored=stored(record), previous=previous
         )
 
     async def tag(self, key: str) -> None:
-        entry, previous = await self.found(key)
+        entry, previous = await self.lookup(key)
         assert previous is not None
         record = msgspec.structs.replace(
             previous.record, tags=(("k", "v"),), commit_id=self.rig.randomness.token(8)
@@ -45,7 +45,7 @@ class Writer:
         )
 
     async def delete(self, key: str) -> None:
-        entry, previous = await self.found(key)
+        entry, previous = await self.lookup(key)
         await self.metadata.commits.delete(entry, entry.object_key(key), previous=previous)
 
     async def version(self) -> None:
@@ -55,7 +55,7 @@ class Writer:
         await self.metadata.change_bucket("bucket", OWNER, enable)
 
 
-def told(scene: Callable[[Writer], Awaitable[None]]) -> list[tuple[str, str]]:
+def collect_events(scenario: Callable[[Writer], Awaitable[None]]) -> list[tuple[str, str]]:
     """Run the scenario and return the event name and key of each change."""
 
     async def run() -> list[tuple[str, str]]:
@@ -65,7 +65,7 @@ def told(scene: Callable[[Writer], Awaitable[None]]) -> list[tuple[str, str]]:
         changes = rig.metadata.object_changes.follow(entry.bucket_id)
         assert await anext(changes) == []
         writer = Writer(rig)
-        await scene(writer)
+        await scenario(writer)
         await writer.put("the last")
         found: list[tuple[str, str]] = []
         revisions: list[int] = []
@@ -82,7 +82,7 @@ def told(scene: Callable[[Writer], Awaitable[None]]) -> list[tuple[str, str]]:
 
 
 def test_writes_and_deletes_emit_events_but_settings_do_not() -> None:
-    async def scene(writer: Writer) -> None:
+    async def scenario(writer: Writer) -> None:
         await writer.put("a\x00b")
         await writer.put("parts", etag_parts=2)
         await writer.tag("parts")
@@ -90,7 +90,7 @@ def test_writes_and_deletes_emit_events_but_settings_do_not() -> None:
         await writer.delete("parts")
         await writer.delete("parts")
 
-    assert told(scene) == [
+    assert collect_events(scenario) == [
         ("ObjectCreated:Put", "a\x00b"),
         ("ObjectCreated:CompleteMultipartUpload", "parts"),
         ("ObjectCreated:Put", "parts"),
@@ -99,7 +99,7 @@ def test_writes_and_deletes_emit_events_but_settings_do_not() -> None:
 
 
 def test_delete_markers_and_deletions_emit_different_events() -> None:
-    async def scene(writer: Writer) -> None:
+    async def scenario(writer: Writer) -> None:
         await writer.put("old")
         await writer.version()
         await writer.put("k")
@@ -108,7 +108,7 @@ def test_delete_markers_and_deletions_emit_different_events() -> None:
         await writer.put("k")
         await writer.delete("old")
 
-    assert told(scene) == [
+    assert collect_events(scenario) == [
         ("ObjectCreated:Put", "old"),
         ("ObjectCreated:Put", "k"),
         ("ObjectRemoved:DeleteMarkerCreated", "k"),

@@ -27,11 +27,11 @@ from tests.support.doubles.metadata_doubles import OWNER, Rig
 from tests.support.doubles.versioned_bucket import (
     ENABLED,
     SUSPENDED,
-    check,
+    check_invariants,
     copy,
     delete,
-    everything,
     put,
+    read_key_space,
     ready,
     records,
     run,
@@ -49,18 +49,18 @@ async def rename(
     metadata = metadata or rig.metadata
     entry = await metadata.bucket("bucket", OWNER)
 
-    def judge(_: object, found: object, there: object) -> None:
+    def check_conditions(_: object, found: object, there: object) -> None:
         if found is None:
             raise NoSuchKey(source.encode())
 
-    asked = RenameRequest(
+    request = RenameRequest(
         entry.object_key(source),
         entry.object_key(destination),
         commit_id or rig.randomness.token(8),
         lambda *_: None,
-        judge,
+        check_conditions,
     )
-    return await metadata.renames.run(entry, asked)
+    return await metadata.renames.run(entry, request)
 
 
 @pytest.mark.parametrize("state", ["", ENABLED, SUSPENDED])
@@ -79,7 +79,7 @@ def test_rename_moves_the_object_and_frees_the_replaced_one(state: str) -> None:
         freed = await reclaim_all(rig)
         assert freed == (set() if state == ENABLED else {other.group})
         if state:
-            await check(rig)
+            await check_invariants(rig)
 
     run(main)
 
@@ -89,7 +89,7 @@ def test_rename_back_to_the_original_key_needs_no_reference() -> None:
 
     async def main() -> None:
         await ready(rig, "")
-        made = await put(rig, "a")
+        created = await put(rig, "a")
         there = await rename(rig, "a", "b")
         assert len(await references(rig)) == 1
         back = await rename(rig, "b", "a")
@@ -97,7 +97,7 @@ def test_rename_back_to_the_original_key_needs_no_reference() -> None:
         assert not back.group_owner
         assert await references(rig) == set()
         await delete(rig, "a")
-        assert await reclaim_all(rig) == {made.group}
+        assert await reclaim_all(rig) == {created.group}
 
     run(main)
 
@@ -108,12 +108,12 @@ def test_a_rename_over_a_copy_of_itself_frees_nothing_that_is_used() -> None:
 
         async def main(rig: Rig = rig, names: tuple[str, str] = (source, destination)) -> None:
             await ready(rig, "")
-            made = await put(rig, "a")
+            created = await put(rig, "a")
             await copy(rig, "a", b"", "b")
             await rename(rig, *names)
             assert await reclaim_all(rig) == set()
             await delete(rig, names[1])
-            assert await reclaim_all(rig) == {made.group}
+            assert await reclaim_all(rig) == {created.group}
             assert await references(rig) == set()
 
         run(main)
@@ -128,7 +128,7 @@ def test_reencoding_request_moves_to_the_new_key(state: str) -> None:
         await put(rig, "a", narrow=True)
         await rename(rig, "a", "b")
         entry = await rig.metadata.bucket("bucket", OWNER)
-        space = await everything(rig)
+        space = await read_key_space(rig)
         assert keys.reduced_width(entry.object_key("b")) in space
         assert keys.reduced_width(entry.object_key("a")) not in space
 
@@ -160,7 +160,7 @@ def test_shard_scan_finds_a_concurrently_renamed_object(
 
     async def main() -> None:
         await ready(rig, state)
-        made = {(await put(rig, key)).group for key in "bcd"}
+        created = {(await put(rig, key)).group for key in "bcd"}
         for key in "ef":
             await copy(rig, "b", (await versions_of(rig, "b"))[0].version_id, key)
         named: set[bytes] = set()
@@ -171,7 +171,7 @@ def test_shard_scan_finds_a_concurrently_renamed_object(
             if pages == 1:
                 await rename(rig, "d", "a")
                 await reclaim_all(rig)
-        assert named == made
+        assert named == created
 
     run(main)
 
@@ -185,14 +185,14 @@ def test_racing_renames_never_lose_or_duplicate_an_object(
 ) -> None:
     rig = Rig(seed, lost_responses=lost)
     choose = random.Random(seed)
-    made: set[bytes] = set()
+    created: set[bytes] = set()
 
     async def step(metadata: Metadata) -> None:
         source, destination = choose.sample("abc", 2)
-        what = choose.randrange(6)
-        if what == 0:
-            made.add((await put(rig, source, metadata=metadata)).group)
-        elif what == 1:
+        action = choose.randrange(6)
+        if action == 0:
+            created.add((await put(rig, source, metadata=metadata)).group)
+        elif action == 1:
             await delete(rig, source, metadata)
         else:
             await rename(rig, source, destination, metadata=metadata)
@@ -207,19 +207,19 @@ def test_racing_renames_never_lose_or_duplicate_an_object(
         rig.faulty.lost_responses = 0.0
         await ready(rig, state)
         for key in "ab":
-            made.add((await put(rig, key)).group)
+            created.add((await put(rig, key)).group)
         rig.faulty.lost_responses = lost
         await asyncio.gather(*(client() for _ in range(4)))
         rig.faulty.lost_responses = 0.0
-        space = dict(records(await everything(rig)))
+        space = dict(records(await read_key_space(rig)))
         current = [r.group for key, r in space.items() if key.startswith(keys.OBJECTS)]
         assert len(current) == len(set(current)), "an object is under two keys"
         used = {record.group for record in space.values()}
-        assert made <= used | set(await garbage(rig)), "a group leaked"
-        wanted = {keys.reference(r.group, k) for k, r in space.items() if r.group_owner}
-        assert await references(rig) == wanted
+        assert created <= used | set(await garbage(rig)), "a group leaked"
+        expected = {keys.reference(r.group, k) for k, r in space.items() if r.group_owner}
+        assert await references(rig) == expected
         if state:
-            await check(rig)
+            await check_invariants(rig)
         else:
             assert await reclaim_all(rig) & used == set()
 

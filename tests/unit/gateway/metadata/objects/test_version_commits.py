@@ -30,12 +30,12 @@ from tests.support.doubles.metadata_doubles import OWNER, Rig, stored
 from tests.support.doubles.versioned_bucket import (
     ENABLED,
     SUSPENDED,
-    check,
+    check_invariants,
     copy,
     delete,
     delete_version,
-    everything,
     put,
+    read_key_space,
     ready,
     records,
     reencode,
@@ -58,7 +58,7 @@ def test_write_keeps_the_previous_version_and_frees_nothing() -> None:
         kinds = [(bool(r.version_id), r.delete_marker) for r in await versions_of(rig)]
         assert kinds == [(True, False), (True, True), (True, False), (False, False)]
         assert await garbage(rig) == {}
-        await check(rig)
+        await check_invariants(rig)
 
     run(main)
 
@@ -68,17 +68,17 @@ def test_deleting_the_last_version_leaves_nothing_behind() -> None:
 
     async def main() -> None:
         await ready(rig, "")
-        made = [await put(rig)]
+        created = [await put(rig)]
         await set_state(rig.metadata, ENABLED)
-        made += [await put(rig), await put(rig)]
+        created += [await put(rig), await put(rig)]
         marker = await delete(rig)
         assert marker is not None
-        for record in (made[1], marker, made[0], made[2]):
+        for record in (created[1], marker, created[0], created[2]):
             assert await delete_version(rig, record.version_id) is not None
-            await check(rig)
-        space = await everything(rig)
+            await check_invariants(rig)
+        space = await read_key_space(rig)
         assert not [key for key in space if key[:2] in (b"o/", b"x/", b"v/", b"y/", b"r/")]
-        assert set(await garbage(rig)) == {record.group for record in made}
+        assert set(await garbage(rig)) == {record.group for record in created}
 
     run(main)
 
@@ -101,7 +101,7 @@ def test_version_order_increases_when_the_clock_goes_back() -> None:
             found = await rig.metadata.versions.find(entry, "k", record.version_id)
             assert found is not None
             assert found.record.group == record.group
-        await check(rig)
+        await check_invariants(rig)
 
     run(main)
 
@@ -121,7 +121,7 @@ def test_suspended_write_replaces_the_null_version_at_any_position() -> None:
         assert set(await garbage(rig)) == {first.group, second.group}
         left = [(r.version_id, r.delete_marker) for r in await versions_of(rig)]
         assert left == [(b"", True), (named.version_id, False)]
-        await check(rig)
+        await check_invariants(rig)
 
     run(main)
 
@@ -139,11 +139,11 @@ def test_a_version_copied_onto_its_own_key_keeps_its_bytes_alive() -> None:
         assert again is not None
         for version in (old, again, new):
             await delete_version(rig, version.version_id)
-            await check(rig)
+            await check_invariants(rig)
         assert old.group not in await reclaim_all(rig)
         await delete_version(rig, restored.version_id)
         assert {old.group, new.group} <= set(await garbage(rig))
-        await check(rig)
+        await check_invariants(rig)
 
     run(main)
 
@@ -152,7 +152,7 @@ def test_reencoding_request_moves_with_its_version() -> None:
     rig = Rig()
 
     async def narrow() -> list[bytes]:
-        return [key[2:] for key in await everything(rig) if key.startswith(keys.REDUCED_WIDTH)]
+        return [key[2:] for key in await read_key_space(rig) if key.startswith(keys.REDUCED_WIDTH)]
 
     async def main() -> None:
         await ready(rig)
@@ -186,25 +186,25 @@ def test_delete_marker_does_not_inherit_a_reencoding_request() -> None:
         after = await put(rig)
         entry = await rig.metadata.bucket("bucket", OWNER)
         moved = keys.reduced_width(keys.version(entry.object_key("k"), marker.order))
-        assert moved not in await everything(rig)
+        assert moved not in await read_key_space(rig)
         await delete_version(rig, after.version_id)
         marker_key = keys.marker(entry.object_key("k"))
-        assert keys.reduced_width(marker_key) not in await everything(rig)
+        assert keys.reduced_width(marker_key) not in await read_key_space(rig)
 
     run(main)
 
 
 def test_conditions_ignore_an_object_behind_a_delete_marker() -> None:
     rig = Rig()
-    nothing_there = WriteConditions(if_none_match=parse_etags("*"))
+    if_absent = WriteConditions(if_none_match=parse_etags("*"))
 
     async def main() -> None:
         await ready(rig)
-        await put(rig, conditions=nothing_there)
+        await put(rig, conditions=if_absent)
         with pytest.raises(PreconditionFailed):
-            await put(rig, conditions=nothing_there)
+            await put(rig, conditions=if_absent)
         await delete(rig)
-        await put(rig, conditions=nothing_there)
+        await put(rig, conditions=if_absent)
         assert len(await versions_of(rig)) == 3
 
     run(main)
@@ -227,7 +227,7 @@ def test_a_bucket_that_gets_versioning_during_a_write_keeps_the_version() -> Non
         deleted = await rig.metadata.commits.delete(entry, entry.object_key("k"), previous=previous)
         assert deleted.marker is not None
         assert len(await versions_of(rig)) == 3
-        await check(rig)
+        await check_invariants(rig)
 
     run(main)
 
@@ -240,13 +240,13 @@ def test_put_with_a_lost_response_finds_itself_among_older_versions() -> None:
         inner = rig.faulty.txn
         others: list[ObjectRecord] = []
 
-        async def lose_the_answer(txn: Txn) -> object:
+        async def lose_the_response(txn: Txn) -> object:
             rig.faulty.txn = inner  # type: ignore[method-assign]
             await rig.memory.txn(txn)
             others.append(await put(rig, metadata=rig.gateway()))
             raise OutcomeUnknown("applied, but the response was lost")
 
-        rig.faulty.txn = lose_the_answer  # type: ignore[method-assign,assignment]
+        rig.faulty.txn = lose_the_response  # type: ignore[method-assign,assignment]
         record = await put(rig)
         found = await versions_of(rig)
         assert [each.version_id for each in found] == [others[0].version_id, record.version_id]
@@ -265,17 +265,17 @@ def test_version_reencoded_under_another_key_keeps_its_blobs_when_moved() -> Non
         changed = await reencode(rig, older)
         assert changed is not None
         _, new = changed
-        await check(rig)
+        await check_invariants(rig)
         await delete_version(rig, second.version_id)
         (current,) = await versions_of(rig)
         assert (current.group, current.group_owner) == (new.group, older)
-        await check(rig)
+        await check_invariants(rig)
         await put(rig)  # back under the key where it was encoded, so it is the original owner again
         assert (await versions_of(rig))[1].group_owner == b""
-        await check(rig)
+        await check_invariants(rig)
         await delete_version(rig, first.version_id)
         assert new.group in await garbage(rig)
-        await check(rig)
+        await check_invariants(rig)
 
     run(main)
 
@@ -292,7 +292,7 @@ def test_concurrent_deletes_of_the_two_newest_versions_remove_both() -> None:
                 delete_version(rig, second.version_id, metadata=rig.gateway()),
             )
             assert [each.group for each in await versions_of(rig)] == [first.group]
-            await check(rig)
+            await check_invariants(rig)
 
         run(main)
 
@@ -310,46 +310,46 @@ def test_races_lose_no_acknowledged_write_and_leak_nothing(seed: int, lost: floa
     kept: dict[tuple[str, bytes], bytes] = {}
     renewed: dict[tuple[str, bytes], set[bytes]] = {}
     doomed: set[tuple[str, bytes]] = set()
-    groups_made: set[bytes] = set()
+    created_groups: set[bytes] = set()
 
     async def step(metadata: Metadata) -> None:
         key = choose.choice("aaab")
-        what = choose.randrange(14)
-        if what == 0:
+        action = choose.randrange(14)
+        if action == 0:
             await set_state(metadata, choose.choice([ENABLED, SUSPENDED]))
-        elif what in (1, 2, 3):
+        elif action in (1, 2, 3):
             record = rig.record()
-            made = await put(rig, key, record, metadata=metadata)
-            groups_made.add(made.group)
-            keep(key, made)
-        elif what == 4:
+            created = await put(rig, key, record, metadata=metadata)
+            created_groups.add(created.group)
+            keep(key, created)
+        elif action == 4:
             marker = await delete(rig, key, metadata)
             if marker is not None:
                 keep(key, marker)
-        elif what in (12, 13):
+        elif action in (12, 13):
             version = choose.choice(elsewhere)
             cause = EventCause("", replica=Replica(version, 1))
             if elsewhere.index(version) % 3:
-                made = await put(rig, key, metadata=metadata, narrow=True, cause=cause)
+                created = await put(rig, key, metadata=metadata, narrow=True, cause=cause)
                 if not lost:  # otherwise another client may have written this replica
-                    groups_made.add(made.group)
-                keep(key, made)
+                    created_groups.add(created.group)
+                keep(key, created)
             elif (marker := await delete(rig, key, metadata, cause)) is not None:
                 keep(key, marker)
-        elif what == 5 and known:
+        elif action == 5 and known:
             source, version = choose.choice(known)
             copied = await copy(rig, source, version, key, metadata)
             if copied is not None:
                 keep(key, copied)
-        elif what == 6:
-            stored_ones = [k for k, r in records(await everything(rig)) if not r.delete_marker]
+        elif action == 6:
+            stored_ones = [k for k, r in records(await read_key_space(rig)) if not r.delete_marker]
             if stored_ones:
                 record_key = choose.choice(stored_ones)
                 name = keys.key_of_object(keys.object_of(record_key)).decode()
                 changed = await reencode(rig, record_key)
                 if changed is not None:
                     _, new = changed
-                    groups_made.add(new.group)
+                    created_groups.add(new.group)
                     renewed.setdefault((name, new.version_id), set()).add(new.group)
         elif known:
             target = choose.choice([*known[-3:], (key, b"")])
@@ -377,10 +377,10 @@ def test_races_lose_no_acknowledged_write_and_leak_nothing(seed: int, lost: floa
                 found = await rig.metadata.versions.find(entry, key, version)
                 assert found is not None
                 assert found.record.group in {group, *renewed.get((key, version), ())} or lost
-        space = dict(records(await everything(rig)))
+        space = dict(records(await read_key_space(rig)))
         used = {record.group for record in space.values()}
-        assert groups_made <= used | set(await garbage(rig)), "a group leaked"
-        await check(rig)
+        assert created_groups <= used | set(await garbage(rig)), "a group leaked"
+        await check_invariants(rig)
         await check_listings(rig, space)
 
     run(main)
@@ -412,11 +412,11 @@ def test_shard_scan_reads_a_keys_versions_atomically(
 
     async def main() -> None:
         await ready(rig)
-        made = [await put(rig, key) for key in "aabbbbbcd" for _ in range(2)]
+        created = [await put(rig, key) for key in "aabbbbbcd" for _ in range(2)]
         named = set()
         async for page in inventory.scan_blobs(rig.memory, None):  # type: ignore[arg-type]
             named |= {ref.blob for ref in page}
-        assert named == {record.group for record in made}
+        assert named == {record.group for record in created}
         await rig.memory.txn(Txn((), (Put(b"unrelated", b""),)))
 
     run(main)
@@ -441,10 +441,10 @@ def test_a_version_is_found_by_its_random_bytes_alone(monkeypatch: pytest.Monkey
     async def scenario() -> None:
         rig = Rig()
         await ready(rig)
-        made = [await put(rig) for _ in range(6)]
+        created = [await put(rig) for _ in range(6)]
         marker = await delete(rig)
         assert marker is not None
-        for record in (*made, marker):
+        for record in (*created, marker):
             random_bytes = record.version_id[-RANDOM_SIZE_BYTES:]
             _, found = await rig.metadata.versions.lookup("bucket", "k", OWNER, random_bytes)
             assert found is not None

@@ -23,16 +23,16 @@ from placement.errors import MetastoreUnavailable
 from placement.metastore.interface import DeleteRange, Put, Range, Txn, prefix_end
 from tests.support.doubles.metadata_doubles import OWNER, Rig, stored
 
-SLOWED, MOST = 40, 60
+SLOWED, LIMIT = 40, 60
 
 
 @pytest.fixture(autouse=True)
 def small_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(garbage_backlog, "ENTRIES_BEFORE_SLOWDOWN", SLOWED)
-    monkeypatch.setattr(garbage_backlog, "ENTRIES_MAX", MOST)
+    monkeypatch.setattr(garbage_backlog, "ENTRIES_MAX", LIMIT)
 
 
-class Scene:
+class BacklogHarness:
     """Writing processes and a keeper, with a record of the delays imposed on writers."""
 
     def __init__(self) -> None:
@@ -84,22 +84,22 @@ class Scene:
             await metadata.quotas.mirror.load()
 
 
-def run(scenario: Callable[[Scene], Awaitable[None]]) -> None:
+def run(scenario: Callable[[BacklogHarness], Awaitable[None]]) -> None:
     async def main() -> None:
-        scene = Scene()
-        await scene.rig.ready()
-        await scenario(scene)
+        harness = BacklogHarness()
+        await harness.rig.ready()
+        await scenario(harness)
 
     asyncio.run(main())
 
 
 @given(st.integers(0, 100), st.integers(0, 100))
 def test_delay_grows_with_the_backlog(waiting: int, more: int) -> None:
-    delay = delay_seconds(waiting, SLOWED, MOST)
-    assert (delay is None) == (waiting > MOST)
+    delay = delay_seconds(waiting, SLOWED, LIMIT)
+    assert (delay is None) == (waiting > LIMIT)
     if waiting <= SLOWED:
         assert delay == 0
-    later = delay_seconds(waiting + more, SLOWED, MOST)
+    later = delay_seconds(waiting + more, SLOWED, LIMIT)
     if delay is not None and later is not None:
         assert delay <= later <= DELAY_SECONDS_MAX
 
@@ -112,76 +112,76 @@ def test_entries_are_counted_in_nested_transactions_too() -> None:
 
 
 def test_backlog_slows_then_rejects_overwrites_and_deletes_but_not_new_keys() -> None:
-    async def scenario(scene: Scene) -> None:
+    async def scenario(harness: BacklogHarness) -> None:
         for number in range(10):
-            await scene.put(f"old{number}")
-        assert await scene.overwrites(SLOWED) == SLOWED
-        assert scene.waits == []
+            await harness.put(f"old{number}")
+        assert await harness.overwrites(SLOWED) == SLOWED
+        assert harness.waits == []
         # No keeper runs, so the process knows only the entries that it queued itself.
-        assert await scene.overwrites(MOST) == MOST - SLOWED - 1
-        assert len(scene.waits) == MOST - SLOWED
-        assert scene.waits == sorted(scene.waits)
-        assert scene.waits[-1] == DELAY_SECONDS_MAX
-        assert await scene.queued() == MOST
-        before = len(scene.rig.faulty.transactions)
-        with pytest.raises(GarbageBacklogged) as refused:
-            await scene.delete("old0")
-        entry, _ = await scene.metadata.lookup("bucket", "old1", OWNER)
+        assert await harness.overwrites(LIMIT) == LIMIT - SLOWED - 1
+        assert len(harness.waits) == LIMIT - SLOWED
+        assert harness.waits == sorted(harness.waits)
+        assert harness.waits[-1] == DELAY_SECONDS_MAX
+        assert await harness.queued() == LIMIT
+        before = len(harness.rig.faulty.transactions)
+        with pytest.raises(GarbageBacklogged) as raised:
+            await harness.delete("old0")
+        entry, _ = await harness.metadata.lookup("bucket", "old1", OWNER)
         with pytest.raises(GarbageBacklogged):
-            await scene.metadata.commits.delete_many(
+            await harness.metadata.commits.delete_many(
                 entry, [DeleteRequest(entry.object_key(f"old{i}")) for i in range(5)]
             )
-        assert len(scene.rig.faulty.transactions) == before
-        answer = to_s3_error(refused.value)
-        assert answer is not None
-        assert (answer.code.status, answer.code.code) == (503, "SlowDown")
-        await scene.put("new")
-        await scene.delete("nothing")
-        backlog = scene.metadata.transactions.backlog
-        assert backlog.slowed == MOST - SLOWED
-        assert backlog.rejected == MOST - (MOST - SLOWED - 1) + 2
+        assert len(harness.rig.faulty.transactions) == before
+        error = to_s3_error(raised.value)
+        assert error is not None
+        assert (error.code.status, error.code.code) == (503, "SlowDown")
+        await harness.put("new")
+        await harness.delete("nothing")
+        backlog = harness.metadata.transactions.backlog
+        assert backlog.slowed == LIMIT - SLOWED
+        assert backlog.rejected == LIMIT - (LIMIT - SLOWED - 1) + 2
 
     run(scenario)
 
 
 def test_throttling_ends_after_garbage_collection() -> None:
-    async def scenario(scene: Scene) -> None:
-        await scene.overwrites(2 * MOST)
-        await scene.keep(COUNT_SECONDS)  # the keeper has counted the entries
+    async def scenario(harness: BacklogHarness) -> None:
+        await harness.overwrites(2 * LIMIT)
+        await harness.keep(COUNT_SECONDS)  # the keeper has counted the entries
         with pytest.raises(GarbageBacklogged):
-            await scene.put("k")
-        await scene.keep(GRACE_SECONDS)
+            await harness.put("k")
+        await harness.keep(GRACE_SECONDS)
         # retained for late commits, but not part of the backlog
-        assert await scene.queued() == MOST
-        await scene.keep(COUNT_SECONDS)
-        scene.waits.clear()
-        assert await scene.overwrites(SLOWED // 2) == SLOWED // 2
-        assert scene.waits == []
+        assert await harness.queued() == LIMIT
+        await harness.keep(COUNT_SECONDS)
+        harness.waits.clear()
+        assert await harness.overwrites(SLOWED // 2) == SLOWED // 2
+        assert harness.waits == []
 
     run(scenario)
 
 
 def test_other_processes_garbage_counts_once_the_keeper_publishes() -> None:
-    async def scenario(scene: Scene) -> None:
-        other = scene.rig.gateway()
-        assert await scene.overwrites(MOST, other) == MOST
-        await scene.keep(COUNT_SECONDS, other)
+    async def scenario(harness: BacklogHarness) -> None:
+        other = harness.rig.gateway()
+        assert await harness.overwrites(LIMIT, other) == LIMIT
+        await harness.keep(COUNT_SECONDS, other)
         with pytest.raises(GarbageBacklogged):
-            await scene.put("k")
+            await harness.put("k")
         # After the keeper publishes its count, the process's own entries are not counted twice.
-        assert other.transactions.backlog.waiting == MOST
-        assert scene.metadata.transactions.backlog.waiting == MOST
+        assert other.transactions.backlog.waiting == LIMIT
+        assert harness.metadata.transactions.backlog.waiting == LIMIT
 
     run(scenario)
 
 
 def test_small_backlog_is_not_published() -> None:
-    async def scenario(scene: Scene) -> None:
-        await scene.put("k")
-        await scene.put("k")
+    async def scenario(harness: BacklogHarness) -> None:
+        await harness.put("k")
+        await harness.put("k")
         for _ in range(5):
-            await scene.keep(COUNT_SECONDS)
-        assert (await scene.rig.memory.get_many([keys.GARBAGE_WAITING]))[0] is None
+            await harness.keep(COUNT_SECONDS)
+        assert (await harness.rig.memory.get_many([keys.GARBAGE_WAITING]))[0] is None
 
     run(scenario)
 
@@ -191,13 +191,13 @@ def test_repeatedly_collected_garbage_does_not_accumulate(
 ) -> None:
     monkeypatch.setattr(garbage, "RETENTION_SECONDS", 0.0)
 
-    async def scenario(scene: Scene) -> None:
+    async def scenario(harness: BacklogHarness) -> None:
         for _ in range(20):
-            await scene.overwrites(SLOWED // 4)
-            await scene.keep(COUNT_SECONDS)
-            await scene.keep(GRACE_SECONDS)
-        assert scene.waits == []
-        assert scene.metadata.transactions.backlog.waiting < SLOWED
+            await harness.overwrites(SLOWED // 4)
+            await harness.keep(COUNT_SECONDS)
+            await harness.keep(GRACE_SECONDS)
+        assert harness.waits == []
+        assert harness.metadata.transactions.backlog.waiting < SLOWED
 
     run(scenario)
 
@@ -206,8 +206,8 @@ def test_backlog_stays_exact_beyond_the_unpublished_limit(monkeypatch: pytest.Mo
     monkeypatch.setattr(garbage_backlog, "ENTRIES_BEFORE_SLOWDOWN", 10 * UNPUBLISHED_MAX)
     monkeypatch.setattr(garbage_backlog, "ENTRIES_MAX", 20 * UNPUBLISHED_MAX)
 
-    async def scenario(scene: Scene) -> None:
-        backlog = scene.metadata.transactions.backlog
+    async def scenario(harness: BacklogHarness) -> None:
+        backlog = harness.metadata.transactions.backlog
         for revision in range(1, UNPUBLISHED_MAX + 100):
             await backlog.begin(2)
             backlog.end(2, revision)
@@ -217,33 +217,33 @@ def test_backlog_stays_exact_beyond_the_unpublished_limit(monkeypatch: pytest.Mo
 
 
 def test_failed_claim_does_not_block_collection_of_other_entries() -> None:
-    async def scenario(scene: Scene) -> None:
+    async def scenario(harness: BacklogHarness) -> None:
         deleted: list[BlobRef] = []
 
         async def delete_blobs(nodes: object, refs: list[BlobRef]) -> int:
             deleted.extend(refs)
             return len(refs)
 
-        await scene.overwrites(SLOWED)
-        await scene.keep(0.0)
-        txn, calls = scene.rig.memory.txn, 0
+        await harness.overwrites(SLOWED)
+        await harness.keep(0.0)
+        txn, calls = harness.rig.memory.txn, 0
 
-        async def failing(asked: Txn) -> object:
+        async def failing(request: Txn) -> object:
             nonlocal calls
             calls += 1
             if calls == 7:
                 raise MetastoreUnavailable("temporarily unavailable")
-            return await txn(asked)
+            return await txn(request)
 
         with pytest.MonkeyPatch.context() as patched:
             patched.setattr(garbage, "delete_blobs", delete_blobs)
-            patched.setattr(scene.rig.memory, "txn", failing)
-            scene.rig.clock.seconds += GRACE_SECONDS
+            patched.setattr(harness.rig.memory, "txn", failing)
+            harness.rig.clock.seconds += GRACE_SECONDS
             with pytest.raises(MetastoreUnavailable):
-                await scene.keeper.work()
+                await harness.keeper.work()
             assert len({ref.blob for ref in deleted}) == SLOWED - 1
-            await scene.keeper.work()
+            await harness.keeper.work()
             assert len({ref.blob for ref in deleted}) == len(deleted) == SLOWED
-        assert scene.keeper.deleted == SLOWED
+        assert harness.keeper.deleted == SLOWED
 
     run(scenario)

@@ -14,7 +14,7 @@ from placement.errors import MetastoreFull, MetastoreUnavailable, OutcomeUnknown
 from placement.metastore.interface import Txn, TxnResult
 
 
-class Time:
+class FakeClock:
     """A clock that advances only on sleep."""
 
     def __init__(self) -> None:
@@ -42,7 +42,7 @@ class Time:
 class SilentStore:
     """A store that loses the first `lost` responses. Each attempt takes `try_seconds`."""
 
-    def __init__(self, time: Time, *, lost: int, try_seconds: float) -> None:
+    def __init__(self, time: FakeClock, *, lost: int, try_seconds: float) -> None:
         self.time, self.lost, self.try_seconds = time, lost, try_seconds
         self.tries = 0
 
@@ -60,13 +60,13 @@ def run(store: SilentStore) -> TxnOutcome:
 
 
 def test_transaction_is_retried_after_a_lost_connection() -> None:
-    store = SilentStore(Time(), lost=UNKNOWN_TRIES - 1, try_seconds=0.01)
+    store = SilentStore(FakeClock(), lost=UNKNOWN_TRIES - 1, try_seconds=0.01)
     assert run(store) == TxnOutcome(True, True, 7)
     assert store.tries == UNKNOWN_TRIES
 
 
 def test_unresponsive_store_fails_after_one_long_attempt() -> None:
-    store = SilentStore(Time(), lost=100, try_seconds=30.0)
+    store = SilentStore(FakeClock(), lost=100, try_seconds=30.0)
     with pytest.raises(OutcomeUnknown):
         run(store)
     assert store.tries == 1
@@ -74,7 +74,7 @@ def test_unresponsive_store_fails_after_one_long_attempt() -> None:
 
 
 def test_retries_stop_at_the_deadline() -> None:
-    store = SilentStore(Time(), lost=100, try_seconds=UNKNOWN_SECONDS_MAX / 2.5)
+    store = SilentStore(FakeClock(), lost=100, try_seconds=UNKNOWN_SECONDS_MAX / 2.5)
     with pytest.raises(OutcomeUnknown):
         run(store)
     assert store.tries == 3
@@ -86,7 +86,7 @@ def test_unsent_transaction_is_a_definite_failure() -> None:
             self.tries += 1
             raise MetastoreUnavailable("not connected")
 
-    store = Absent(Time(), lost=0, try_seconds=0.0)
+    store = Absent(FakeClock(), lost=0, try_seconds=0.0)
     with pytest.raises(MetastoreUnavailable) as raised:
         run(store)
     assert not isinstance(raised.value, OutcomeUnknown)
@@ -100,20 +100,20 @@ def test_transaction_is_retried_after_the_store_restarts() -> None:
                 raise MetastoreUnavailable("not connected")
             return await super().txn(txn)
 
-    store = Restarting(Time(), lost=1, try_seconds=0.01)
+    store = Restarting(FakeClock(), lost=1, try_seconds=0.01)
     assert run(store) == TxnOutcome(True, True, 7)
     assert store.tries == 2
     assert store.time.seconds < 6.0
 
 
 def test_retries_stop_if_the_store_stays_offline() -> None:
-    class Gone(SilentStore):
+    class Offline(SilentStore):
         async def txn(self, txn: Txn) -> TxnResult:
             if self.tries:
                 raise MetastoreUnavailable("not connected")
             return await super().txn(txn)
 
-    store = Gone(Time(), lost=1, try_seconds=0.01)
+    store = Offline(FakeClock(), lost=1, try_seconds=0.01)
     with pytest.raises(OutcomeUnknown):
         run(store)
     assert UNKNOWN_SECONDS_MAX <= store.time.seconds < UNKNOWN_SECONDS_MAX + 1
@@ -128,7 +128,7 @@ def test_full_store_is_not_retried() -> None:
                 raise MetastoreFull("etcd is out of space")
             return await super().txn(txn)
 
-    store = Full(Time(), lost=1, try_seconds=0.01)
+    store = Full(FakeClock(), lost=1, try_seconds=0.01)
     with pytest.raises(OutcomeUnknown):
         run(store)
     assert store.time.seconds < 2.0

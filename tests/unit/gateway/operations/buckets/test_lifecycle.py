@@ -39,8 +39,8 @@ def _document(*rules: str) -> bytes:
     return f"<LifecycleConfiguration>{text}</LifecycleConfiguration>".encode()
 
 
-def _rule(**said: Any) -> LifecycleRule:
-    return LifecycleRule(**{"id": "r", "enabled": True, **said})
+def _rule(**overrides: Any) -> LifecycleRule:
+    return LifecycleRule(**{"id": "r", "enabled": True, **overrides})
 
 
 def test_thousand_rules_with_long_prefixes_and_tags_fit() -> None:
@@ -86,7 +86,7 @@ def test_earliest_expiring_rule_is_reported() -> None:
 
 
 @pytest.mark.parametrize(
-    ("said", "ends"),
+    ("fields", "ends"),
     [
         ({"expire_days": 1}, True),
         ({"expire_days": 2}, False),
@@ -106,13 +106,13 @@ def test_earliest_expiring_rule_is_reported() -> None:
         ({"expire_lone_markers": True}, False),
     ],
 )
-def test_current_object_expires_by_matching_rules(said: dict[str, Any], ends: bool) -> None:
-    asked: dict[str, Any] = {
+def test_current_object_expires_by_matching_rules(fields: dict[str, Any], ends: bool) -> None:
+    arguments: dict[str, Any] = {
         "tags": (("t", "1"),),
         "size_bytes": 10,
         "modified_ms": 0,
     }
-    due = current_expiry((_rule(**said),), "a/k", **asked)
+    due = current_expiry((_rule(**fields),), "a/k", **arguments)
     assert (due is not None and due.at_ms <= DAY_MS) is ends
 
 
@@ -123,14 +123,14 @@ def test_noncurrent_versions_expire_beyond_the_retained_count(
     newer: int, now_ms: int, ends: bool
 ) -> None:
     rules = (_rule(noncurrent_days=1, noncurrent_kept=2),)
-    asked: dict[str, Any] = {
+    arguments: dict[str, Any] = {
         "tags": (),
         "size_bytes": 1,
         "succeeded_ms": 0,
         "newer": newer,
         "now_ms": now_ms,
     }
-    assert is_noncurrent_expired(rules, "k", **asked) is ends
+    assert is_noncurrent_expired(rules, "k", **arguments) is ends
 
 
 def test_lone_delete_marker_expires_immediately_or_by_age() -> None:
@@ -210,8 +210,8 @@ def test_rules_round_trip() -> None:
     )
     read = parse_lifecycle(_document(everything, dated))
     rules = [msgspec.structs.asdict(LifecycleRule(**fields)) for fields in read]
-    shown = "".join(map(rule_element, rules))
-    again = parse_lifecycle(f"<LifecycleConfiguration>{shown}</LifecycleConfiguration>".encode())
+    rendered = "".join(map(rule_element, rules))
+    again = parse_lifecycle(f"<LifecycleConfiguration>{rendered}</LifecycleConfiguration>".encode())
     assert [msgspec.structs.asdict(LifecycleRule(**fields)) for fields in again] == rules
 
 
@@ -220,10 +220,10 @@ def test_rules_round_trip() -> None:
 )
 def test_no_op_expiration_is_returned_as_sent(inside: str) -> None:
     """Terraform sends both forms, and reports a diff if the response differs."""
-    said = f"<Expiration>{inside}</Expiration>"
-    (fields,) = parse_lifecycle(_document(STATUS + FILTER + said))
+    expiration = f"<Expiration>{inside}</Expiration>"
+    (fields,) = parse_lifecycle(_document(STATUS + FILTER + expiration))
     rule = LifecycleRule(**fields)
-    assert said in rule_element(msgspec.structs.asdict(rule))
+    assert expiration in rule_element(msgspec.structs.asdict(rule))
     assert not is_lone_marker_expired((rule,), "a/k", modified_ms=0, now_ms=9 * DAY_MS)
     assert current_expiry((rule,), "a/k", tags=(), size_bytes=1, modified_ms=0) is None
 

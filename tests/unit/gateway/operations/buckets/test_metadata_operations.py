@@ -41,7 +41,7 @@ class Store:
             region=region,
         )
 
-    def ask(
+    def call(
         self,
         name: str,
         bucket: str | None = "bucket",
@@ -73,7 +73,7 @@ class Store:
         return row.encode(asyncio.run(handle()))
 
     def xml(self, name: str, bucket: str | None = "bucket", **arguments: Any) -> Any:
-        response = self.ask(name, bucket, **arguments)
+        response = self.call(name, bucket, **arguments)
         assert response.status == 200
         assert isinstance(response.body, bytes)
         return parsed(response.body)
@@ -122,10 +122,10 @@ def store() -> Store:
 
 def code_of(store: Store, name: str, *path: str | None, **arguments: Any) -> str:
     with pytest.raises(Exception) as caught:  # noqa: PT011 — translated below
-        store.ask(name, *path, **arguments)
-    answer = to_s3_error(caught.value)
-    assert answer is not None
-    return answer.code.code
+        store.call(name, *path, **arguments)
+    error = to_s3_error(caught.value)
+    assert error is not None
+    return error.code.code
 
 
 def names(listed: Any) -> tuple[list[str], list[str]]:
@@ -147,7 +147,7 @@ def test_buckets_are_listed_with_their_owner(store: Store) -> None:
 
 
 def test_bucket_list_is_paginated_on_request(store: Store) -> None:
-    store.ask("CreateBucket", "second")
+    store.call("CreateBucket", "second")
     first = store.xml("ListBuckets", None, max_buckets="1")
     assert [each["Name"] for each in first["Buckets"]["Bucket"]] == ["bucket"]
     assert first["Buckets"]["Bucket"][0]["BucketRegion"] == "us-east-1"
@@ -165,7 +165,7 @@ def test_invalid_max_buckets_is_rejected(store: Store, limit: str) -> None:
 
 def test_recreating_a_bucket_succeeds_only_in_us_east_1(store: Store) -> None:
     made = [("Location", "/bucket"), ("x-amz-bucket-arn", "arn:aws:s3:::bucket")]
-    assert store.ask("CreateBucket").headers == made
+    assert store.call("CreateBucket").headers == made
     tags = (
         b"<CreateBucketConfiguration><Tags><Tag><Key>k</Key><Value>v</Value></Tag></Tags>"
         b"</CreateBucketConfiguration>"
@@ -178,8 +178,8 @@ def test_recreating_a_bucket_succeeds_only_in_us_east_1(store: Store) -> None:
         b"</CreateBucketConfiguration>"
     )
     assert code_of(other, "CreateBucket", document=constraint) == "BucketAlreadyOwnedByYou"
-    other.ask("CreateBucket", "fresh", document=constraint)
-    assert other.ask("GetBucketLocation", "fresh").body.endswith(  # type: ignore[union-attr]
+    other.call("CreateBucket", "fresh", document=constraint)
+    assert other.call("GetBucketLocation", "fresh").body.endswith(  # type: ignore[union-attr]
         b">eu-west-1</LocationConstraint>"
     )
     assert code_of(other, "CreateBucket", "third") == "IllegalLocationConstraintException"
@@ -200,16 +200,16 @@ def test_names_documents_and_headers_of_a_new_bucket_are_checked(store: Store) -
     nobody = {"x-amz-object-ownership": ""}
     assert code_of(store, "CreateBucket", "good", headers=nobody) == "InvalidArgument"
     both = {"x-amz-object-ownership": "BucketOwnerEnforced", "x-amz-acl": "public-read"}
-    refused = code_of(store, "CreateBucket", "good", headers=both)
-    assert refused == "InvalidBucketAclWithObjectOwnership"
+    code = code_of(store, "CreateBucket", "good", headers=both)
+    assert code == "InvalidBucketAclWithObjectOwnership"
 
 
 def test_head_location_versioning_and_delete(store: Store) -> None:
-    assert ("x-amz-bucket-region", "us-east-1") in store.ask("HeadBucket").headers
-    assert ("x-amz-bucket-arn", "arn:aws:s3:::bucket") in store.ask("HeadBucket").headers
+    assert ("x-amz-bucket-region", "us-east-1") in store.call("HeadBucket").headers
+    assert ("x-amz-bucket-arn", "arn:aws:s3:::bucket") in store.call("HeadBucket").headers
     assert store.xml("GetBucketLocation") == ""
     assert store.xml("GetBucketVersioning") == ""
-    assert store.ask("DeleteBucket").status == 204
+    assert store.call("DeleteBucket").status == 204
     for name in ("HeadBucket", "DeleteBucket", "GetBucketLocation", "ListObjects"):
         assert code_of(store, name) == "NoSuchBucket"
 
@@ -220,11 +220,11 @@ def test_acls_show_the_owner_and_are_checked(store: Store) -> None:
     (grant,) = listed["AccessControlList"]["Grant"]
     assert grant["Permission"] == "FULL_CONTROL"
     assert grant["Grantee"]["ID"] == listed["Owner"]["ID"] == OWNER.canonical_id
-    body = store.ask("GetBucketAcl").body
+    body = store.call("GetBucketAcl").body
     assert isinstance(body, bytes)
     assert code_of(store, "PutBucketAcl", document=body) == "InvalidArgument"  # no such account
-    assert store.ask("PutBucketAcl", headers={"x-amz-acl": "private"}).status == 200
-    assert store.ask("PutObjectAcl", "bucket", "k", headers={"x-amz-acl": "private"}).status == 200
+    assert store.call("PutBucketAcl", headers={"x-amz-acl": "private"}).status == 200
+    assert store.call("PutObjectAcl", "bucket", "k", headers={"x-amz-acl": "private"}).status == 200
     assert code_of(store, "PutBucketAcl", headers={"x-amz-acl": "nonsense"}) == "InvalidArgument"
     read = {"x-amz-grant-read": "id=1"}
     assert code_of(store, "PutBucketAcl", headers=read) == "InvalidArgument"
@@ -235,7 +235,7 @@ def test_acls_show_the_owner_and_are_checked(store: Store) -> None:
     assert code_of(store, "GetObjectAcl", "bucket", "other") == "NoSuchKey"
     assert code_of(store, "GetObjectAcl", "bucket", "k", versionId="a" * 32) == "NoSuchVersion"
     assert code_of(store, "GetObjectAcl", "bucket", "k", versionId="x") == "InvalidArgument"
-    assert store.ask("GetObjectAcl", "bucket", "k", versionId="null").status == 200
+    assert store.call("GetObjectAcl", "bucket", "k", versionId="null").status == 200
 
 
 @pytest.mark.parametrize("kind", ["3", "0", "two", "22"])
@@ -313,7 +313,7 @@ def test_keys_with_line_breaks_are_listed_individually(store: Store) -> None:
 
 def test_control_characters_are_escaped_in_unencoded_listings(store: Store) -> None:
     store.put("a\x01b")
-    body = store.ask("ListObjectsV2").body
+    body = store.call("ListObjectsV2").body
     assert isinstance(body, bytes)
     assert b"<Key>a&#x1;b</Key>" in body
 

@@ -66,7 +66,7 @@ def test_routing_rules_redirect_matching_requests(
 
 
 @pytest.mark.parametrize(
-    ("said", "location"),
+    ("redirect", "location"),
     [
         ("<ReplaceKeyPrefixWith>#!/</ReplaceKeyPrefixWith>", "http://h/#!/a/b%3F%23c"),
         (
@@ -79,11 +79,11 @@ def test_routing_rules_redirect_matching_requests(
         ),
     ],
 )
-def test_redirect_may_have_a_query_or_fragment(said: str, location: str) -> None:
+def test_redirect_may_have_a_query_or_fragment(redirect: str, location: str) -> None:
     condition = (
         "<Condition><HttpErrorCodeReturnedEquals>404</HttpErrorCodeReturnedEquals></Condition>"
     )
-    rules = f"<RoutingRule>{condition}<Redirect>{said}</Redirect></RoutingRule>"
+    rules = f"<RoutingRule>{condition}<Redirect>{redirect}</Redirect></RoutingRule>"
     rule = find_routing_rule(_read(f"{INDEX}<RoutingRules>{rules}</RoutingRules>"), "a/b?#c", 404)
     assert rule is not None
     assert location_of(rule, "a/b?#c", protocol="http", host="h") == location
@@ -105,9 +105,9 @@ def test_location_has_no_raw_control_characters() -> None:
 def test_website_document_round_trips(inside: str) -> None:
     website = _read(inside)
     assert unpack_website(pack_website(website), "bucket") == website
-    shown = "".join(website_elements(website_fields(website)))
-    assert _read(shown) == website
-    assert shown.count("HttpRedirectCode") == inside.count("HttpRedirectCode")
+    rendered = "".join(website_elements(website_fields(website)))
+    assert _read(rendered) == website
+    assert rendered.count("HttpRedirectCode") == inside.count("HttpRedirectCode")
 
 
 REDIRECT = "<Redirect><HostName>h</HostName></Redirect>"
@@ -160,9 +160,9 @@ REDIRECT = "<Redirect><HostName>h</HostName></Redirect>"
     ],
 )
 def test_invalid_document_is_rejected(inside: str, code: str) -> None:
-    with pytest.raises(S3Error) as refused:
+    with pytest.raises(S3Error) as raised:
         _read(inside)
-    assert refused.value.code.code == code
+    assert raised.value.code.code == code
 
 
 @given(st.lists(st.sampled_from([*EVERYTHING.replace(">", ">\0").split("\0"), "x", INDEX])))

@@ -105,9 +105,12 @@ def test_concurrent_completions_all_succeed_with_one_object(run: Run) -> None:
     async def scenario(service: Service) -> None:
         upload_id = await service.create()
         parts = await uploaded(service, upload_id)
-        answers = await asyncio.gather(*(service.complete(upload_id, parts) for _ in range(6)))
+        responses = await asyncio.gather(*(service.complete(upload_id, parts) for _ in range(6)))
         assert (
-            len({bytes(answer.body) for answer in answers if isinstance(answer.body, bytes)}) == 1
+            len(
+                {bytes(response.body) for response in responses if isinstance(response.body, bytes)}
+            )
+            == 1
         )
         assert await service.body() == b"".join(BODIES)
         done = await service.upload(upload_id)
@@ -120,7 +123,7 @@ def test_concurrent_completions_all_succeed_with_one_object(run: Run) -> None:
 def test_completion_survives_lost_responses(run: Run) -> None:
     """A client that retries until it gets a response gets its object, and nothing leaks."""
 
-    async def told(call: Callable[[], Awaitable[T]]) -> T:
+    async def retry(call: Callable[[], Awaitable[T]]) -> T:
         while True:
             try:
                 return await call()
@@ -133,10 +136,10 @@ def test_completion_survives_lost_responses(run: Run) -> None:
             upload_id = await service.create()
             service.rig.faulty.lost_responses = 0.5
             parts = [
-                (n, await told(partial(service.part, upload_id, n, body)))
+                (n, await retry(partial(service.part, upload_id, n, body)))
                 for n, body in enumerate(BODIES, 1)
             ]
-            await told(partial(service.complete, upload_id, parts))
+            await retry(partial(service.complete, upload_id, parts))
             service.rig.faulty.lost_responses = 0.0
             assert await service.body() == b"".join(BODIES)
             assert await service.under(keys.PARTS) == []
@@ -246,9 +249,9 @@ def test_conditions_that_fail_leave_the_upload_open(run: Run) -> None:
     run(scenario)
 
 
-@pytest.mark.parametrize("answer_lost", [False, True])
+@pytest.mark.parametrize("response_lost", [False, True])
 def test_condition_failing_at_commit_reopens_the_upload(
-    run: Run, monkeypatch: pytest.MonkeyPatch, answer_lost: bool
+    run: Run, monkeypatch: pytest.MonkeyPatch, response_lost: bool
 ) -> None:
     async def scenario(service: Service) -> None:
         upload_id = await service.create()
@@ -258,7 +261,7 @@ def test_condition_failing_at_commit_reopens_the_upload(
         async def late(*arguments: object, **named: object) -> object:
             frozen = await freeze(*arguments, **named)  # type: ignore[arg-type]
             await service.call("PutObject", "PUT", "key", b"first")
-            return None if answer_lost else frozen
+            return None if response_lost else frozen
 
         monkeypatch.setattr(upload_commits, "freeze", late)
         with pytest.raises(PreconditionFailed):

@@ -245,27 +245,27 @@ def test_uploads_are_listed_by_key_and_initiation_until_they_are_done(run: Run) 
             request.principal = OWNER
             return row.encode(await row.handle(service.context, row.decode(request)))
 
-        answer = await listed()
-        assert texts_of(answer, "Upload/Key") == ["a/1", "a/2", "b", "b", "c d"]
-        assert texts_of(answer, "Upload/UploadId")[2:4] == ids["b"]
-        assert texts_of(answer, "Upload/Owner/ID") == [OWNER.canonical_id] * 5
-        answer = await listed("delimiter=/&encoding-type=url")
-        assert texts_of(answer, "Upload/Key") == ["b", "b", "c%20d"]
-        assert texts_of(answer, "CommonPrefixes/Prefix") == ["a/"]
+        listing = await listed()
+        assert texts_of(listing, "Upload/Key") == ["a/1", "a/2", "b", "b", "c d"]
+        assert texts_of(listing, "Upload/UploadId")[2:4] == ids["b"]
+        assert texts_of(listing, "Upload/Owner/ID") == [OWNER.canonical_id] * 5
+        listing = await listed("delimiter=/&encoding-type=url")
+        assert texts_of(listing, "Upload/Key") == ["b", "b", "c%20d"]
+        assert texts_of(listing, "CommonPrefixes/Prefix") == ["a/"]
         # The next markers are set even on the last page. The prefix is echoed only if requested.
-        assert text_of(answer, "NextKeyMarker") == "c%20d"
-        assert text_of(answer, "NextUploadIdMarker") == ids["c%20d"][0]
-        assert texts_of(answer, "Prefix") == []
-        answer = await listed("prefix=zz")
-        assert (text_of(answer, "NextKeyMarker"), text_of(answer, "Prefix")) == ("", "zz")
-        answer = await listed("max-uploads=1&delimiter=/")
-        assert text_of(answer, "NextKeyMarker") == "a/"
-        answer = await listed("max-uploads=1&delimiter=/&key-marker=a/")
-        assert texts_of(answer, "Upload/UploadId") == ids["b"][:1]
-        assert text_of(answer, "IsTruncated") == "true"
-        marker = text_of(answer, "NextUploadIdMarker")
-        answer = await listed(f"key-marker=b&upload-id-marker={marker}")
-        assert texts_of(answer, "Upload/UploadId") == [ids["b"][1], *ids["c%20d"]]
+        assert text_of(listing, "NextKeyMarker") == "c%20d"
+        assert text_of(listing, "NextUploadIdMarker") == ids["c%20d"][0]
+        assert texts_of(listing, "Prefix") == []
+        listing = await listed("prefix=zz")
+        assert (text_of(listing, "NextKeyMarker"), text_of(listing, "Prefix")) == ("", "zz")
+        listing = await listed("max-uploads=1&delimiter=/")
+        assert text_of(listing, "NextKeyMarker") == "a/"
+        listing = await listed("max-uploads=1&delimiter=/&key-marker=a/")
+        assert texts_of(listing, "Upload/UploadId") == ids["b"][:1]
+        assert text_of(listing, "IsTruncated") == "true"
+        marker = text_of(listing, "NextUploadIdMarker")
+        listing = await listed(f"key-marker=b&upload-id-marker={marker}")
+        assert texts_of(listing, "Upload/UploadId") == [ids["b"][1], *ids["c%20d"]]
         for query in ("max-uploads=x", "encoding-type=xml", "key-marker=b&upload-id-marker=x"):
             assert (await refused(listed(query))).code is ErrorCode.INVALID_ARGUMENT
 
@@ -339,18 +339,18 @@ def test_parts_are_copied_from_ranges_of_plain_and_multipart_objects(run: Run) -
             )
             return number, text_of(response, "ETag")
 
-        wanted = b"".join(BODIES)[4990:9100] + bytes(range(256)) * 1000 + b""
+        expected = b"".join(BODIES)[4990:9100] + bytes(range(256)) * 1000 + b""
         listed = [
             await copied(1, "multi", x_amz_copy_source_range="bytes=4990-9099"),
             await copied(2, "plain"),
             await copied(3, "empty"),
         ]
         await service.complete(upload_id, listed)
-        assert await service.body() == wanted
+        assert await service.body() == expected
         record = await service.record()
         assert record is not None
         assert record.checksum is not None
-        assert record.checksum.value == compute_checksum(ChecksumAlgorithm.CRC64NVME, wanted)
+        assert record.checksum.value == compute_checksum(ChecksumAlgorithm.CRC64NVME, expected)
 
     run(scenario)
 
@@ -385,9 +385,11 @@ def test_copy_of_a_multipart_object_is_a_single_part_object(run: Run, name: str)
         assert text_of(copied, f"Checksum{name}") == expected.decode()
         assert text_of(copied, "ChecksumType") == "FULL_OBJECT"
         assert service.blobs() == before  # the copy shares the source's bytes
-        told = dict((await service.call("HeadObject", "HEAD", "key?partNumber=1")).headers)
-        assert told["ETag"] == etag
-        assert "x-amz-mp-parts-count" not in told
+        response_headers = dict(
+            (await service.call("HeadObject", "HEAD", "key?partNumber=1")).headers
+        )
+        assert response_headers["ETag"] == etag
+        assert "x-amz-mp-parts-count" not in response_headers
         error = await refused(service.call("GetObject", "GET", "key?partNumber=2"))
         assert error.code is ErrorCode.INVALID_PART_NUMBER
         attributes = await service.call(
@@ -453,9 +455,9 @@ def test_uploads_report_their_abort_date(run: Run) -> None:
             "ListParts", "GET", f"key?uploadId={text_of(created, 'UploadId')}"
         )
         for response in (created, listed):
-            told = dict(response.headers)
-            assert told["x-amz-abort-date"] == "Fri, 17 Nov 2023 00:00:00 GMT"
-            assert told["x-amz-abort-rule-id"] == "ends uploads"
+            response_headers = dict(response.headers)
+            assert response_headers["x-amz-abort-date"] == "Fri, 17 Nov 2023 00:00:00 GMT"
+            assert response_headers["x-amz-abort-rule-id"] == "ends uploads"
 
     run(scenario)
 

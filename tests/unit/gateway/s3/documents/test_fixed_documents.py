@@ -45,6 +45,6 @@ def test_non_default_setting_is_detected(
     ],
 )
 def test_invalid_document_is_malformed_xml(read: Callable[[bytes], bool], text: str) -> None:
-    with pytest.raises(S3Error) as refused:
+    with pytest.raises(S3Error) as raised:
         read(text.encode())
-    assert refused.value.code is ErrorCode.MALFORMED_XML
+    assert raised.value.code is ErrorCode.MALFORMED_XML

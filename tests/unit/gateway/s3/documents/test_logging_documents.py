@@ -43,6 +43,6 @@ def test_valid_document_is_parsed(inside: str, expected: dict[str, str] | None) 
     ],
 )
 def test_invalid_document_is_rejected(inside: str, code: ErrorCode) -> None:
-    with pytest.raises(S3Error) as refused:
+    with pytest.raises(S3Error) as raised:
         parse_logging(ROOT.format(inside).encode())
-    assert refused.value.code is code
+    assert raised.value.code is code

@@ -21,8 +21,11 @@ def test_rules_round_trip() -> None:
         {"id": "one", "kind": "Queue", "arn": "arn", "events": ("e",), "prefix": "a/"},
         {"id": "", "kind": "CloudFunction", "arn": "f", "events": ("e", "g")},
     ]
-    shown = "".join(rule_element({**rule, "id": rule["id"] or "x"}) for rule in rules)
-    assert parse_notifications(ROOT.format(shown).encode()) == [rules[0], {**rules[1], "id": "x"}]
+    rendered = "".join(rule_element({**rule, "id": rule["id"] or "x"}) for rule in rules)
+    assert parse_notifications(ROOT.format(rendered).encode()) == [
+        rules[0],
+        {**rules[1], "id": "x"},
+    ]
 
 
 def test_empty_configuration_is_valid() -> None:
@@ -51,6 +54,6 @@ def test_empty_configuration_is_valid() -> None:
     ],
 )
 def test_invalid_document_is_rejected(inside: str, code: ErrorCode) -> None:
-    with pytest.raises(S3Error) as refused:
+    with pytest.raises(S3Error) as raised:
         parse_notifications(ROOT.format(inside).encode())
-    assert refused.value.code is code
+    assert raised.value.code is code

@@ -16,12 +16,14 @@ MARKERS = f"<DeleteMarkerReplication>{OFF}</DeleteMarkerReplication>"
 CRITERIA = "<SourceSelectionCriteria>{}</SourceSelectionCriteria>"
 
 
-def older(inside: str = "", *, name: str = "one", to: str = "") -> str:
+def v1_rule(inside: str = "", *, name: str = "one", to: str = "") -> str:
     """Return a V1 rule, which has a top-level Prefix."""
     return f"<Rule><ID>{name}</ID><Prefix>a/</Prefix>{ON}{inside}{TO.format(to)}</Rule>"
 
 
-def newer(chosen: str = "", *, name: str = "one", priority: int = 1, markers: str = MARKERS) -> str:
+def v2_rule(
+    chosen: str = "", *, name: str = "one", priority: int = 1, markers: str = MARKERS
+) -> str:
     """Return a V2 rule, which has a Filter."""
     return (
         f"<Rule><ID>{name}</ID><Priority>{priority}</Priority><Filter>{chosen}</Filter>{ON}"
@@ -29,7 +31,7 @@ def newer(chosen: str = "", *, name: str = "one", priority: int = 1, markers: st
     )
 
 
-def shown(document: str) -> str:
+def round_trip(document: str) -> str:
     """Parse the document and render its rules as XML again."""
     _, rules = parse_replication(ROOT.format(document).encode())
     return "".join(rule_element(asdict(ReplicationRule(**rule))) for rule in rules)
@@ -38,21 +40,21 @@ def shown(document: str) -> str:
 @pytest.mark.parametrize(
     "rules",
     [
-        older(),
-        older().replace("a/", "").replace(ON, OFF),
-        older(to="<Account>123456789012</Account><StorageClass>STANDARD_IA</StorageClass>"),
-        newer(),
-        newer(priority=0, markers=MARKERS.replace("Disabled", "Enabled")),
-        newer("<Prefix></Prefix>"),
-        newer("<Prefix>&lt;a&gt;/</Prefix>"),
-        newer(TAG),
-        newer(f"<And>{TAG}{OTHER}</And>"),
-        newer(f"<And><Prefix></Prefix>{TAG}</And>"),
-        newer(TAG) + newer(name="two", priority=2) + newer(name="three", priority=2**31 - 1),
-        older(f"<ExistingObjectReplication>{OFF}</ExistingObjectReplication>"),
-        older(f"<ExistingObjectReplication>{ON}</ExistingObjectReplication>"),
-        older(CRITERIA.format(f"<ReplicaModifications>{OFF}</ReplicaModifications>")),
-        older(
+        v1_rule(),
+        v1_rule().replace("a/", "").replace(ON, OFF),
+        v1_rule(to="<Account>123456789012</Account><StorageClass>STANDARD_IA</StorageClass>"),
+        v2_rule(),
+        v2_rule(priority=0, markers=MARKERS.replace("Disabled", "Enabled")),
+        v2_rule("<Prefix></Prefix>"),
+        v2_rule("<Prefix>&lt;a&gt;/</Prefix>"),
+        v2_rule(TAG),
+        v2_rule(f"<And>{TAG}{OTHER}</And>"),
+        v2_rule(f"<And><Prefix></Prefix>{TAG}</And>"),
+        v2_rule(TAG) + v2_rule(name="two", priority=2) + v2_rule(name="three", priority=2**31 - 1),
+        v1_rule(f"<ExistingObjectReplication>{OFF}</ExistingObjectReplication>"),
+        v1_rule(f"<ExistingObjectReplication>{ON}</ExistingObjectReplication>"),
+        v1_rule(CRITERIA.format(f"<ReplicaModifications>{OFF}</ReplicaModifications>")),
+        v1_rule(
             CRITERIA.format(
                 f"<SseKmsEncryptedObjects>{OFF}</SseKmsEncryptedObjects>"
                 f"<ReplicaModifications>{OFF}</ReplicaModifications>"
@@ -60,11 +62,13 @@ def shown(document: str) -> str:
             to=f"<ReplicationTime>{OFF}<Time><Minutes>15</Minutes></Time></ReplicationTime>"
             f"<Metrics>{OFF}</Metrics>",
         ),
-        older(to=f"<Metrics>{OFF}<EventThreshold><Minutes>15</Minutes></EventThreshold></Metrics>"),
+        v1_rule(
+            to=f"<Metrics>{OFF}<EventThreshold><Minutes>15</Minutes></EventThreshold></Metrics>"
+        ),
     ],
 )
 def test_rules_round_trip(rules: str) -> None:
-    assert shown(rules) == rules
+    assert round_trip(rules) == rules
 
 
 def test_document_from_terraform_is_parsed() -> None:
@@ -90,14 +94,14 @@ def test_document_from_terraform_is_parsed() -> None:
 
 
 def test_rules_need_no_ids() -> None:
-    rules = older().replace("<ID>one</ID>", "") + older().replace("<ID>one</ID>", "<ID/>")
+    rules = v1_rule().replace("<ID>one</ID>", "") + v1_rule().replace("<ID>one</ID>", "<ID/>")
     assert [rule["id"] for rule in parse_replication(ROOT.format(rules).encode())[1]] == ["", ""]
 
 
-def refusal(document: str) -> S3Error:
-    with pytest.raises(S3Error) as refused:
+def parse_error(document: str) -> S3Error:
+    with pytest.raises(S3Error) as error:
         parse_replication(document.encode())
-    return refused.value
+    return error.value
 
 
 @pytest.mark.parametrize(
@@ -106,90 +110,90 @@ def refusal(document: str) -> S3Error:
         ROOT.format(""),
         ROOT.format("<Other/>"),
         ROOT.format("<Rule/>"),
-        ROOT.format(older() + "<Role>s</Role>"),
-        ROOT.format("".join(older(name=str(number)) for number in range(1001))),
-        ROOT.format(older()).replace("<Role>r</Role>", ""),
-        ROOT.format(older().replace("Enabled", "On")),
-        ROOT.format(older().replace(ON, "")),
-        ROOT.format(older().replace("<Prefix>a/</Prefix>", "")),
-        ROOT.format(older("<Filter/>")),
-        ROOT.format(older().replace(TO.format(""), "")),
-        ROOT.format(older().replace("<Bucket>arn</Bucket>", "")),
-        ROOT.format(older(to="<StorageClass>GOOD AND CHEAP</StorageClass>")),
-        ROOT.format(older(to="<Account/>")),
-        ROOT.format(older("<ExistingObjectReplication/>")),
-        ROOT.format(older(to=f"<Metrics>{OFF}<EventThreshold/></Metrics>")),
-        ROOT.format(newer("<Other/>")),
-        ROOT.format(newer(f"<Prefix/>{TAG}")),
-        ROOT.format(newer(f"<And>{TAG}</And>")),
-        ROOT.format(newer(f"<And>{TAG}<Other/></And>")),
-        ROOT.format(newer("<And><Prefix>a</Prefix><Prefix>b</Prefix></And>")),
-        ROOT.format(newer("<Tag><Key>k</Key></Tag>")),
-        ROOT.format(newer(priority=-1)),
-        ROOT.format(newer(priority=2**31)),
-        ROOT.format(newer(markers="<DeleteMarkerReplication/>")),
+        ROOT.format(v1_rule() + "<Role>s</Role>"),
+        ROOT.format("".join(v1_rule(name=str(number)) for number in range(1001))),
+        ROOT.format(v1_rule()).replace("<Role>r</Role>", ""),
+        ROOT.format(v1_rule().replace("Enabled", "On")),
+        ROOT.format(v1_rule().replace(ON, "")),
+        ROOT.format(v1_rule().replace("<Prefix>a/</Prefix>", "")),
+        ROOT.format(v1_rule("<Filter/>")),
+        ROOT.format(v1_rule().replace(TO.format(""), "")),
+        ROOT.format(v1_rule().replace("<Bucket>arn</Bucket>", "")),
+        ROOT.format(v1_rule(to="<StorageClass>GOOD AND CHEAP</StorageClass>")),
+        ROOT.format(v1_rule(to="<Account/>")),
+        ROOT.format(v1_rule("<ExistingObjectReplication/>")),
+        ROOT.format(v1_rule(to=f"<Metrics>{OFF}<EventThreshold/></Metrics>")),
+        ROOT.format(v2_rule("<Other/>")),
+        ROOT.format(v2_rule(f"<Prefix/>{TAG}")),
+        ROOT.format(v2_rule(f"<And>{TAG}</And>")),
+        ROOT.format(v2_rule(f"<And>{TAG}<Other/></And>")),
+        ROOT.format(v2_rule("<And><Prefix>a</Prefix><Prefix>b</Prefix></And>")),
+        ROOT.format(v2_rule("<Tag><Key>k</Key></Tag>")),
+        ROOT.format(v2_rule(priority=-1)),
+        ROOT.format(v2_rule(priority=2**31)),
+        ROOT.format(v2_rule(markers="<DeleteMarkerReplication/>")),
     ],
 )
 def test_malformed_document_is_rejected(document: str) -> None:
-    assert refusal(document).code is ErrorCode.MALFORMED_XML
+    assert parse_error(document).code is ErrorCode.MALFORMED_XML
 
 
 @pytest.mark.parametrize(
-    ("rules", "code", "said"),
+    ("rules", "code", "message"),
     [
-        (older() * 2, ErrorCode.INVALID_ARGUMENT, "Rule Id must be unique"),
-        (older(name="i" * 256), ErrorCode.INVALID_ARGUMENT, "Rule Id cannot be greater than 255"),
-        (older().replace("a/", "a" * 1025), ErrorCode.INVALID_ARGUMENT, "prefix"),
-        (newer() + newer(name="two"), ErrorCode.INVALID_REQUEST, "Found duplicate priority 1."),
+        (v1_rule() * 2, ErrorCode.INVALID_ARGUMENT, "Rule Id must be unique"),
+        (v1_rule(name="i" * 256), ErrorCode.INVALID_ARGUMENT, "Rule Id cannot be greater than 255"),
+        (v1_rule().replace("a/", "a" * 1025), ErrorCode.INVALID_ARGUMENT, "prefix"),
+        (v2_rule() + v2_rule(name="two"), ErrorCode.INVALID_REQUEST, "Found duplicate priority 1."),
         (
-            newer(markers="").replace("<Priority>1</Priority>", ""),
+            v2_rule(markers="").replace("<Priority>1</Priority>", ""),
             ErrorCode.INVALID_REQUEST,
             "Priority must be specified for this version",
         ),
         (
-            newer(markers=""),
+            v2_rule(markers=""),
             ErrorCode.INVALID_REQUEST,
             "DeleteMarkerReplication must be specified for this version",
         ),
         (
-            older("<Priority>1</Priority>"),
+            v1_rule("<Priority>1</Priority>"),
             ErrorCode.INVALID_REQUEST,
             "Priority cannot be used for this version",
         ),
         (
-            older(MARKERS),
+            v1_rule(MARKERS),
             ErrorCode.INVALID_REQUEST,
             "DeleteMarkerReplication cannot be used for this version",
         ),
         (
-            newer(TAG, markers=MARKERS.replace("Disabled", "Enabled")),
+            v2_rule(TAG, markers=MARKERS.replace("Disabled", "Enabled")),
             ErrorCode.INVALID_REQUEST,
             "Delete marker replication is not supported if any Tag filter is specified.",
         ),
-        (newer(f"<And>{TAG}{TAG}</And>"), ErrorCode.INVALID_REQUEST, "Duplicate Tag Keys"),
-        (older(CRITERIA.format("")), ErrorCode.INVALID_REQUEST, "SourceSelectionCriteria"),
+        (v2_rule(f"<And>{TAG}{TAG}</And>"), ErrorCode.INVALID_REQUEST, "Duplicate Tag Keys"),
+        (v1_rule(CRITERIA.format("")), ErrorCode.INVALID_REQUEST, "SourceSelectionCriteria"),
     ],
 )
-def test_invalid_rules_are_rejected(rules: str, code: ErrorCode, said: str) -> None:
-    refused = refusal(ROOT.format(rules))
-    assert refused.code is code
-    assert said in refused.message
+def test_invalid_rules_are_rejected(rules: str, code: ErrorCode, message: str) -> None:
+    error = parse_error(ROOT.format(rules))
+    assert error.code is code
+    assert message in error.message
 
 
 def test_empty_role_is_rejected() -> None:
-    refused = refusal(ROOT.format(older()).replace("<Role>r</Role>", "<Role/>"))
-    assert refused.code is ErrorCode.INVALID_ARGUMENT
+    error = parse_error(ROOT.format(v1_rule()).replace("<Role>r</Role>", "<Role/>"))
+    assert error.code is ErrorCode.INVALID_ARGUMENT
 
 
 @pytest.mark.parametrize(
     ("name", "rule"),
     [
         *(
-            (name, older(CRITERIA.format(f"<{name}>{ON}</{name}>")))
+            (name, v1_rule(CRITERIA.format(f"<{name}>{ON}</{name}>")))
             for name in ("SseKmsEncryptedObjects", "ReplicaModifications")
         ),
         *(
-            (name, older(to=f"<{name}>{inside}</{name}>"))
+            (name, v1_rule(to=f"<{name}>{inside}</{name}>"))
             for name, inside in (
                 ("ReplicationTime", f"{ON}<Time><Minutes>15</Minutes></Time>"),
                 ("Metrics", ON),
@@ -200,6 +204,6 @@ def test_empty_role_is_rejected() -> None:
     ],
 )
 def test_unsupported_elements_are_rejected(name: str, rule: str) -> None:
-    refused = refusal(ROOT.format(rule))
-    assert refused.code is ErrorCode.NOT_IMPLEMENTED
-    assert name in refused.message
+    error = parse_error(ROOT.format(rule))
+    assert error.code is ErrorCode.NOT_IMPLEMENTED
+    assert name in error.message

@@ -15,12 +15,17 @@ from placement.metastore.interface import (
     absent,
     exists,
 )
-from tests.support.doubles.garbage_collection import GROUP, RECORD_KEY, Scene, a_record
+from tests.support.doubles.garbage_collection import (
+    GROUP,
+    RECORD_KEY,
+    CollectorHarness,
+    make_record,
+)
 
 
 def test_the_first_window_that_was_closed_is_not_opened_by_a_late_sending() -> None:
     async def scene() -> None:
-        at = Scene()
+        at = CollectorHarness()
         sent: list[Txn] = []
         apply = at.metastore.txn
 
@@ -42,7 +47,7 @@ def test_the_first_window_that_was_closed_is_not_opened_by_a_late_sending() -> N
 
 def test_a_window_is_open_while_it_is_the_newest_and_one_longer() -> None:
     async def scene() -> None:
-        at = Scene()
+        at = CollectorHarness()
         windows = WriteWindowManager(at.metastore, at.clock)
         before = window_compare(await at.numbers())
         assert await at.admits(before)
@@ -61,7 +66,7 @@ def test_a_window_is_open_while_it_is_the_newest_and_one_longer() -> None:
 
 def test_another_keeper_waits_anew_and_does_not_overtake() -> None:
     async def scene() -> None:
-        at = Scene()
+        at = CollectorHarness()
         one, other = (
             WriteWindowManager(at.metastore, at.clock),
             WriteWindowManager(at.metastore, at.clock),
@@ -93,9 +98,9 @@ def test_which_window_a_commit_compares_and_whether_it_is_open() -> None:
 
 def test_an_entry_stays_until_the_windows_are_closed_that_were_open_when_it_was_claimed() -> None:
     async def scene() -> None:
-        at = Scene()
+        at = CollectorHarness()
         await at.metastore.txn(Txn((), (Put(keys.window(4), b"\x01"),)))
-        await at.metastore.txn(Txn((), (garbage_write(RECORD_KEY, a_record(), 1),)))
+        await at.metastore.txn(Txn((), (garbage_write(RECORD_KEY, make_record(), 1),)))
         await at.work(0.0)
         await at.work(GRACE_SECONDS)
         entry = await at.entry()
@@ -112,7 +117,7 @@ def test_an_entry_stays_until_the_windows_are_closed_that_were_open_when_it_was_
 
 def test_without_garbage_no_window_moves() -> None:
     async def scene() -> None:
-        at = Scene()
+        at = CollectorHarness()
         for _ in range(5):
             await at.work(2 * WINDOW_SECONDS)
         assert await at.numbers() == []
@@ -122,10 +127,10 @@ def test_without_garbage_no_window_moves() -> None:
 
 def test_what_another_record_uses_is_told_of_for_as_long_and_queued_anew_by_the_last() -> None:
     async def scene() -> None:
-        at = Scene()
+        at = CollectorHarness()
         copy_key = keys.object_(b"b" * 8, b"copy")  # type: ignore[arg-type]
         reference = keys.reference(GROUP, copy_key)
-        queued = garbage_write(RECORD_KEY, a_record(), 1)
+        queued = garbage_write(RECORD_KEY, make_record(), 1)
         await at.metastore.txn(Txn((), (queued, Put(reference, b""))))
         await at.work(0.0)
         await at.work(GRACE_SECONDS)

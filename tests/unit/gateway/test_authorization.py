@@ -31,13 +31,13 @@ from gateway.s3.message import NO_FAST_PATH, Principal, S3Response
 from gateway.s3.payload import BytesBody
 from gateway.s3.signature import UNSIGNED_PAYLOAD
 from gateway.s3.signing import SigningCredentials, authorization_header, presign_target
-from tests.support.doubles.authorization import Unreadable, answer_of, open_up, run
+from tests.support.doubles.authorization import UnreadableBody, run, send_request, set_bucket_policy
 from tests.support.doubles.gateway_app import context_of, s3_request
 from tests.support.doubles.metadata_doubles import OWNER, Rig, stored
 from tests.support.doubles.multipart_service import Service, text_of
 from tests.support.doubles.post_forms import FORM_TYPE, form, signed_v2, signed_v4
 
-YOUNG_AND_OF_VERSION_4 = b"""{"Version":"2012-10-17","Statement":[
+RECENT_SIGV4_ONLY = b"""{"Version":"2012-10-17","Statement":[
 {"Effect":"Deny","Principal":"*","Action":"s3:PutObject","Resource":"arn:aws:s3:::bucket/*",
 "Condition":{"NumericGreaterThan":{"s3:signatureAge":"600000"}}},
 {"Effect":"Deny","Principal":"*","Action":"s3:PutObject","Resource":"arn:aws:s3:::bucket/*",
@@ -65,7 +65,7 @@ def test_owners_root_skips_authorization_in_a_bucket_without_settings() -> None:
         user = msgspec.structs.replace(OWNER, user="u", fast_path_account="")
         assert user.fast_path_account == NO_FAST_PATH
         assert not can_use_owner_fast_path(context, s3_request(), user)
-        await open_up(rig)
+        await set_bucket_policy(rig)
         assert not can_use_owner_fast_path(context, s3_request(), OWNER)
 
     run(scenario)
@@ -76,7 +76,7 @@ def test_policy_set_through_another_gateway_is_enforced() -> None:
         await put(rig, "k")
         stale = rig.gateway()
         await stale.lookup("bucket", "k", OWNER)
-        await open_up(rig)
+        await set_bucket_policy(rig)
         with pytest.raises(NotBucketOwner):
             await stale.lookup("bucket", "k", OWNER)
         with pytest.raises(NotBucketOwner):
@@ -106,12 +106,12 @@ def test_version_owner_is_checked_before_the_new_acl_is_read() -> None:
         await put(rig, "theirs", owner=OTHER.account_id)
         await put(rig, "mine")
         context = context_of(rig)
-        for key, is_let in (("theirs", True), ("mine", False), ("missing", False)):
+        for key, is_allowed in (("theirs", True), ("mine", False), ("missing", False)):
             for version in ({}, {"versionId": "null"}):
                 request = s3_request("PUT", key)
                 request.query = {"acl": "", **version}
                 principal = attach_authorizer(context, request, OTHER, "s3:PutObjectAcl")
-                with nullcontext() if is_let else pytest.raises(S3Error):
+                with nullcontext() if is_allowed else pytest.raises(S3Error):
                     await authorize_before_body(context, request, principal)
 
     run(scenario)
@@ -120,11 +120,11 @@ def test_version_owner_is_checked_before_the_new_acl_is_read() -> None:
 async def user_with(rig: Rig, name: str, *statements: dict[str, Any]) -> tuple[str, str]:
     """Create a user whose policy has these statements, and return its access key and secret."""
     document = json.dumps({"Version": "2012-10-17", "Statement": statements})
-    told = {"UserName": name, "PolicyName": "p", "PolicyDocument": document}
-    await run_operator_action(rig.metadata, "root", "CreateUser", told)
-    await run_operator_action(rig.metadata, "root", "PutUserPolicy", told)
-    made: Any = await run_operator_action(rig.metadata, "root", "CreateAccessKey", told)
-    return made["AccessKey"]["AccessKeyId"], made["AccessKey"]["SecretAccessKey"]
+    parameters = {"UserName": name, "PolicyName": "p", "PolicyDocument": document}
+    await run_operator_action(rig.metadata, "root", "CreateUser", parameters)
+    await run_operator_action(rig.metadata, "root", "PutUserPolicy", parameters)
+    created: Any = await run_operator_action(rig.metadata, "root", "CreateAccessKey", parameters)
+    return created["AccessKey"]["AccessKeyId"], created["AccessKey"]["SecretAccessKey"]
 
 
 def test_policy_can_restrict_the_region_of_new_buckets() -> None:
@@ -132,14 +132,16 @@ def test_policy_can_restrict_the_region_of_new_buckets() -> None:
         gateway = Gateway(context_of(rig), OPERATIONS, domains=(), counts=RequestCounts())
         may = {"Effect": "Allow", "Action": "s3:CreateBucket", "Resource": "arn:aws:s3:::*"}
         for region, status in (("us-east-1", 200), ("sa-east-1", 403)):
-            here = {"Condition": {"StringLike": {"s3:LocationConstraint": region}}}
-            keys = await user_with(rig, region, may | here)
+            in_region = {"Condition": {"StringLike": {"s3:LocationConstraint": region}}}
+            keys = await user_with(rig, region, may | in_region)
             body = (
                 b"<CreateBucketConfiguration><LocationConstraint>us-east-1</LocationConstraint>"
                 b"</CreateBucketConfiguration>"
             )
-            answer = await answer_of(gateway, signed(rig, "PUT", f"/new-{region}", body, *keys))
-            assert answer.status == status
+            response = await send_request(
+                gateway, signed(rig, "PUT", f"/new-{region}", body, *keys)
+            )
+            assert response.status == status
 
     run(scenario)
 
@@ -159,11 +161,15 @@ def test_policy_can_require_tags_on_new_buckets() -> None:
                 ({"team": "red", "a": "b"}, 403),
             ]
         ):
-            told = "".join(f"<Tag><Key>{k}</Key><Value>{v}</Value></Tag>" for k, v in tags.items())
-            inside = f"<Tags>{told}</Tags>" if told else ""
+            tags_xml = "".join(
+                f"<Tag><Key>{k}</Key><Value>{v}</Value></Tag>" for k, v in tags.items()
+            )
+            inside = f"<Tags>{tags_xml}</Tags>" if tags_xml else ""
             body = f"<CreateBucketConfiguration>{inside}</CreateBucketConfiguration>".encode()
-            answer = await answer_of(gateway, signed(rig, "PUT", f"/new-{number}", body, *keys))
-            assert answer.status == status
+            response = await send_request(
+                gateway, signed(rig, "PUT", f"/new-{number}", body, *keys)
+            )
+            assert response.status == status
 
     run(scenario)
 
@@ -192,9 +198,11 @@ def test_policy_can_restrict_inventory_fields() -> None:
                 "<Schedule><Frequency>Daily</Frequency></Schedule></InventoryConfiguration>"
             ).encode()
             http = signed(rig, "PUT", "/bucket?inventory=&id=x", body, *keys)
-            assert (await answer_of(gateway, http)).status == status
+            assert (await send_request(gateway, http)).status == status
         assert (
-            await answer_of(gateway, signed(rig, "DELETE", "/bucket?inventory=&id=x", b"", *keys))
+            await send_request(
+                gateway, signed(rig, "DELETE", "/bucket?inventory=&id=x", b"", *keys)
+            )
         ).status == 204
 
     run(scenario)
@@ -219,18 +227,18 @@ def test_upload_initiator_may_list_parts_and_abort(tmp_path: Path) -> None:
             }.items()
         }
 
-        async def ask(name: str, method: str, target: str) -> S3Response:
-            return await answer_of(gateway, signed(rig, method, target, b"", *keys[name]))
+        async def send(name: str, method: str, target: str) -> S3Response:
+            return await send_request(gateway, signed(rig, method, target, b"", *keys[name]))
 
         for begins, name, listed, aborted in (
             ("one", "other", 403, 403),
             ("one", "one", 200, 204),
             ("bound", "bound", 200, 403),
         ):
-            begun = await ask(begins, "POST", "/bucket/k?uploads=")
-            target = f"/bucket/k?uploadId={text_of(begun, 'UploadId')}"
-            assert (await ask(name, "GET", target)).status == listed
-            assert (await ask(name, "DELETE", target)).status == aborted
+            initiated = await send(begins, "POST", "/bucket/k?uploads=")
+            target = f"/bucket/k?uploadId={text_of(initiated, 'UploadId')}"
+            assert (await send(name, "GET", target)).status == listed
+            assert (await send(name, "DELETE", target)).status == aborted
         await service.close()
 
     asyncio.run(main())
@@ -240,7 +248,7 @@ def test_anonymous_upload_is_authorized_as_the_bucket_owners_object() -> None:
     async def scenario(rig: Rig) -> None:
         await put(rig, "pub/k", owner=ANONYMOUS.account_id)
         await put(rig, "k", owner=ANONYMOUS.account_id)
-        await open_up(rig)
+        await set_bucket_policy(rig)
         context = context_of(rig)
         for principal in (ANONYMOUS, OTHER, OWNER):
             reading = attach_authorizer(context, s3_request(key="pub/k"), principal, "s3:GetObject")
@@ -257,13 +265,13 @@ def test_anonymous_upload_is_authorized_as_the_bucket_owners_object() -> None:
 
 def test_missing_key_is_revealed_only_with_list_permission() -> None:
     async def scenario(rig: Rig) -> None:
-        await open_up(rig)
+        await set_bucket_policy(rig)
         context = context_of(rig)
         owner = attach_authorizer(context, s3_request(key="pub/k"), OWNER, "s3:GetObject")
         assert (await rig.metadata.lookup("bucket", "pub/k", owner))[1] is None
-        nobody = attach_authorizer(context, s3_request(key="pub/k"), ANONYMOUS, "s3:GetObject")
+        anonymous = attach_authorizer(context, s3_request(key="pub/k"), ANONYMOUS, "s3:GetObject")
         with pytest.raises(S3Error):
-            await rig.metadata.lookup("bucket", "pub/k", nobody)
+            await rig.metadata.lookup("bucket", "pub/k", anonymous)
 
     run(scenario)
 
@@ -272,7 +280,7 @@ def test_copy_source_and_each_key_are_authorized_separately() -> None:
     async def scenario(rig: Rig) -> None:
         await put(rig, "pub/k")
         await put(rig, "k")
-        await open_up(rig)
+        await set_bucket_policy(rig)
         context = context_of(rig)
         principal = attach_authorizer(context, s3_request("PUT", "pub/new"), OTHER, "s3:PutObject")
         admission = get_authorizer(principal)
@@ -309,10 +317,10 @@ def test_body_is_not_read_before_authorization(
 ) -> None:
     async def scenario(rig: Rig) -> None:
         gateway = Gateway(context_of(rig), OPERATIONS, domains=(), counts=RequestCounts())
-        body = Unreadable(size_bytes)
+        body = UnreadableBody(size_bytes)
         http = HttpRequest(method, target, {"host": "h"}, body, False, "127.0.0.1", 0.0, "id")
-        answer = await answer_of(gateway, http)
-        assert (answer.status, http.error_code) == (403, "AccessDenied")
+        response = await send_request(gateway, http)
+        assert (response.status, http.error_code) == (403, "AccessDenied")
         assert not body.touched
 
     run(scenario)
@@ -320,11 +328,11 @@ def test_body_is_not_read_before_authorization(
 
 def test_policy_can_allow_anonymous_access() -> None:
     async def scenario(rig: Rig) -> None:
-        await open_up(rig)
+        await set_bucket_policy(rig)
         gateway = Gateway(context_of(rig), OPERATIONS, domains=(), counts=RequestCounts())
-        body = Unreadable()
+        body = UnreadableBody()
         http = HttpRequest("PUT", b"/bucket?tagging", {"host": "h"}, body, False, "", 0.0, "id")
-        await answer_of(gateway, http)
+        await send_request(gateway, http)
         assert body.touched
 
     run(scenario)
@@ -345,8 +353,8 @@ def signed(
         "x-amz-date": now.strftime("%Y%m%dT%H%M%SZ"),
         "x-amz-content-sha256": UNSIGNED_PAYLOAD,
     }
-    signatory = SigningCredentials(access_key, secret, "us-east-1")
-    headers["authorization"] = authorization_header(signatory, method, target, headers)
+    credentials = SigningCredentials(access_key, secret, "us-east-1")
+    headers["authorization"] = authorization_header(credentials, method, target, headers)
     headers["content-length"] = str(len(body))
     once: Any = BytesBody(body)
     return HttpRequest(method, target.encode(), headers, once, False, "", 0.0, "id")
@@ -371,7 +379,7 @@ def test_presigned_urls_carry_headers_of_the_new_object(tmp_path: Path) -> None:
         body: Any = BytesBody(b"x")
         headers = {"host": "h", "content-length": "1"}
         http = HttpRequest("PUT", target, headers, body, False, "", 0.0, "id")
-        assert ((await answer_of(gateway, http)).status, http.error_code) == (200, "")
+        assert ((await send_request(gateway, http)).status, http.error_code) == (200, "")
         record = await service.record()
         assert record is not None
         assert record.headers == (("x-amz-website-redirect-location", "/there"),)
@@ -391,12 +399,12 @@ def test_body_read_before_a_late_authorization_is_still_stored(
         rig, metadata = service.rig, service.context.metadata
         await put(rig, "theirs", owner=OTHER.account_id)
         gateway = Gateway(service.context, OPERATIONS, domains=(), counts=RequestCounts())
-        await answer_of(gateway, signed(rig, "PUT", "/bucket/new", b"new"))
+        await send_request(gateway, signed(rig, "PUT", "/bucket/new", b"new"))
         entry = await metadata.buckets.get_cached_or_read("bucket")
         while not metadata.new_key_prediction.expects_new_key(entry.bucket_id):
             metadata.new_key_prediction.record_write(entry.bucket_id, new=True)
         http = signed(rig, "PUT", "/bucket/theirs", b"mine")
-        assert ((await answer_of(gateway, http)).status, http.error_code) == (200, "")
+        assert ((await send_request(gateway, http)).status, http.error_code) == (200, "")
         assert await service.body("theirs") == b"mine"
         await service.close()
 
@@ -413,7 +421,7 @@ def test_policies_see_a_forms_signature_version_and_age(
     async def main() -> None:
         service = Service(tmp_path)
         await service.start()
-        await open_up(service.rig, YOUNG_AND_OF_VERSION_4)
+        await set_bucket_policy(service.rig, RECENT_SIGV4_ONLY)
         service.rig.clock.wall_ms = int((time.time() + minutes * 60) * 1000)
         gateway = Gateway(service.context, OPERATIONS, domains=(), counts=RequestCounts())
         fields = sign(
@@ -423,7 +431,7 @@ def test_policies_see_a_forms_signature_version_and_age(
         headers = {"host": "h", "content-type": FORM_TYPE, "content-length": str(len(data))}
         body: Any = BytesBody(data)
         http = HttpRequest("POST", b"/bucket", headers, body, False, "", 0.0, "id")
-        assert (await answer_of(gateway, http)).status == status
+        assert (await send_request(gateway, http)).status == status
         await service.close()
 
     asyncio.run(main())

@@ -22,21 +22,23 @@ def family(kind: type[Exception]) -> list[type[Exception]]:
     return [kind, *(each for child in kind.__subclasses__() for each in family(child))]
 
 
-HOMES = ("gateway.metadata.errors", "gateway.objects.errors", "placement.errors")
+ERROR_MODULES = ("gateway.metadata.errors", "gateway.objects.errors", "placement.errors")
 
 
 @pytest.mark.parametrize("base", [MetadataError, ObjectsError, PlacementError])
 def test_every_error_class_is_mapped(base: type[Exception]) -> None:
     without = [
-        kind.__name__ for kind in family(base) if kind.__module__ in HOMES and kind not in ERROR_MAP
+        kind.__name__
+        for kind in family(base)
+        if kind.__module__ in ERROR_MODULES and kind not in ERROR_MAP
     ]
     assert without == []
 
 
 def test_known_errors_are_mapped_and_unknown_ones_are_not() -> None:
-    answer = to_s3_error(NoSuchKey("é".encode()))
-    assert answer is not None
-    assert (answer.code, answer.details) == (ErrorCode.NO_SUCH_KEY, {"Key": "é"})
+    result = to_s3_error(NoSuchKey("é".encode()))
+    assert result is not None
+    assert (result.code, result.details) == (ErrorCode.NO_SUCH_KEY, {"Key": "é"})
     unknown = to_s3_error(OutcomeUnknown("lost"))
     assert unknown is not None
     assert unknown.code.status == 503
@@ -57,9 +59,9 @@ def test_unreadable_data_is_not_counted_as_a_bug(
     error: Exception, code: ErrorCode, caplog: pytest.LogCaptureFixture
 ) -> None:
     http = HttpRequest("GET", b"/b/k", {}, b"", False, "", 0.0, "id")  # type: ignore[arg-type]
-    answer = classify_failure(http, error)
-    assert answer.code is code
-    assert answer.message != code.message  # the message includes the remedy
+    result = classify_failure(http, error)
+    assert result.code is code
+    assert result.message != code.message  # the message includes the remedy
     assert (http.met_bug, http.met_unreadable) == (False, True)
     assert [(line.levelname, line.exc_info) for line in caplog.records] == [("WARNING", None)]
 
@@ -78,8 +80,8 @@ def test_unexpected_iam_exception_is_counted_as_a_bug() -> None:
         "x-amz-date": "20260101T000000Z",
     }
     http = HttpRequest("POST", b"/", {}, nothing, False, "", 0.0, "id")
-    answer = asyncio.run(service(request_of("POST", "http://host/", signed), http))
-    assert answer.status == 500
+    result = asyncio.run(service(request_of("POST", "http://host/", signed), http))
+    assert result.status == 500
     assert http.met_bug
 
 
@@ -88,6 +90,6 @@ def test_invalid_bucket_name_is_distinguished_from_a_missing_bucket() -> None:
         *((name, ErrorCode.NO_SUCH_BUCKET) for name in ("abc", "Old_Name", "a" * 255)),
         *((name, ErrorCode.INVALID_BUCKET_NAME) for name in ("a", "s3:", "a+b", "é" * 3)),
     ]:
-        answer = to_s3_error(NoSuchBucket(name))
-        assert answer is not None
-        assert (answer.code, answer.details) == (code, {"BucketName": name})
+        result = to_s3_error(NoSuchBucket(name))
+        assert result is not None
+        assert (result.code, result.details) == (code, {"BucketName": name})

@@ -22,29 +22,29 @@ from gateway.operations.registry import OPERATIONS
 from gateway.s3.chunked import AwsChunkedDecoder
 from gateway.s3.message import S3Request
 from tests.support.doubles import object_store
-from tests.support.doubles.authorization import Unreadable, answer_of, open_up, run
+from tests.support.doubles.authorization import UnreadableBody, run, send_request, set_bucket_policy
 from tests.support.doubles.chunked_bodies import DATA, FORMS, encode, payload_of
 from tests.support.doubles.gateway_app import context_of
 from tests.support.doubles.metadata_doubles import Rig
 
 
 @dataclass
-class Left:
+class Survivors:
     """The number of objects of the given classes that outlived a block."""
 
     count: int = -1
 
 
 @contextmanager
-def left_of(*kinds: type) -> Iterator[Left]:
+def count_survivors(*kinds: type) -> Iterator[Survivors]:
     """Count the objects that the block creates and leaves alive, with the collector disabled."""
-    left = Left()
+    survivors = Survivors()
     gc.collect()
     gc.freeze()
     gc.disable()
     try:
-        yield left
-        left.count = sum(1 for thing in gc.get_objects() if isinstance(thing, kinds))
+        yield survivors
+        survivors.count = sum(1 for thing in gc.get_objects() if isinstance(thing, kinds))
     finally:
         gc.enable()
         gc.unfreeze()
@@ -57,48 +57,48 @@ def test_reader_with_cancelled_calls_is_freed() -> None:
         stored = await f.write(data)
         for node in f.nodes.values():
             next(iter(node.drives.values())).slow_seconds = 0.5  # a spare responds first
-        with left_of(BlobReader) as left:
+        with count_survivors(BlobReader) as survivors:
             assert await f.read(stored) == data
             await asyncio.sleep(0)  # let the cancelled tasks finish
         assert f.nodes["n0"].calls.count("get") > 1
-        assert left.count == 0
+        assert survivors.count == 0
 
     object_store.run(object_store.three_nodes(), scenario)
 
 
 @pytest.mark.parametrize("form", FORMS)
-@pytest.mark.parametrize("here", [True, False])
-def test_chunked_body_is_freed(form: str, here: bool) -> None:
+@pytest.mark.parametrize("buffered", [True, False])
+def test_chunked_body_is_freed(form: str, buffered: bool) -> None:
     async def read() -> None:
-        payload = payload_of(encode(DATA[:9000], form), 9000, form, here=here)
+        payload = payload_of(encode(DATA[:9000], form), 9000, form, buffered=buffered)
         assert await payload.read_all(9000) == DATA[:9000]
 
-    with left_of(AwsChunkedDecoder) as left:
+    with count_survivors(AwsChunkedDecoder) as survivors:
         asyncio.run(read())
-    assert left.count == 0
+    assert survivors.count == 0
 
 
 def test_authorized_request_is_freed() -> None:
     async def scenario(rig: Rig) -> None:
-        await open_up(rig)
+        await set_bucket_policy(rig)
         gateway = Gateway(context_of(rig), OPERATIONS, domains=(), counts=RequestCounts())
 
-        async def ask(method: str, target: bytes) -> int:
+        async def send(method: str, target: bytes) -> int:
             http = HttpRequest(
                 method,
                 target,
                 {"host": "h", "content-length": "0"},
-                Unreadable(0),
+                UnreadableBody(0),
                 False,
                 "",
                 0.0,
                 "id",
             )
-            return (await answer_of(gateway, http)).status
+            return (await send_request(gateway, http)).status
 
-        with left_of(RequestAuthorizer, S3Request) as left:
-            assert await ask("GET", b"/bucket/pub/missing") == 403
-            assert await ask("PUT", b"/bucket/k") == 403
-        assert left.count == 0
+        with count_survivors(RequestAuthorizer, S3Request) as survivors:
+            assert await send("GET", b"/bucket/pub/missing") == 403
+            assert await send("PUT", b"/bucket/k") == 403
+        assert survivors.count == 0
 
     run(scenario)

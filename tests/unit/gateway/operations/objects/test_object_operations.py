@@ -37,15 +37,19 @@ def test_put_get_and_head_return_the_same_metadata(size: int, run: Run) -> None:
         )
         assert headers_of(put)["etag"] == etag
         assert headers_of(put)["x-amz-checksum-type"] == "FULL_OBJECT"
-        got = await s.get("k/%C3%A9", x_amz_checksum_mode="ENABLED")
-        told = headers_of(got)
-        assert got.status == 200
-        assert await bytes_of(got) == data
-        assert (told["etag"], told["content-type"], told["x-amz-meta-a"]) == (etag, "text/x", "1")
-        assert told["cache-control"] == "c"
-        assert told["x-amz-checksum-crc64nvme"] == headers_of(put)["x-amz-checksum-crc64nvme"]
+        response = await s.get("k/%C3%A9", x_amz_checksum_mode="ENABLED")
+        returned = headers_of(response)
+        assert response.status == 200
+        assert await bytes_of(response) == data
+        assert (returned["etag"], returned["content-type"], returned["x-amz-meta-a"]) == (
+            etag,
+            "text/x",
+            "1",
+        )
+        assert returned["cache-control"] == "c"
+        assert returned["x-amz-checksum-crc64nvme"] == headers_of(put)["x-amz-checksum-crc64nvme"]
         head = await s.head("k/%C3%A9", x_amz_checksum_mode="ENABLED")
-        assert headers_of(head) == told
+        assert headers_of(head) == returned
         assert head.content_length == size
 
     run(scenario)
@@ -90,11 +94,11 @@ def test_ranges(size: int, run: Run) -> None:
             ("bytes=-7", size - 7, size),
             (f"bytes=5-{size * 2}", 5, size),
         ]:
-            got = await s.get("k", range=text)
-            assert got.status == 206
-            assert await bytes_of(got) == data[low:high]
-            assert headers_of(got)["content-range"] == f"bytes {low}-{high - 1}/{size}"
-            assert "x-amz-checksum-crc64nvme" not in headers_of(got)
+            response = await s.get("k", range=text)
+            assert response.status == 206
+            assert await bytes_of(response) == data[low:high]
+            assert headers_of(response)["content-range"] == f"bytes {low}-{high - 1}/{size}"
+            assert "x-amz-checksum-crc64nvme" not in headers_of(response)
         with pytest.raises(S3Error) as raised:
             await s.get("k", range=f"bytes={size}-")
         assert raised.value.code is ErrorCode.INVALID_RANGE
@@ -105,10 +109,10 @@ def test_ranges(size: int, run: Run) -> None:
 def test_suffix_range_of_an_empty_object_is_empty(run: Run) -> None:
     async def scenario(s: Service) -> None:
         await s.put("k", b"")
-        for ask in (s.get, s.head):
-            got = await ask("k", range="bytes=-1")
-            assert (got.status, got.body) == (200, b"")
-            assert "content-range" not in headers_of(got)
+        for send in (s.get, s.head):
+            response = await send("k", range="bytes=-1")
+            assert (response.status, response.body) == (200, b"")
+            assert "content-range" not in headers_of(response)
         for text in ("bytes=0-", "bytes=-0"):
             with pytest.raises(S3Error) as raised:
                 await s.get("k", range=text)
@@ -126,12 +130,12 @@ def test_if_range_resumes_only_the_same_object(run: Run) -> None:
         past = "Thu, 01 Jan 2015 00:00:00 GMT"
         other = '"00000000000000000000000000000000"'
         for fails in (f"W/{etag}", past, other, "*", f"{other}, {etag}"):
-            got = await s.get("k", range="bytes=4-", if_range=fails)
-            assert (got.status, await bytes_of(got)) == (200, b"old data")
+            response = await s.get("k", range="bytes=4-", if_range=fails)
+            assert (response.status, await bytes_of(response)) == (200, b"old data")
         await s.put("k", b"new")
         # beyond the end of the current object
-        got = await s.get("k", range="bytes=4-", if_range=etag)
-        assert (got.status, await bytes_of(got)) == (200, b"new")
+        response = await s.get("k", range="bytes=4-", if_range=etag)
+        assert (response.status, await bytes_of(response)) == (200, b"new")
         assert (await s.head("k", range="bytes=1-", if_range=etag)).status == 200
 
     run(scenario)
@@ -152,8 +156,8 @@ def test_conditional_reads(run: Run) -> None:
             "cached", b"x", cache_control="max-age=60", expires="Thu, 01 Dec 2033 16:00:00 GMT"
         )
         for call in (s.get, s.head):
-            told = headers_of(await call("cached", if_none_match="*"))
-            assert (told["cache-control"], told["expires"]) == (
+            returned = headers_of(await call("cached", if_none_match="*"))
+            assert (returned["cache-control"], returned["expires"]) == (
                 "max-age=60",
                 "Thu, 01 Dec 2033 16:00:00 GMT",
             )
@@ -229,10 +233,10 @@ def test_version_ids_of_a_bucket_without_versions(run: Run) -> None:
 def test_response_overrides_replace_content_headers(run: Run) -> None:
     async def scenario(s: Service) -> None:
         await s.put("k", b"x", content_type="a/b", content_language="de")
-        got = await s.get("k?response-content-type=c/d&response-expires=never")
-        told = headers_of(got)
-        assert (told["content-type"], told["expires"]) == ("c/d", "never")
-        assert told["content-language"] == "de"
+        response = await s.get("k?response-content-type=c/d&response-expires=never")
+        returned = headers_of(response)
+        assert (returned["content-type"], returned["expires"]) == ("c/d", "never")
+        assert returned["content-language"] == "de"
 
     run(scenario)
 
@@ -241,13 +245,13 @@ def test_batch_delete_accepts_keys_that_are_invalid_in_xml(run: Run) -> None:
     async def scenario(s: Service) -> None:
         for key in ("a%01%EF%BF%BE", "b"):
             await s.put(key, b"x")
-        keys_told = "".join(f"<Object><Key>{key}</Key></Object>" for key in ("a\x01\ufffe", "b"))
-        text = f"<Delete>{keys_told}</Delete>".encode()
+        objects_xml = "".join(f"<Object><Key>{key}</Key></Object>" for key in ("a\x01\ufffe", "b"))
+        text = f"<Delete>{objects_xml}</Delete>".encode()
         md5 = base64.b64encode(hashlib.md5(text).digest()).decode()
         done = await s.call("DeleteObjects", "POST", "?delete", text, content_md5=md5)
         assert isinstance(done.body, bytes)
-        told = [element.text for element in etree.fromstring(done.body).iter("{*}Key")]
-        assert told == ["a\ufffd\ufffd", "b"]
+        returned = [element.text for element in etree.fromstring(done.body).iter("{*}Key")]
+        assert returned == ["a\ufffd\ufffd", "b"]
         for key in ("a%01%EF%BF%BE", "b"):
             with pytest.raises(NoSuchKey):
                 await s.head(key)
@@ -290,9 +294,9 @@ def test_a_copy_moves_no_bytes_and_outlives_its_source(run: Run) -> None:
         assert b"<ETag>&quot;" in copied.body
         assert s.shards() == before
         await s.call("DeleteObject", "DELETE", "a%20b")
-        got = await s.get("to")
-        assert await bytes_of(got) == b"data"
-        assert headers_of(got)["x-amz-meta-m"] == "1"
+        response = await s.get("to")
+        assert await bytes_of(response) == b"data"
+        assert headers_of(response)["x-amz-meta-m"] == "1"
         record = await s.record("to")
         (reference,) = await s.rig.memory.get_many(
             [keys.reference(GroupId(record.group), keys.object_(await _bucket_id(s), b"to"))]
@@ -344,10 +348,10 @@ def test_a_copy_onto_itself_needs_new_metadata(run: Run) -> None:
             x_amz_metadata_directive="REPLACE",
             x_amz_meta_n="2",
         )
-        told = headers_of(await s.head("k"))
-        assert told["x-amz-meta-n"] == "2"
-        assert "x-amz-meta-m" not in told
-        assert told["content-type"] == "binary/octet-stream"
+        returned = headers_of(await s.head("k"))
+        assert returned["x-amz-meta-n"] == "2"
+        assert "x-amz-meta-m" not in returned
+        assert returned["content-type"] == "binary/octet-stream"
         assert await bytes_of(await s.get("k")) == b"data"
 
     run(scenario)
@@ -436,19 +440,19 @@ def test_multipart_objects_are_read_whole_by_range_and_by_part(manifest: bool, r
     async def scenario(s: Service) -> None:
         bodies = await _multipart(s, manifest=manifest)
         whole = b"".join(bodies)
-        got = await s.get("mp")
-        assert await bytes_of(got) == whole
-        assert headers_of(got)["etag"] == f'"{"00" * 16}-3"'
+        response = await s.get("mp")
+        assert await bytes_of(response) == whole
+        assert headers_of(response)["etag"] == f'"{"00" * 16}-3"'
         assert await bytes_of(await s.get("mp", range="bytes=69999-70011")) == whole[69_999:70_012]
         # Parts are addressed by position, because the uploaded part numbers have gaps.
         part = await s.get("mp?partNumber=2", x_amz_checksum_mode="ENABLED")
-        told = headers_of(part)
+        returned = headers_of(part)
         assert part.status == 206
         assert await bytes_of(part) == bodies[1]
-        assert told["content-range"] == f"bytes 70000-70009/{len(whole)}"
-        assert told["x-amz-mp-parts-count"] == "3"
+        assert returned["content-range"] == f"bytes 70000-70009/{len(whole)}"
+        assert returned["x-amz-mp-parts-count"] == "3"
         expected = base64.b64encode(hashlib.sha256(bodies[1]).digest()).decode()
-        assert told["x-amz-checksum-sha256"] == expected
+        assert returned["x-amz-checksum-sha256"] == expected
         with pytest.raises(S3Error) as raised:
             await s.get("mp?partNumber=4")
         assert raised.value.code is ErrorCode.INVALID_PART_NUMBER
@@ -464,28 +468,28 @@ def test_attributes_page_through_parts(run: Run) -> None:
     async def scenario(s: Service) -> None:
         await _multipart(s, manifest=True)
 
-        async def ask(**headers: str) -> str:
-            answer = await s.call(
+        async def get_attributes(**headers: str) -> str:
+            result = await s.call(
                 "GetObjectAttributes",
                 "GET",
                 "mp?attributes",
                 x_amz_object_attributes="ETag,ObjectParts,Checksum,StorageClass,ObjectSize",
                 **headers,
             )
-            assert isinstance(answer.body, bytes)
-            return answer.body.decode()
+            assert isinstance(result.body, bytes)
+            return result.body.decode()
 
-        text = await ask(x_amz_max_parts="2")
+        text = await get_attributes(x_amz_max_parts="2")
         assert "<IsTruncated>true</IsTruncated>" in text
         assert "<NextPartNumberMarker>3</NextPartNumberMarker>" in text
         assert "<PartsCount>3</PartsCount>" in text
         assert text.count("<Part>") == 2
         assert f"<ETag>{'00' * 16}-3</ETag>" in text
         assert "<StorageClass>STANDARD</StorageClass>" in text
-        assert "<MaxParts>1000</MaxParts>" in await ask(x_amz_max_parts="many")
+        assert "<MaxParts>1000</MaxParts>" in await get_attributes(x_amz_max_parts="many")
         composite = base64.b64encode(bytes(32)).decode()
         assert f"<ChecksumSHA256>{composite}</ChecksumSHA256><ChecksumType>COMPOSITE<" in text
-        text = await ask(x_amz_part_number_marker="3")
+        text = await get_attributes(x_amz_part_number_marker="3")
         assert "<IsTruncated>false</IsTruncated>" in text
         assert "<PartNumber>7</PartNumber><Size>30000</Size>" in text
         with pytest.raises(S3Error) as raised:
@@ -575,9 +579,9 @@ def test_the_record_in_the_envelope_is_the_committed_one(run: Run) -> None:
         record = await s.record("k")
         for drive in s.node.drives.values():
             for _, envelope in drive.shards.values():
-                told = decode_envelope(envelope)
-                assert decode(ObjectRecord, told.record) == record
-                assert told.owner_key == keys.object_(await _bucket_id(s), b"k")
+                returned = decode_envelope(envelope)
+                assert decode(ObjectRecord, returned.record) == record
+                assert returned.owner_key == keys.object_(await _bucket_id(s), b"k")
 
     run(scenario)
 

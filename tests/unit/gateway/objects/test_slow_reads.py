@@ -20,14 +20,14 @@ def test_long_read_survives_a_restart_of_every_node() -> None:
         stored = await f.write(data)
         stream = await f.store.read([(stored.ref, 0, len(data))])
         names = iter(f.nodes)
-        got = b""
+        received = b""
         async for group in stream.chunks():
-            got += b"".join(map(bytes, group))
+            received += b"".join(map(bytes, group))
             for node in f.nodes.values():
                 node.down = False
             if (name := next(names, None)) is not None:
                 f.nodes[name].down = True
-        assert got == data
+        assert received == data
 
     run(three_nodes(), scenario)
 

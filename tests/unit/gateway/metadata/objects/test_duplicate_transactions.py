@@ -161,34 +161,34 @@ def test_delayed_commit_is_recognized_after_a_map_change(versioning: str) -> Non
         if versioning:
             await set_versioning(rig, versioning)
         (placed,) = await rig.memory.get_many([keys.MAP_CURRENT])
-        relied = unchanged(keys.MAP_CURRENT, 0 if placed is None else placed.mod_revision)
+        precondition = unchanged(keys.MAP_CURRENT, 0 if placed is None else placed.mod_revision)
         record, apply, pause = rig.record(), rig.faulty.txn, rig.metadata.transactions.back_off
         entry, previous = await rig.metadata.lookup("bucket", "k", OWNER)
-        place, sent = entry.object_key("k"), list[Txn]()
+        record_key, sent = entry.object_key("k"), list[Txn]()
 
         async def late(txn: Txn) -> TxnResult:
             sent.append(txn)
             if len(sent) == 1:
                 raise OutcomeUnknown("still in transit")
             if len(sent) == 2:
-                await rig.memory.txn(Txn((), (Put(place, encode(rig.record())),)))
+                await rig.memory.txn(Txn((), (Put(record_key, encode(rig.record())),)))
             return await apply(txn)
 
-        async def meanwhile(attempt: int, *, first_seconds: float) -> None:
+        async def change_map(attempt: int, *, first_seconds: float) -> None:
             if len(sent) == 2:
-                await rig.memory.txn(Txn((), (DeleteRange(place),)))
+                await rig.memory.txn(Txn((), (DeleteRange(record_key),)))
                 assert (await rig.memory.txn(sent[0])).succeeded
                 await rig.memory.txn(Txn((), (Put(keys.MAP_CURRENT, b""),)))
             await pause(attempt, first_seconds=first_seconds)
 
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(rig.faulty, "txn", late)
-            patch.setattr(rig.metadata.transactions, "back_off", meanwhile)
+            patch.setattr(rig.metadata.transactions, "back_off", change_map)
             committed = await rig.metadata.commits.commit(
                 entry,
-                place,
+                record_key,
                 record,
-                stored=StoredBlob(stored(record).ref, (relied,), (), reduced_width=False),
+                stored=StoredBlob(stored(record).ref, (precondition,), (), reduced_width=False),
                 previous=previous,
             )
         assert committed.commit_id == record.commit_id

@@ -210,9 +210,12 @@ def test_headers_for_unsupported_features_are_rejected(
 
 
 def test_supported_header_is_rejected_in_the_query_or_another_operation() -> None:
-    asked = {"x-amz-storage-class": "COLD"}
-    reject_unsupported_headers("PutObject", asked, {})
-    for operation, headers, query in (("PutObject", {}, asked), ("GetObject", asked, {})):
+    storage_class = {"x-amz-storage-class": "COLD"}
+    reject_unsupported_headers("PutObject", storage_class, {})
+    for operation, headers, query in (
+        ("PutObject", {}, storage_class),
+        ("GetObject", storage_class, {}),
+    ):
         with pytest.raises(S3Error) as caught:
             reject_unsupported_headers(operation, headers, query)
         assert caught.value.code is ErrorCode.NOT_IMPLEMENTED
@@ -236,6 +239,6 @@ def test_range_end_may_be_arbitrarily_large(text: str, window: tuple[int, int]) 
 def test_arbitrarily_large_range_start_is_unsatisfiable() -> None:
     found = parse_range("bytes=" + "9" * 5000 + "-")
     assert found is not None
-    with pytest.raises(S3Error) as refused:
+    with pytest.raises(S3Error) as raised:
         found.resolve(100)
-    assert refused.value.code is ErrorCode.INVALID_RANGE
+    assert raised.value.code is ErrorCode.INVALID_RANGE
