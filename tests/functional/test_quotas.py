@@ -273,7 +273,7 @@ def test_buckets_are_shown_with_what_they_hold(
         (("bucket", "quota", "no-such-bucket", "--max-bytes", "1"), "no bucket"),
         (("bucket", "quota", "show", "no-such-bucket"), "no bucket"),
         (("account", "quota", "nobody", "--max-objects", "1"), "no account nobody"),
-        (("bucket", "quota", "b", "--max-bytes", "ten"), "'ten' is no size"),
+        (("bucket", "quota", "b", "--max-bytes", "ten"), "'ten' is not a size"),
         (("bucket", "quota", "b", "--max-bytes", "1XB"), "no size"),
         (("bucket", "quota", "b", "--max-objects", "-1"), "a number from 0"),
         (("bucket", "quota", "b"), "give --max-bytes"),
