@@ -1,1 +1,1 @@
-"""What operators ask: the admin port, and `ostraka admin`."""
+"""The admin API and the services behind it, which `ostraka admin` and the console use."""

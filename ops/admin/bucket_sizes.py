@@ -1,5 +1,4 @@
-"""Tells what buckets hold and how they grow, as far as the keeper follows it: of the largest, or of those that
-are named."""
+"""Reports the size and growth of the buckets that the keeper tracks."""
 
 import contextlib
 import heapq
@@ -22,8 +21,10 @@ BUCKETS_MAX: Final = 100
 
 @dataclass(frozen=True, slots=True)
 class BucketSize:
-    """A bucket with its quota; None: no limit. It grew by so many bytes in the last day and the last 30;
-    None: it was not counted then."""
+    """A bucket's size, quota and growth in bytes over the last day and the last 30 days.
+
+    A limit is None if there is no quota, and a growth is None if the bucket was not tracked then.
+    """
 
     name: str
     size_bytes: int
@@ -36,7 +37,7 @@ class BucketSize:
 
 @dataclass(frozen=True, slots=True)
 class BucketLook:
-    """What its settings say. `versioning`: "", Enabled or Suspended."""
+    """A bucket's versioning state ("", Enabled or Suspended), and whether it is public."""
 
     versioning: str
     is_public: bool
@@ -44,8 +45,10 @@ class BucketLook:
 
 @dataclass(frozen=True, slots=True)
 class BucketSizes:
-    """`all_followed`: a bucket that is missing was made a moment ago. `looks` of those that were named, by
-    name."""
+    """The sizes of some buckets, and the settings (`looks`) of the buckets that were named.
+
+    If `all_followed`, the keeper tracks every bucket, so a missing one was created a moment ago.
+    """
 
     buckets: tuple[BucketSize, ...]
     all_followed: bool
@@ -55,7 +58,7 @@ class BucketSizes:
 async def bucket_sizes(
     metadata: Metadata, now_seconds: float, names: Collection[str]
 ) -> BucketSizes:
-    """Of these buckets; without names, of the largest. Raises MetastoreUnavailable."""
+    """Return the sizes of the named buckets, or of the largest. Raises MetastoreUnavailable."""
     quotas = metadata.quotas
     if names:
         wanted = set(itertools.islice(names, BUCKETS_MAX))
@@ -95,7 +98,7 @@ async def bucket_sizes(
 
 
 async def _entries(metadata: Metadata, names: Sequence[str]) -> dict[str, BucketEntry]:
-    """Without those that are gone, or cannot be read."""
+    """Read these buckets' entries, skipping deleted buckets and damaged records."""
     entries = {}
     found = await metadata.metastore.get_many([keys.bucket(name) for name in names])
     for name, stored in zip(names, found, strict=True):

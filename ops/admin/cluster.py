@@ -1,4 +1,4 @@
-"""Cluster commands that use the metadata store and nodes directly, with the cluster key."""
+"""Initializes a cluster with its first map and its root account."""
 
 import asyncio
 from collections import Counter
@@ -30,10 +30,11 @@ async def init(
     partition_count: int = PARTITIONS_DEFAULT,
     discard_data: bool = False,
 ) -> ClusterMap:
-    """The first cluster map of the drives registered (at least `drives`), and the root account. Drives that
-    hold shards had a map, which is lost: only with `discard_data` they get another.
+    """Wait for at least `drives` drives to register, then create the first map and the root
+    account.
 
-    Raises Refused, MapRefused.
+    Drives that hold shards belong to a cluster whose map was lost, and are accepted only with
+    `discard_data`. Raises OperationFailed and MapChangeError.
     """
     clock, randomness = SystemClock(), SystemRandomness()
     try:
@@ -77,9 +78,9 @@ def _refuse_lost_map(view: MembershipView) -> None:
         places = ", ".join(f"{drive.node} {drive.path}" for drive in holding[:3])
         more = f" and {len(holding) - 3} more" if len(holding) > 3 else ""
         raise OperationFailed(
-            f"{len(holding)} drives hold data of a cluster whose metadata is gone ({places}{more}): bring back"
-            " its etcd, or rebuild the metadata with `ostraka admin rebuild cluster`; with --discard-data"
-            " a new map is made, and what they hold is deleted"
+            f"{len(holding)} drives hold data of a cluster whose metadata is lost "
+            f"({places}{more}): restore its etcd, or rebuild the metadata with `ostraka admin "
+            "rebuild cluster`; --discard-data creates a new map and deletes that data"
         )
 
 

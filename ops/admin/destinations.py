@@ -1,4 +1,4 @@
-"""Notification destinations, as the admin port shows and changes them."""
+"""Manages the destinations of event notifications for the admin API."""
 
 from dataclasses import dataclass
 
@@ -13,7 +13,7 @@ from ops.keeper.notifications.brokers.clients import ClientMissing, require_clie
 
 @dataclass(frozen=True, slots=True)
 class DestinationView:
-    """`arn` is what the rules of buckets name it by. What its requests are authorized with is not shown."""
+    """A notification destination, without its secret. Buckets' rules refer to it by `arn`."""
 
     name: str
     arn: str
@@ -23,19 +23,17 @@ class DestinationView:
 
 
 class DestinationsOfStore:
-    """What the admin port does with them."""
+    """Lists, creates and deletes notification destinations. All methods raise AdminError."""
 
     def __init__(self, metadata: Metadata) -> None:
         self._destinations = metadata.destinations
 
     async def list(self) -> list[DestinationView]:
-        """All of them, by name."""
         return [_shown(record) for record in await self._destinations.list()]
 
     async def create(
         self, name: str, url: str, authorization: str, *, replace: bool
     ) -> DestinationView:
-        """Raises AdminError."""
         try:
             system = system_of(url)
             if system:
@@ -52,7 +50,6 @@ class DestinationsOfStore:
             ) from error
 
     async def delete(self, name: str) -> None:
-        """Raises AdminError."""
         try:
             await self._destinations.delete(name)
         except NoSuchDestination as error:

@@ -1,4 +1,4 @@
-"""The checks of `ostraka admin doctor`: what they find in facts about a store, and the runbook for each."""
+"""The checks of `ostraka admin doctor`. Each finding names a runbook. No I/O."""
 
 import shlex
 from collections.abc import Iterable, Iterator, Mapping
@@ -13,7 +13,7 @@ from ops.health.system_rules import CLOCK_SKEW_SECONDS_MAX
 from placement.metastore.etcd.versions import RECOMMENDED_VERSIONS, worst_known_bug
 
 CLOCK_SECONDS_MAX: Final = 1.0
-"""S3 refuses signatures that are 15 minutes off; leases and ages suffer long before."""
+"""S3 tolerates 15 minutes of clock skew, but leases and ages are affected much earlier."""
 FREE_SHARE_MIN: Final = 0.1
 DRIVE_FLUSH_SECONDS_MAX: Final = 0.1
 COMMIT_SECONDS_MAX: Final = 0.05
@@ -21,13 +21,13 @@ ROUND_TRIP_SECONDS_MAX: Final = 0.01
 CERTIFICATE_DAYS_MIN: Final = 21.0
 DESCRIPTORS_MIN: Final = 4096
 _ENOUGH: Final = 20
-"""Of fewer flushes the mean says nothing."""
+"""The minimum number of flushes or commits for a meaningful mean duration."""
 _NETWORK_FILESYSTEMS: Final = frozenset({"nfs", "nfs4", "cifs", "smb3", "9p", "fuse.sshfs", "ceph"})
 _VOLATILE_FILESYSTEMS: Final = frozenset({"tmpfs", "ramfs"})
 
 
 class Finding(msgspec.Struct, frozen=True):
-    """Something to look at. `runbook` is a file in ops/runbooks without its ending, or a page in ops/docs."""
+    """A problem that doctor found. `runbook` is a runbook's name, or a page of ops/docs."""
 
     check: str
     sentence: str
@@ -42,7 +42,7 @@ class DoctorReport(msgspec.Struct, frozen=True):
 
 
 class Disk(msgspec.Struct, frozen=True, kw_only=True):
-    """A folder that the store writes to, as its machine sees it."""
+    """The filesystem under a directory that the store writes to."""
 
     path: str
     device: int
@@ -51,27 +51,27 @@ class Disk(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Facts(msgspec.Struct, frozen=True, kw_only=True):
-    """What was measured. Of clocks how many seconds they are ahead of the one of who measured."""
+    """The measurements that doctor checks. `clocks` holds the seconds that each node is ahead."""
 
     status: StatusResponse
     clock_is_kept: bool = True
-    """By NTP or the like, on the machine that was asked."""
+    """Whether NTP or a similar service synchronizes the clock of the admin port's machine."""
     clocks: Mapping[str, float] = {}
     etcd_version: str = ""
     drive_flush_seconds: Mapping[str, tuple[float, float]] = {}
-    """Of each drive how many flushes there were, and how long they took in all."""
+    """The number of flushes of each drive, and their total duration."""
     commits: int = 0
     commit_seconds: float = 0.0
     round_trips: Mapping[str, float | None] = {}
-    """To each node; None: it does not answer."""
+    """The round-trip time to each node in seconds, or None if the node does not respond."""
     certificates: Mapping[str, float] = {}
-    """Days that are left, by what the certificate is for."""
+    """The days until each certificate file expires."""
     regions: Mapping[str, str] = {}
-    """That each machine's gateway answers for."""
+    """The S3 region that each machine's gateway serves."""
     disks: tuple[Disk, ...] = ()
     descriptors_max: int = 1 << 20
     is_open_without_tls: bool = False
-    """Clients of other machines are served in the clear."""
+    """Whether clients on other machines are served without TLS."""
 
 
 CHECKS: Final = (
@@ -116,7 +116,10 @@ Found = Iterator[tuple[str, str]]
 
 def _clocks(facts: Facts) -> Found:
     if not facts.clock_is_kept:
-        yield "nothing keeps this machine's clock: start chrony or systemd-timesyncd", "sizing.md"
+        yield (
+            "this machine's clock is not synchronized: start chrony or systemd-timesyncd",
+            "sizing.md",
+        )
     for name, ahead in facts.clocks.items():
         if CLOCK_SECONDS_MAX < abs(ahead) <= CLOCK_SKEW_SECONDS_MAX:  # more is a health problem
             way = "ahead" if ahead > 0 else "behind"
@@ -156,44 +159,50 @@ def _flushes(facts: Facts) -> Found:
 def _network(facts: Facts) -> Found:
     for name, seconds in facts.round_trips.items():
         if seconds is None:
-            yield f"node {name} does not answer", "OstrakaNodeDead"
+            yield f"node {name} does not respond", "OstrakaNodeDead"
         elif seconds > ROUND_TRIP_SECONDS_MAX:
-            yield f"node {name} answers after {1000 * seconds:.0f} ms", "OstrakaReadsSlow"
+            yield f"node {name} takes {1000 * seconds:.0f} ms to respond", "OstrakaReadsSlow"
 
 
 def _certificates(facts: Facts) -> Found:
     for name, days in facts.certificates.items():
         if days < 0:
-            yield f"the certificate {name} has run out", "one-machine.md"
+            yield f"the certificate {name} has expired or cannot be read", "one-machine.md"
         elif days < CERTIFICATE_DAYS_MIN:
-            yield f"the certificate {name} runs out in {days:.0f} days", "one-machine.md"
+            yield f"the certificate {name} expires in {days:.0f} days", "one-machine.md"
 
 
 def _settings(facts: Facts) -> Found:
     drives = [disk for disk in facts.disks if _is_drive(disk, facts)]
     if len(drives) > 1 and len({disk.device for disk in drives}) < len(drives):
         yield (
-            "several drives are on one disk: when that breaks, they break together",
+            "several drives are on one disk, so they fail together",
             "one-machine.md",
         )
     for disk in facts.disks:
         if disk.filesystem in _VOLATILE_FILESYSTEMS:
             yield f"{disk.path} is in memory: a restart loses it", "one-machine.md"
         elif disk.filesystem in _NETWORK_FILESYSTEMS:
-            yield f"{disk.path} is on {disk.filesystem}, which keeps no promises", "one-machine.md"
+            yield (
+                f"{disk.path} is on {disk.filesystem}, which does not guarantee durable writes",
+                "one-machine.md",
+            )
     if facts.descriptors_max < DESCRIPTORS_MIN:
         yield (
-            f"a process may open {facts.descriptors_max} files: set LimitNOFILE=",
+            f"a process may open only {facts.descriptors_max} files: raise LimitNOFILE=",
             "one-machine.md",
         )
     if len(set(facts.regions.values())) > 1:
         told = ", ".join(f"{name} {region}" for name, region in sorted(facts.regions.items()))
         yield (
-            f"the machines have several regions, give all one --region: {told}",
+            f"the machines serve different regions; give all of them the same --region: {told}",
             "three-machines.md",
         )
     if facts.is_open_without_tls:
-        yield "other machines are served without TLS: --tls-cert, or a proxy", "behind-a-proxy.md"
+        yield (
+            "other machines are served without TLS: use --tls-cert, or a proxy",
+            "behind-a-proxy.md",
+        )
 
 
 def _share(drive: DriveStatus) -> float:
@@ -210,5 +219,5 @@ def books_of(findings: Iterable[Finding]) -> set[str]:
 
 
 def book_path(runbook: str) -> str:
-    """Where it is in the repository."""
+    """Return the path of a runbook or documentation page in the repository."""
     return f"ops/docs/{runbook}" if runbook.endswith(".md") else f"ops/runbooks/{runbook}.md"

@@ -1,4 +1,4 @@
-"""Measures what `ostraka admin doctor` judges, in the process that answers the admin port."""
+"""Measures the inputs of `ostraka admin doctor` in the process that serves the admin port."""
 
 import asyncio
 import ctypes
@@ -22,9 +22,9 @@ from storage_node.interface import NodeInterface
 
 ANSWER_SECONDS: Final = 3.0
 _TIMEX_SIZE_BYTES: Final = 512
-"""More than the kernel's `struct timex` has."""
+"""An upper bound of the size of the kernel's `struct timex`."""
 _TIME_ERROR: Final = 5
-"""What adjtimex(2) answers while nothing keeps the clock."""
+"""The value that adjtimex(2) returns while the clock is not synchronized."""
 _LOOPBACK: Final = ("127.0.0.1", "localhost", "::1")
 
 
@@ -38,7 +38,7 @@ async def gather_facts(
     commits: Iterable[CommitCounts],
     regions: Mapping[str, str],
 ) -> Facts:
-    """Nobody is waited for longer than `ANSWER_SECONDS`."""
+    """Measure the nodes and this machine. Each node gets `ANSWER_SECONDS` to respond."""
     told = await asyncio.gather(*(_ask_node(node) for node in nodes.values()))
     answers = dict(zip(nodes, told, strict=True))
     own = [one for one in commits if one.kind == "metadata"]
@@ -80,7 +80,7 @@ class _NodeTiming(NamedTuple):
 
 
 async def _ask_node(node: NodeInterface) -> _NodeTiming | None:
-    """What it tells of itself, and how fast; None when it does not answer."""
+    """Measure a node's latency and clock. Return None if the node does not respond."""
     try:
         async with asyncio.timeout(ANSWER_SECONDS):
             await node.stats()  # type: ignore[attr-defined]  # the first call may have to connect
@@ -98,8 +98,8 @@ def _now_seconds() -> float:
 
 
 def clock_is_kept() -> bool:
-    """Whether the kernel believes that something keeps its clock right; True where it does not tell."""
-    timex = ctypes.create_string_buffer(_TIMEX_SIZE_BYTES)  # all zero: it is only asked
+    """Return whether the kernel considers its clock synchronized, or True if that is unknown."""
+    timex = ctypes.create_string_buffer(_TIMEX_SIZE_BYTES)  # all zero, so the call changes nothing
     try:
         return bool(ctypes.CDLL(None).adjtimex(timex) != _TIME_ERROR)
     except (AttributeError, OSError):
@@ -107,7 +107,7 @@ def clock_is_kept() -> bool:
 
 
 def certificate_days(settings: ProcessSettings, now_seconds: float) -> dict[str, float]:
-    """How long each certificate of this process is good for."""
+    """Return the days until each of this process's certificates expires, or -1 if unreadable."""
     files = [settings.tls_cert]
     if settings.cluster is not None:
         files += [settings.cluster.etcd_cert, settings.cluster.etcd_ca, settings.cluster.node_ca]
@@ -124,7 +124,7 @@ def certificate_days(settings: ProcessSettings, now_seconds: float) -> dict[str,
 
 
 def _disks(settings: ProcessSettings) -> Iterable[Disk]:
-    """The folders of `serve`; a gateway has none."""
+    """Yield the filesystems under the directories of `serve`. A gateway has none."""
     if not settings.directory:
         return
     filesystems = {mount.device: mount.filesystem for mount in read_mounts()}

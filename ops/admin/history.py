@@ -1,4 +1,4 @@
-"""Tells what a store was like over time: its requests, and when its drives will be full."""
+"""Reports a store's traffic over time, and estimates when its drives will be full."""
 
 import msgspec
 
@@ -31,7 +31,7 @@ class HistoryResponse(msgspec.Struct, frozen=True):
 
 
 class History:
-    """Reads what gateways and the keeper have noted."""
+    """Reads the traffic and size samples that gateways and the keeper have recorded."""
 
     def __init__(self, metastore: Metastore, clock: Clock) -> None:
         self._metastore = metastore

@@ -1,4 +1,4 @@
-"""Bucket usage, quotas and store-wide settings, as the admin port shows and changes them."""
+"""Manages bucket usage, quotas and store-wide settings for the admin API."""
 
 import heapq
 from collections.abc import Awaitable, Collection
@@ -43,9 +43,9 @@ from placement.runtime.clock import Clock
 
 BUCKETS_A_PAGE: Final = 500
 COUNT_SECONDS_MAX: Final = 20.0
-"""So long a bucket that the keeper does not follow is read to show what it holds."""
+"""The time limit for counting a bucket that the keeper does not track."""
 BUCKET_METRICS_MAX: Final = 1000
-"""Of so many buckets at most metrics tell what they hold: each is two more series."""
+"""The maximum number of buckets with their own metrics. Each adds at least two series."""
 NO_ENCRYPTION: Final = "none"
 _KEYS_A_READ: Final = 100
 T = TypeVar("T")
@@ -53,9 +53,12 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Held:
-    """What a bucket holds. `source`: "followed" by the keeper as it changes, "counted" just now, or
-    "at least", when counting took too long. Noncurrent: versions that are not current, delete markers
-    left out; parts: of unfinished uploads."""
+    """A bucket's usage. `noncurrent` excludes delete markers, and `parts` are those of unfinished
+    uploads.
+
+    `source` is "followed" (tracked by the keeper), "counted" (just now) or "at least" (the count
+    timed out).
+    """
 
     source: str
     counted_ms: int
@@ -69,7 +72,7 @@ class Held:
 
 @dataclass(frozen=True, slots=True)
 class Limit:
-    """A quota; None: no limit."""
+    """A quota in bytes and objects. None means no limit."""
 
     max_bytes: int | None = None
     max_objects: int | None = None
@@ -77,7 +80,7 @@ class Limit:
 
 @dataclass(frozen=True, slots=True)
 class BucketView:
-    """A bucket as operators see it; `held` None: nobody counts it."""
+    """A bucket's settings, quota and usage. `held` is None if the usage is not tracked."""
 
     name: str
     owner: str
@@ -91,7 +94,7 @@ class BucketView:
 
 @dataclass(frozen=True, slots=True)
 class BucketPage:
-    """Some buckets in order of name; `more` when there are others after them."""
+    """A page of buckets, sorted by name. `more` is true if further buckets follow."""
 
     buckets: tuple[BucketView, ...]
     more: bool
@@ -99,7 +102,7 @@ class BucketPage:
 
 @dataclass(frozen=True, slots=True)
 class AccountView:
-    """An account's quota, and what its buckets hold together as far as they are counted."""
+    """An account's quota, and the total usage of its tracked buckets."""
 
     account_id: str
     name: str
@@ -110,7 +113,7 @@ class AccountView:
 
 @dataclass(frozen=True, slots=True)
 class SettingsView:
-    """Show the settings of the whole store. `default_encryption`: none or AES256."""
+    """The store-wide settings. `default_encryption` is none or AES256."""
 
     default_encryption: str
     bucket_metrics: int
@@ -119,19 +122,21 @@ class SettingsView:
 
 
 class Limits:
-    """Carries it out. Methods raise AdminError."""
+    """Reads bucket usage, and reads and changes quotas and settings. All methods raise
+    AdminError.
+    """
 
     def __init__(self, metadata: Metadata, clock: Clock) -> None:
         self._metadata = metadata
         self._clock = clock
 
     async def sizes(self, names: Collection[str]) -> BucketSizes:
-        """Of these buckets, or of the largest."""
+        """Return the sizes of the named buckets, or of the largest if no names are given."""
         now_seconds = self._clock.now_ns() / 1e9
         return await _answered(bucket_sizes(self._metadata, now_seconds, names))
 
     async def buckets(self, after: str) -> BucketPage:
-        """A page of the buckets of all accounts, with what is known of them."""
+        """Return the page of all accounts' buckets that follows the bucket named `after`."""
         start = keys.bucket(after) + b"\x00" if after else keys.BUCKETS
         request = Range(start, prefix_end(keys.BUCKETS), limit=BUCKETS_A_PAGE)
         page = await _answered(self._metadata.metastore.range(request))
@@ -156,7 +161,7 @@ class Limits:
         return found
 
     async def bucket(self, name: str) -> BucketView:
-        """One bucket. What the keeper does not follow is counted now."""
+        """Return a bucket. Its usage is counted now unless the keeper tracks it."""
         entry = await _answered(self._metadata.buckets.read_unchecked(name))
         key = keys.bucket_quota(entry.bucket_id)
         quota = await _answered(read_quota(self._metadata, key))
@@ -176,13 +181,13 @@ class Limits:
         return _held(count.usage(0, self._clock.now_ms()), source)
 
     async def set_bucket_quota(self, name: str, limit: Limit | None) -> BucketView:
-        """Give it one, or (None) take it away."""
+        """Set a bucket's quota, or remove it if `limit` is None."""
         await _answered(set_bucket_quota(self._metadata, name, _quota(limit)))
         entry = await _answered(self._metadata.buckets.read_unchecked(name))
         return _view(entry, _quota(limit), None)
 
     async def bucket_quota(self, name: str) -> BucketView:
-        """The bucket with its quota, and what it holds if the keeper follows it."""
+        """Return a bucket with its quota, and with its usage if the keeper tracks it."""
         entry = await _answered(self._metadata.buckets.read_unchecked(name))
         key = keys.bucket_quota(entry.bucket_id)
         quota = await _answered(read_quota(self._metadata, key))
@@ -190,12 +195,11 @@ class Limits:
         return _view(entry, quota, None if usage is None else _followed(usage))
 
     async def set_account_quota(self, name: str, limit: Limit | None) -> AccountView:
-        """The same of all buckets of an account together."""
+        """Set the quota for all buckets of an account together, or remove it if `limit` is None."""
         await _answered(set_account_quota(self._metadata, name, _quota(limit)))
         return await self.account_quota(name)
 
     async def account_quota(self, name: str) -> AccountView:
-        """An account's quota and what its counted buckets hold."""
         record: AccountRecord = await _answered(self._metadata.accounts.get_by_name_or_id(name))
         key = keys.account_quota(record.account_id)
         quota = await _answered(read_quota(self._metadata, key))
@@ -206,7 +210,6 @@ class Limits:
         return AccountView(record.account_id, record.name, _limit(quota), *held)
 
     async def settings(self) -> SettingsView:
-        """As they are now."""
         return _shown(await _answered(store_settings(self._metadata)))
 
     async def set_settings(
@@ -215,19 +218,19 @@ class Limits:
         bucket_metrics: int | None,
         orphan_retention_hours: float | None = None,
     ) -> SettingsView:
-        """Change what is not None."""
+        """Change the settings whose arguments are not None."""
         if default_encryption not in (None, NO_ENCRYPTION, AES256):
             raise AdminError(
                 400,
                 "InvalidInput",
-                "The default encryption is AES256 or none.",
+                "default_encryption must be AES256 or none.",
                 "invalid_encryption",
             )
         if bucket_metrics is not None and not 0 <= bucket_metrics <= BUCKET_METRICS_MAX:
             raise AdminError(
                 400,
                 "InvalidInput",
-                f"Metrics tell of 0 to {BUCKET_METRICS_MAX} buckets.",
+                f"bucket_metrics must be between 0 and {BUCKET_METRICS_MAX}.",
                 "invalid_bucket_metrics",
                 most=BUCKET_METRICS_MAX,
             )
@@ -254,7 +257,7 @@ class Limits:
 
 
 def largest_buckets(quotas: Quotas) -> tuple[BucketHeld, ...]:
-    """What metrics tell of buckets: of as many as the settings say, the largest."""
+    """Return the usage of the largest buckets for the metrics, as many as the settings allow."""
     most = min(quotas.settings.bucket_metrics, BUCKET_METRICS_MAX)
     largest = heapq.nlargest(
         most, quotas.usage.items(), key=lambda item: (item[1].amount.size_bytes, item[1].bucket)
@@ -277,7 +280,7 @@ def largest_buckets(quotas: Quotas) -> tuple[BucketHeld, ...]:
 
 
 async def _answered(work: Awaitable[T]) -> T:
-    """The work's result; what the repository refuses in an operator's words."""
+    """Await a metadata operation, and convert its errors to AdminError."""
     try:
         return await work
     except (NoSuchBucket, NoSuchAccount) as error:

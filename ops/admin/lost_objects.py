@@ -1,8 +1,7 @@
-"""Finds objects that the available drives cannot restore, in pages.
+"""Finds, page by page, the objects that cannot be read from the online drives.
 
-A page walks the records of objects and their versions in the order of listings and asks every node
-where the shards of their blobs are. It keeps nothing: the next page begins where this one says that
-it ended.
+A page walks the object and version records in listing order, and asks every node which of their
+shards it holds. The server keeps no state: each page returns the cursor for the next one.
 """
 
 import asyncio
@@ -30,19 +29,24 @@ from storage_node.interface import READABLE, DriveReport, NodeInterface, ShardHo
 OBJECTS_A_PAGE = 5_000
 LOST_A_PAGE = 500
 PAGE_SECONDS = 5.0
-"""A page ends with the batch that reaches one of these."""
+"""A page ends after the batch that reaches one of these three limits."""
 BATCH_BLOBS = 100
-"""Blobs that a node is asked for at once: it answers nobody else meanwhile, for some milliseconds.
-After a batch the walk rests as long as that took, so that half of the time is left to clients."""
+"""The number of blobs in one query, which occupies a node for some milliseconds.
+
+After each batch the scan pauses for as long as the batch took, leaving half the time to clients.
+"""
 NODE_SECONDS = 5.0
-"""How long a node has for such a batch. One that takes longer is not asked again for this page."""
+"""A node's timeout for one batch. A node that exceeds it is skipped for the rest of the page."""
 BUCKETS_A_READ = 100
 
 
 @dataclass(frozen=True, slots=True)
 class AbsentDrive:
-    """A drive that may hold what is missing and cannot be read. `condition` is what its node reports;
-    "away" when none serves it, "removed" when the map has forgotten it."""
+    """An unreadable drive that may hold missing shards.
+
+    `condition` is what its node reports, "away" if no node serves it, or "removed" if it has left
+    the map.
+    """
 
     id: str
     path: str
@@ -54,8 +58,11 @@ class AbsentDrive:
 
 @dataclass(frozen=True, slots=True)
 class LostObject:
-    """A version that cannot be read. `shards_left` of the `shards_needed` are there, of the worst of
-    its `blobs_lost` blobs (a plain object is one blob, a multipart object one a part)."""
+    """An object version that cannot be read.
+
+    A plain object is one blob, and a multipart object has one for each part. `blobs_lost` of them
+    are unreadable, and the worst has `shards_left` of `shards_needed`.
+    """
 
     bucket: str
     key: str
@@ -70,9 +77,10 @@ class LostObject:
 
 @dataclass(frozen=True, slots=True)
 class LostPage:
-    """`examined` objects and versions, and those of them that cannot be read. `after` is where the
-    next page begins; "" after the last one. Nodes that are registered and did not answer are
-    `silent`: what lies on their drives was taken for missing."""
+    """The unreadable versions among `examined` ones. `after` is the next page's cursor, or "".
+
+    `silent` lists the registered nodes that did not respond. Their shards were counted as missing.
+    """
 
     objects: tuple[LostObject, ...]
     examined: int
@@ -82,20 +90,21 @@ class LostPage:
 
 @dataclass(frozen=True, slots=True)
 class Position:
-    """Where a walk goes on: from that bucket's record on, within it from that record on (their keys
-    without family and bucket id)."""
+    """A position in the scan: a bucket's name, and a record key without its prefix and bucket
+    id.
+    """
 
     bucket: str = ""
     start: bytes = b""
 
     @property
     def text(self) -> str:
-        """For whoever asks for the next page."""
+        """The position as an opaque cursor for the next request."""
         return base64.urlsafe_b64encode(self.bucket.encode() + b"/" + self.start).decode()
 
     @classmethod
     def parse(cls, text: str) -> "Position":
-        """The other way; "" is the beginning. Raises AdminError."""
+        """Decode a cursor. An empty cursor is the start of the scan. Raises AdminError."""
         if not text:
             return cls()
         try:
@@ -109,7 +118,7 @@ class Position:
 
 @dataclass(frozen=True, slots=True)
 class Version:
-    """A version as it was read."""
+    """An object version's record, as the scan read it."""
 
     bucket: str
     kv: KeyValue
@@ -117,7 +126,7 @@ class Version:
 
     @property
     def named(self) -> Iterator[BlobRef]:
-        """The blobs that its record names itself."""
+        """The blobs that the record refers to directly, rather than through a manifest."""
         for ref in (self.record.data, self.record.manifest):
             if ref is not None:
                 yield ref
@@ -126,7 +135,7 @@ class Version:
 
 @dataclass(frozen=True, slots=True)
 class Batch:
-    """Versions that are looked at together, and where the walk goes on after them."""
+    """Versions that are checked together, and the position that follows them."""
 
     versions: Sequence[Version]
     after: Position
@@ -134,7 +143,7 @@ class Batch:
 
 @dataclass(slots=True)
 class Loss:
-    """What is lost of one version."""
+    """The unreadable blobs of one version, and the drives that may hold their missing shards."""
 
     left: int = 0
     needed: int = 0
@@ -142,7 +151,7 @@ class Loss:
     drives: dict[DriveId, MapDrive] = field(default_factory=dict)
 
     def add(self, blob: LocatedBlob, drives: Iterable[MapDrive]) -> None:
-        """A blob that cannot be read, and the drives that may hold what it misses."""
+        """Count an unreadable blob, and note the drives that may hold its missing shards."""
         left = _indexes(blob)
         if not self.blobs or left - blob.ref.k < self.left - self.needed:
             self.left, self.needed = left, blob.ref.k
@@ -151,12 +160,12 @@ class Loss:
 
 
 def _indexes(blob: LocatedBlob) -> int:
-    """How many different shards are there, on however few drives."""
+    """Return the number of distinct shard indexes that exist, even if they share drives."""
     return blob.ref.k + blob.ref.m - len(blob.missing)
 
 
 class LostObjects:
-    """Answers pages. `reports` tells of every drive of the map what is reported of it."""
+    """Lists the unreadable objects. `reports` returns a report for every drive in the map."""
 
     def __init__(
         self, clients: Clients, reports: Callable[[], Awaitable[Sequence[DriveReport]]]
@@ -165,8 +174,9 @@ class LostObjects:
         self._reports = reports
 
     async def page(self, after: str = "", bucket: str = "", prefix: str = "") -> LostPage:
-        """A page of what is lost in the whole store, in one bucket, or under a prefix. Raises
-        AdminError."""
+        """Return a page of the unreadable objects in the store, a bucket or a prefix. Raises
+        AdminError.
+        """
         position = Position.parse(after)
         clock = self._clients.clock
         until = clock.monotonic() + PAGE_SECONDS
@@ -190,7 +200,9 @@ class LostObjects:
     async def _batches(
         self, position: Position, wanted: str, prefix: bytes
     ) -> AsyncIterator[Batch]:
-        """One of no version ends every bucket, so that many empty ones do not make a page long."""
+        """Yield the versions in batches. An empty batch ends each bucket, so that a page can also
+        end among many empty buckets.
+        """
         async for name, record in self._buckets(position, wanted):
             within = record.bucket_id + prefix
             start = record.bucket_id + (position.start if name == position.bucket else b"")
@@ -222,7 +234,7 @@ class LostObjects:
 
 
 def _batched(bucket: str, kvs: Sequence[KeyValue]) -> Iterator[Batch]:
-    """Of about `BATCH_BLOBS` blobs each. A version whose parts a manifest lists goes alone."""
+    """Group versions into batches of about `BATCH_BLOBS` blobs. A manifest fills a whole batch."""
     batch: list[Version] = []
     blobs = 0
     for kv in kvs:
@@ -245,7 +257,7 @@ def _behind(version: Version) -> Position:
 
 
 class Look:
-    """One page's look at nodes and drives, all as they were when it began."""
+    """Checks the versions of one page, using the drive reports from the start of that page."""
 
     def __init__(self, clients: Clients, reports: dict[DriveId, DriveReport]) -> None:
         self._clients = clients
@@ -255,12 +267,15 @@ class Look:
 
     @property
     def silent(self) -> tuple[str, ...]:
-        """Nodes that did not answer."""
+        """The names of the nodes that did not respond."""
         return tuple(sorted(self._silent))
 
     async def lost_of(self, batch: Sequence[Version]) -> list[LostObject]:
-        """Those of some versions that cannot be read. They are looked at twice: shards move, and what
-        was replaced or deleted meanwhile is gone rightly."""
+        """Return the versions of a batch that cannot be read.
+
+        Suspects are checked twice, because shards move and versions may be replaced or deleted
+        meanwhile.
+        """
         suspects = [version for version, _ in await self._losses(batch)]
         if not suspects:
             return []
@@ -298,7 +313,7 @@ class Look:
 
     def _take(self, loss: Loss, blobs: Sequence[LocatedBlob]) -> None:
         for blob in blobs:
-            # Of nothing every byte can be read, without asking a drive.
+            # An empty blob is readable without any shard.
             if blob.ref.size_bytes and _indexes(blob) < blob.ref.k:
                 loss.add(blob, self._absent(blob))
 
@@ -315,8 +330,10 @@ class Look:
         return {found.ref.blob: found for found in merge_locations(unique, answers)}
 
     def _absent(self, blob: LocatedBlob) -> list[MapDrive]:
-        """Drives that cannot be read and may hold what a blob misses: by the newest map, and by earlier
-        ones only where their drives are too few to bring the blob back."""
+        """Return the unreadable drives that may hold a blob's missing shards.
+
+        Earlier maps are consulted only if the newest map's drives are too few to restore the blob.
+        """
         placement = self._clients.topology.placement
         width = blob.ref.k + blob.ref.m
         absent: dict[DriveId, MapDrive] = {}
@@ -329,7 +346,7 @@ class Look:
         return list(absent.values())
 
     def _condition(self, drive: DriveId) -> str:
-        """Why a drive cannot be read; "" when it can."""
+        """Return why a drive cannot be read, or "" if it can."""
         place, member = self._places.get(drive), self._clients.member
         if place is None:
             return "" if member is not None and drive in member.view.drives else "removed"
@@ -369,7 +386,9 @@ class Look:
 async def _told(
     node: NodeInterface, wanted: Sequence[BlobId]
 ) -> Sequence[Sequence[ShardHolder]] | None:
-    """Where the blobs' shards are on a node; None when it does not say."""
+    """Return the drives on which a node holds each blob's shards, or None if it does not
+    respond.
+    """
     try:
         async with asyncio.timeout(NODE_SECONDS):
             return await node.holders(wanted)

@@ -1,4 +1,4 @@
-"""Gives operators the newest whole copy of the metadata, as it lies on the drives: for `ostraka admin backup`."""
+"""Serves the newest complete metadata snapshot from the drives, for `ostraka admin backup`."""
 
 from typing import Final
 
@@ -39,13 +39,13 @@ class SnapshotPartData(msgspec.Struct, frozen=True):
 
 
 class MetadataCopy:
-    """Of a running store."""
+    """Reads the newest metadata snapshot of a running store. All methods raise AdminError."""
 
     def __init__(self, clients: Clients) -> None:
         self._clients = clients
 
     async def parts(self) -> SnapshotIndex:
-        """Which parts give it, in their order. Raises AdminError."""
+        """Return the snapshot's identity and its parts in order."""
         plan = await self._plan()
         end = plan.end
         machines = await self._clients.metastore.range(Range(MACHINES, prefix_end(MACHINES)))
@@ -68,20 +68,22 @@ class MetadataCopy:
         )
 
     async def part(self, number: int, part: int) -> SnapshotPartData:
-        """The bytes of one. Raises AdminError."""
         (found,) = await self._clients.metastore.get_many([keys.snapshot_part(number, part)])
         if found is None:
             raise AdminError(
                 404,
                 "NoSuchEntity",
-                "A newer copy has taken its place: begin again.",
+                "A newer metadata snapshot has replaced this one. Start the backup again.",
                 "snapshot_replaced",
             )
         try:
             data = await self._clients.objects.read_bytes(decode(SnapshotPart, found.value).data)
         except ObjectsError as error:
             raise AdminError(
-                503, "ServiceUnavailable", f"It cannot be read now: {error}.", "snapshot_unreadable"
+                503,
+                "ServiceUnavailable",
+                f"The metadata snapshot cannot be read now: {error}.",
+                "snapshot_unreadable",
             ) from error
         return SnapshotPartData(data)
 
@@ -93,14 +95,14 @@ class MetadataCopy:
                 try:
                     found.append(decode(SnapshotPart, kv.value))
                 except RecordError:
-                    continue  # the plan does without it, or there is none
+                    continue  # the plan works without this part, or there is no plan
         plan = next(candidate_plans(found), None)
         if plan is None:
             raise AdminError(
                 409,
                 "NotReady",
-                "The metadata was not copied to the drives yet: that takes some seconds after the first"
-                " start.",
+                "The metadata has not been copied to the drives yet. That takes some seconds "
+                "after the first start.",
                 "no_snapshot",
             )
         return plan

@@ -1,7 +1,7 @@
-"""Finds every shard of an object and checks it, for `ostraka admin object locate`.
+"""Finds and verifies every shard of an object, for `ostraka admin object locate`.
 
-Shards are read and verified blob by blob, of a multipart object part by part. A page ends after some
-seconds and keeps nothing: the next one begins with the blob that this one says.
+Shards are read blob by blob. A page ends after some seconds and returns the cursor for the next
+one, so the server keeps no state.
 """
 
 import asyncio
@@ -24,14 +24,18 @@ from placement.ids import BlobId, DriveId
 from storage_node.interface import READABLE, DriveReport, NodeInterface, Outcome, ShardId
 
 VERIFY_SECONDS = 60.0
-"""How long a node has to read its shards of a blob. One that takes longer counts as away."""
+"""A node's timeout for reading its shards of one blob. After it they count as missing."""
 PAGE_SECONDS = 5.0
-"""A page ends with the blob that reaches it."""
+"""A page ends after the blob that reaches this duration."""
 
 
 @dataclass(frozen=True, slots=True)
 class ShardPlace:
-    """One shard: `health` is whole, damaged, missing or unreachable (its drive is away)."""
+    """A shard's drive and `health`: whole, damaged, missing, or unreachable if the drive is
+    offline.
+
+    `home` is true if the shard is on its preferred drive.
+    """
 
     index: int
     drive: str
@@ -45,7 +49,9 @@ class ShardPlace:
 
 @dataclass(frozen=True, slots=True)
 class BlobPlaces:
-    """A blob and its shards. `tolerance`: drives that may still be lost; negative: unreadable."""
+    """A blob's shards. `tolerance` is the number of drives it can lose, negative if it is
+    unreadable.
+    """
 
     blob: str
     scheme: str
@@ -56,7 +62,9 @@ class BlobPlaces:
 
 @dataclass(frozen=True, slots=True)
 class ShardsPage:
-    """Some blobs of a version. `after` is where the next page begins; "" after the last one."""
+    """Some blobs of an object version. `after` is the next page's cursor, or "" on the last
+    page.
+    """
 
     version_id: str
     blobs: tuple[BlobPlaces, ...]
@@ -64,7 +72,7 @@ class ShardsPage:
 
 
 class ObjectShards:
-    """Answers pages. `reports` tells of every drive of the map what is reported of it."""
+    """Locates an object's shards. `reports` returns a report for every drive in the map."""
 
     def __init__(
         self, clients: Clients, reports: Callable[[], Awaitable[Sequence[DriveReport]]]
@@ -75,7 +83,9 @@ class ObjectShards:
     async def page(
         self, bucket: str, key: str, version_id: str = "", after: str = ""
     ) -> ShardsPage:
-        """The current version's blobs, or those of the version that is named. Raises AdminError."""
+        """Return a page of the blobs of the given version, or of the current one. Raises
+        AdminError.
+        """
         clock = self._clients.clock
         until = clock.monotonic() + PAGE_SECONDS
         try:
@@ -103,7 +113,7 @@ class ObjectShards:
         except NoSuchBucket as error:
             raise no_such_bucket(bucket) from error
         if found is None or found.record.delete_marker:
-            what = "a delete marker" if found is not None else "not there"
+            what = "a delete marker" if found is not None else "missing"
             raise (
                 AdminError(
                     404,
@@ -152,12 +162,12 @@ class ObjectShards:
         try:
             return await blobs_of(version.record, self._clients.objects)
         except ObjectsError:
-            assert version.record.manifest is not None, "only lists of parts are read"
-            return [version.record.manifest]  # it cannot be read: of the parts nothing is known
+            assert version.record.manifest is not None, "only a manifest is read from the drives"
+            return [version.record.manifest]  # the manifest is unreadable, so the parts are unknown
 
 
 def _begin(after: str, pinned: str) -> int:
-    """The first blob of a page that begins there, of the version with that commit."""
+    """Return the blob number in a cursor, after checking that it belongs to the `pinned` commit."""
     if not after:
         return 0
     commit, dot, number = after.partition(".")
@@ -165,13 +175,16 @@ def _begin(after: str, pinned: str) -> int:
         raise invalid_cursor()
     if commit != pinned:
         raise AdminError(
-            409, "ConcurrentModification", "The object was replaced meanwhile.", "object_replaced"
+            409,
+            "ConcurrentModification",
+            "The object was replaced while its shards were being listed. Run the command again.",
+            "object_replaced",
         )
     return int(number)
 
 
 class Look:
-    """One page's look at nodes and drives, of which that is reported."""
+    """Verifies the blobs of one page, using the drive reports from the start of that page."""
 
     def __init__(self, clients: Clients, reports: Sequence[DriveReport]) -> None:
         self._clients = clients
@@ -229,7 +242,7 @@ class Look:
 
 @dataclass(frozen=True, slots=True)
 class Held:
-    """A shard that a node has, and whether its bytes are those that were written."""
+    """A shard on a node, and whether its content passed verification."""
 
     node: str
     drive: DriveId

@@ -1,4 +1,4 @@
-"""Remote stores for replication, as the admin port shows and changes them."""
+"""Manages the remote stores of bucket replication for the admin API."""
 
 from dataclasses import dataclass
 
@@ -15,8 +15,11 @@ from ops.admin.errors import AdminError
 
 @dataclass(frozen=True, slots=True)
 class RemoteView:
-    """`arn` is what the rules of buckets name its buckets by: BUCKET stands for the name of one. The
-    secret key is not shown. `account_id` is whose buckets may be replicated there, "" for everybody's."""
+    """A remote store, without its secret key.
+
+    Replication rules refer to its buckets by `arn`, with BUCKET replaced by a name. Only the
+    account `account_id` may use it, or every account if that is empty.
+    """
 
     name: str
     arn: str
@@ -28,14 +31,13 @@ class RemoteView:
 
 
 class RemotesOfStore:
-    """What the admin port does with them."""
+    """Lists, creates and deletes replication remotes. All methods raise AdminError."""
 
     def __init__(self, metadata: Metadata) -> None:
         self._remotes = metadata.remotes
         self._accounts = metadata.accounts
 
     async def list(self) -> list[RemoteView]:
-        """All of them, by name."""
         return [_shown(record) for record in await self._remotes.list()]
 
     async def create(
@@ -49,7 +51,9 @@ class RemotesOfStore:
         account: str = "",
         replace: bool,
     ) -> RemoteView:
-        """`account` is a name or an id. Raises AdminError."""
+        """Create or replace a remote. `account` is the name or id of the only account that may use
+        it.
+        """
         try:
             account_id = (
                 (await self._accounts.get_by_name_or_id(account)).account_id
@@ -76,12 +80,13 @@ class RemotesOfStore:
             ) from error
 
     async def _whose(self, name: str) -> str:
-        """Who changes a remote, its key for instance, does not open it to everybody by saying no more."""
+        """Return an existing remote's account, so that replacing its key does not open it to
+        everyone.
+        """
         known = await self._remotes.read(name)
         return "" if known is None else known.account_id
 
     async def delete(self, name: str) -> None:
-        """Raises AdminError."""
         try:
             await self._remotes.delete(name)
         except NoSuchRemote as error:

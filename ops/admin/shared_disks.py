@@ -1,4 +1,4 @@
-"""Drives that lie on one disk break together, and have its space only once. Pure."""
+"""Finds drives that share a disk, which fail together and whose space counts only once."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -11,13 +11,13 @@ _NAMED_MAX: Final = 4
 
 
 def space_of(status: StatusResponse) -> tuple[int, int]:
-    """Free bytes, and all, of the disks that the drives in use lie on."""
+    """Return the free and total bytes of the disks under the drives in use."""
     disks = {drive.disk or drive.id: drive for drive in _used(status)}.values()
     return sum(d.free_bytes for d in disks), sum(d.capacity_bytes for d in disks)
 
 
 def shared_disk_warning(status: StatusResponse) -> str:
-    """What the number of drives hides where some share a disk; or ""."""
+    """Return a warning if drives share a disk, or ""."""
     used = _used(status)
     by_disk: dict[str, list[str]] = {}
     for drive in used:
@@ -38,7 +38,7 @@ def shared_disk_warning(status: StatusResponse) -> str:
 
 
 def _used(status: StatusResponse) -> list[DriveStatus]:
-    """Without those that are gone, are being emptied, or were given up."""
+    """Return the drives that are online and neither draining nor out."""
     return [
         drive for drive in status.drives if drive.state not in _GONE and drive.map_state == "up"
     ]

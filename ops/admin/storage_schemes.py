@@ -1,4 +1,4 @@
-"""Schemes of storage classes and buckets, as the admin port shows and changes them."""
+"""Manages the schemes of storage classes and buckets for the admin API."""
 
 from collections.abc import Callable
 
@@ -40,18 +40,16 @@ class ValidScheme(msgspec.Struct, frozen=True):
 
 
 class StorageSchemes:
-    """Reads and changes them; gateways follow the cluster map and the buckets by themselves."""
+    """Reads and changes schemes, which gateways then pick up. All methods raise AdminError."""
 
     def __init__(self, clients: Clients) -> None:
         self._clients = clients
 
     async def classes(self) -> ClassSchemes:
-        """The default scheme, and those of the storage classes that have one."""
         cluster = await self._map()
         return _shown(cluster)
 
     async def set_class(self, name: str, scheme: str) -> ClassSchemes:
-        """Give a storage class a scheme. Raises AdminError."""
         reason = unmappable_reason(name)
         if reason is not None:
             raise AdminError(400, "InvalidInput", f"{reason}.", "invalid_storage_class", name=name)
@@ -59,7 +57,7 @@ class StorageSchemes:
         return _shown(await self._change(lambda now: with_class(now, name, wanted)))
 
     async def unset_class(self, name: str) -> ClassSchemes:
-        """Take new objects into the class no more. Raises AdminError."""
+        """Stop accepting new objects in a storage class."""
         if (await self._map()).schemes.for_class(name) is None:
             raise AdminError(
                 404,
@@ -71,7 +69,7 @@ class StorageSchemes:
         return _shown(await self._change(lambda now: without_class(now, name)))
 
     async def fitting(self, scheme: str) -> ValidScheme:
-        """The scheme, when there are drives enough for it. Raises AdminError."""
+        """Parse a scheme, and check that the store has enough drives for it."""
         return ValidScheme(str(await self._fitting(scheme)))
 
     async def _fitting(self, scheme: str) -> Scheme:
@@ -83,7 +81,7 @@ class StorageSchemes:
         return wanted
 
     async def bucket(self, name: str) -> BucketScheme:
-        """The scheme of a bucket's STANDARD objects. Raises AdminError."""
+        """Return the scheme of a bucket's new STANDARD objects."""
         try:
             entry = await self._clients.metadata.buckets.read_unchecked(name)
         except NoSuchBucket as error:
@@ -91,8 +89,9 @@ class StorageSchemes:
         return await self._of_bucket(entry)
 
     async def set_bucket(self, name: str, scheme: str) -> BucketScheme:
-        """Store new STANDARD objects of a bucket under that scheme; "" for the default one. Raises
-        AdminError."""
+        """Set the scheme of a bucket's new STANDARD objects. An empty scheme selects the
+        default.
+        """
         named: tuple[int, int] | None = None
         if scheme:
             wanted = await self._fitting(scheme)
@@ -107,7 +106,11 @@ class StorageSchemes:
             raise no_such_bucket(name) from error
         except BucketBusy as error:
             raise AdminError(
-                409, "OperationAborted", f"Bucket {name} keeps changing.", "contended", bucket=name
+                409,
+                "OperationAborted",
+                f"Bucket {name} is being changed by other requests. Try again.",
+                "contended",
+                bucket=name,
             ) from error
         return await self._of_bucket(entry)
 
@@ -126,7 +129,7 @@ class StorageSchemes:
     async def _change(self, edit: Callable[[ClusterMap], ClusterMap]) -> ClusterMap:
         try:
             new = await MapStore(self._clients.metastore).change(edit)
-            # This process shows it at once; the others within moments, by their watches.
+            # This process sees the change at once, and the others through their watches.
             await self._clients.topology.refresh()
         except MapChangeError as error:
             raise AdminError.from_coded(409, "SchemeRefused", error, "scheme_rejected") from error

@@ -1,4 +1,4 @@
-"""Joins a drive's place in the cluster map with what its node reports and what the keeper remembers."""
+"""Joins a drive's entry in the cluster map with its node's report and its last known state."""
 
 from dataclasses import dataclass
 
@@ -11,7 +11,7 @@ from storage_node.interface import LOST, READABLE, WRITABLE, DriveCondition, Dri
 
 @dataclass(frozen=True, slots=True)
 class Drive:
-    """One drive of the map."""
+    """A drive of the cluster map, with its report and the summary that problems show."""
 
     place: MapDrive
     report: DriveReport
@@ -29,7 +29,9 @@ class Drive:
 
     @property
     def is_readable(self) -> bool:
-        """Whether all shards on the drive can be found. That is not so while its index is rebuilt."""
+        """Whether all shards on the drive can be found, which is false while its index is
+        rebuilt.
+        """
         return self.report.condition in READABLE
 
     @property

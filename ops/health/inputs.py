@@ -9,7 +9,7 @@ from placement.cluster_map import ClusterMap
 from placement.ids import DriveId
 from storage_node.interface import DriveReport
 
-NODE_AWAY = "its node is away"
+NODE_AWAY = "its node is offline"
 """The `reason` in the report of a drive whose node does not respond."""
 
 

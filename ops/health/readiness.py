@@ -14,7 +14,8 @@ def why_drives_are_unready(reached: int, drives: int, parity: int) -> str:
     if reached > parity:
         return ""
     return (
-        f"{reached} of {drives} drives are reached, {parity + 1} are needed: `ostraka admin status`"
+        f"{reached} of {drives} drives are online, but {parity + 1} are needed: see `ostraka "
+        "admin status`"
     )
 
 

@@ -87,6 +87,6 @@ def _drive_text(drive: AffectedDrive) -> str:
 
 
 def amount_text(count: float, unit: str) -> str:
-    """Format a count in the unit that a background duty reports."""
+    """Format a count in the unit that a background job reports."""
     key = f"units.{unit}"
     return translate(key, count=round(count)) if has_text(key) else f"{count:,.0f} {unit}"

@@ -1,4 +1,4 @@
-"""The background duties of a keeper, for one machine and for clusters."""
+"""Creates and schedules the keeper's background jobs, for `serve` and for clusters."""
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import asdict
@@ -59,11 +59,11 @@ from placement.runtime.cpu_pressure import CpuPressure, no_cpu_pressure
 
 _Status = TypeVar("_Status", bound=RatedStatus)
 ONLY_TERM = 1
-"""Where there is no other keeper."""
+"""The leadership term of a keeper that has no rivals, as under `serve`."""
 
 
 class Duties:
-    """The duties of one machine's keeper, and the view of the cluster that they work with."""
+    """All background jobs of one keeper, and the view of the cluster that they share."""
 
     def __init__(
         self,
@@ -74,9 +74,13 @@ class Duties:
         encryption: EncryptionSettings = NO_ENCRYPTION,
         cpu_pressure: CpuPressure = no_cpu_pressure,
     ) -> None:
-        """`waits` tells the drives that are away and may come back, `term` for which unbroken time no
-        other keeper was at repairs, and `led` what holds in the metadata while that goes on; `encryption`
-        how the objects are written that the store makes, `cpu_pressure` whether clients lack processors."""
+        """Create the jobs.
+
+        `waits` returns the offline drives that may still come back. `term` returns the current term
+        as repair leader, and `led` the preconditions that hold during that term. `encryption`
+        applies to objects that the store writes itself. `cpu_pressure` reports whether clients are
+        short of CPU.
+        """
         self._clients = clients
         self._waits = waits
         nodes = clients.live_nodes
@@ -89,7 +93,7 @@ class Duties:
             nodes,
             self.view,
             clients.clock,
-            # What is held twice stays so while nothing may be deleted.
+            # Without a term, repair keeps duplicate shards while deletion is on hold.
             term=lambda: term() if self.guard.may_delete else NO_TERM,
         )
         self.moves = EpochClosing(
@@ -150,8 +154,11 @@ class Duties:
         self._estimates = ProgressEstimates(clients.clock)
 
     def view(self) -> PlacementView:
-        """The present map, and the drives that take writes. One whose index is being made anew is
-        waited for: what it does not tell of yet would all be rebuilt."""
+        """Return the current placement and the writable drives.
+
+        A drive whose index is being rebuilt is waited for, or all its unlisted shards would be
+        rebuilt.
+        """
         topology = self._clients.topology
         live = frozenset(d.drive_id for d in topology.map.drives if d.slot in topology.writable)
         recovering = topology.recovering
@@ -159,7 +166,7 @@ class Duties:
         return PlacementView(topology.placement, live - recovering, waits, topology.lost)
 
     def readable(self) -> frozenset[DriveId]:
-        """Drives of the map that can be read from: full and draining ones too."""
+        """Return the drives of the map that can be read, including full and draining ones."""
         topology = self._clients.topology
         return frozenset(d.drive_id for d in topology.map.drives) - topology.offline
 
@@ -273,8 +280,11 @@ class Duties:
     def _once_confirmed(
         self, work: Callable[[], Awaitable[bool | None]]
     ) -> Callable[[], Awaitable[bool | None]]:
-        """Not while the metadata was rebuilt from drives, or is older than they remember, and nobody looked
-        at it: what it does not name may be all that is left of it. Nor when a key of it cannot be found."""
+        """Wrap a job that deletes, so that it runs only while the metadata can be trusted.
+
+        After an unconfirmed rebuild, or with metadata older than the drives, unreferenced shards
+        may be an object's only copy. The same holds if the metadata store has lost a key.
+        """
 
         async def confirmed() -> bool | None:
             await self.guard.refresh()
@@ -298,13 +308,14 @@ class Duties:
         return await self.repair.work()
 
     async def _snapshot(self) -> bool:
-        """Not of metadata that is behind: its copy would pass for the newest on the drives. Nor does one count that
-        lacks keys, for which the duty looks itself."""
+        """Take a snapshot, unless the metadata is outdated and would then pass for the newest
+        copy.
+        """
         await self.guard.refresh()
         return not self.guard.is_behind and await self.snapshot.work()
 
     def duties(self) -> list[Duty]:
-        """All duties with their pace."""
+        """Return all jobs with their intervals."""
         return [
             Duty("repair", self._repair, every_seconds=0.5),
             Duty("census", self.repair.redundancy.work, every_seconds=5.0),
@@ -340,12 +351,12 @@ class Duties:
         ]
 
     async def close(self) -> None:
-        """After the last piece of work."""
+        """Release the jobs' connections. Call this after the runner has stopped."""
         await self.notifications.close()
         await self.replications.close()
         await self._event_targets.close()
         await self.accounting.close()
 
     def keeper(self) -> Keeper:
-        """The keeper of one machine."""
+        """Return a runner for the jobs of `serve`, which need no leadership."""
         return Keeper(self.duties(), self._clients.clock, self.failures)

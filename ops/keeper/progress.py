@@ -1,6 +1,6 @@
-"""Measures the rate of each duty and estimates when it will finish.
+"""Measures the rate of each background job and estimates when it will finish.
 
-Asked for from time to time, by whoever shows it; between two askings nothing is counted.
+Rates are sampled only when a caller asks for them.
 """
 
 import math
@@ -10,14 +10,16 @@ from ops.keeper.job_status import RatedStatus
 from placement.runtime.clock import Clock
 
 SMOOTHING_SECONDS = 30.0
-"""A change of pace shows to two thirds after so long."""
+"""The time constant of the moving average of a job's rate."""
 SAMPLE_SECONDS_MIN = 1.0
 
 
 @dataclass(frozen=True, slots=True)
 class Work:
-    """What a duty did since the process began, and what it knows to be left: None, nothing. One that
-    keeps a set time says itself when it will be done (`eta_seconds`)."""
+    """A job's work since the process started, and its remaining work, or None if unknown.
+
+    A job that runs on a fixed schedule provides its own `eta_seconds`.
+    """
 
     unit: str
     done: float
@@ -31,10 +33,12 @@ class _Pace:
     done: float
     per_second: float = 0.0
     most_left: float = 0.0
-    """Since there was nothing left."""
+    """The largest backlog since the job last had nothing left."""
 
     def part(self, left: float | None) -> float | None:
-        """How much of the work is done, of what there was at most; None while nobody knows."""
+        """Return the fraction of the largest backlog that is done, or None if there is no
+        backlog.
+        """
         if not left:
             self.most_left = 0.0
             return None
@@ -44,7 +48,7 @@ class _Pace:
     def sample(self, now: float, done: float) -> float:
         """The smoothed rate."""
         seconds = now - self.at
-        if done < self.done:  # counted anew
+        if done < self.done:  # the counter was reset
             self.at, self.done = now, done
         elif seconds >= SAMPLE_SECONDS_MIN:
             weight = 1.0 - math.exp(-seconds / SMOOTHING_SECONDS)

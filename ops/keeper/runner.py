@@ -1,4 +1,4 @@
-"""The keeper: runs the background duties, throttled and isolated from each other's failures."""
+"""Runs the keeper's background jobs, throttled and isolated from each other's failures."""
 
 import asyncio
 import logging
@@ -11,7 +11,9 @@ from placement.runtime.clock import Clock
 from placement.runtime.supervised_tasks import is_being_cancelled
 
 REST_FACTOR = 0.5
-"""After a piece of work a duty rests half as long as the work took, so that clients go first."""
+"""After each step a job pauses for this fraction of the step's duration, so that clients go
+first.
+"""
 FAILURE_PAUSE_SECONDS = 2.0
 
 ERROR_LENGTH_MAX = 300
@@ -20,8 +22,10 @@ log = logging.getLogger("ostraka.keeper")
 
 @dataclass(slots=True)
 class Duty:
-    """One duty: `work` does a bounded piece and says whether there is more to do at once. `drop` breaks off
-    what goes on between two pieces."""
+    """A periodic job. `work` does one bounded step, and returns True if more is due at once.
+
+    `drop` cancels whatever the job keeps running between steps.
+    """
 
     name: str
     work: Callable[[], Awaitable[bool | None]]
@@ -31,7 +35,7 @@ class Duty:
 
 
 class Keeper:
-    """Owns one task a duty."""
+    """Runs each background job in its own task."""
 
     def __init__(
         self, duties: list[Duty], clock: Clock, failures: dict[str, JobStatus] | None = None
@@ -42,7 +46,7 @@ class Keeper:
         self._clock = clock
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Run all jobs until cancelled."""
         async with asyncio.TaskGroup() as group:
             for duty in self._duties:
                 group.create_task(self._repeat(duty), name=duty.name)
@@ -61,7 +65,7 @@ class Keeper:
             except (Exception, asyncio.CancelledError) as error:
                 if isinstance(error, asyncio.CancelledError) and is_being_cancelled():
                     raise
-                # A bug in one duty must not stop the others; it is shown and tried again.
+                # A bug in one job must not stop the others, so log it and retry.
                 self._record_failure(duty.name, error)
                 log.exception("%s failed", duty.name)
                 await self._clock.sleep(FAILURE_PAUSE_SECONDS)

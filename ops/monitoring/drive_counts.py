@@ -1,4 +1,4 @@
-"""A node's counters as metrics: its drives and group commits."""
+"""Converts a node's drive and group commit counters to metrics."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -15,14 +15,15 @@ SHARD_OPERATIONS = {
     "delete": ("deletes", "delete_seconds", ""),
     "flush": ("flushes", "flush_seconds", ""),
 }
-"""Operations on shards, and the node's counters of how many, how long and how much."""
+"""For each shard operation, the names of the node's counters of calls, seconds and bytes."""
 
 
 def drive_counts(
     reports: Sequence[DriveReport], stats: Mapping[str, Any], grown: Growing
 ) -> list[DriveCounts]:
-    """One of each reported drive, from what `Node.stats` tells. A drive that is opened anew counts
-    from 0 again, which `grown` hides."""
+    """Return each drive's counters from `Node.stats`. `grown` hides the reset of a reopened
+    drive.
+    """
     drives = []
     for report in reports:
         drive = report.drive.hex()
@@ -38,7 +39,7 @@ def drive_counts(
 
 
 def shard_commits(stats: Mapping[str, Any], grown: Growing) -> CommitCounts:
-    """The node's group commits."""
+    """Return the counters of a node's group commits of shards."""
     return commit_counts(
         "shards", stats["groups"], stats["group_parts"], stats["flush_seconds"], grown
     )
@@ -47,7 +48,7 @@ def shard_commits(stats: Mapping[str, Any], grown: Growing) -> CommitCounts:
 def commit_counts(
     kind: str, commits: float, members: float, seconds: float, grown: Growing, source: str = ""
 ) -> CommitCounts:
-    """Commits of one kind; `source` is which of several processes counted them."""
+    """Return commit counters that never fall. `source` names the process that counted them."""
     return CommitCounts(
         kind,
         int(grown.take(commits, kind, source, "commits")),
@@ -57,20 +58,22 @@ def commit_counts(
 
 
 class CommitTotals:
-    """Commits of several processes added up, those that another took the place of included."""
+    """Adds up the commit counters of several processes, including processes that were replaced."""
 
     def __init__(self) -> None:
         self._grown = Growing()
         self._newest: dict[tuple[str, str], CommitCounts] = {}
 
     def take(self, process: str, facts: Mapping[str, CommitStats]) -> None:
-        """What a process counted, by kind."""
+        """Record a process's latest counters for each kind of commit."""
         for kind, fact in facts.items():
             counted = (fact.commits, fact.members, fact.seconds)
             self._newest[process, kind] = commit_counts(kind, *counted, self._grown, process)
 
     def total(self, kind: str) -> CommitCounts:
-        """Of all processes; one that does not answer counts with what it told last."""
+        """Return the sum over all processes. An unresponsive process counts with its last
+        values.
+        """
         total = CommitCounts(kind)
         for (_, known), counts in self._newest.items():
             if known == kind:

@@ -1,10 +1,15 @@
 """Estimates how many more objects fit into the metadata store."""
 
 OBJECT_SIZE_BYTES = 400
-"""What a plain object takes in etcd. Measured (tests/probe/test_metadata_size.py): about 255 bytes and
-its key; so this holds for keys of up to some 140 bytes, without tags and metadata of users."""
+"""The size of a plain object's record in etcd.
+
+tests/probe/test_metadata_size.py measures about 255 bytes plus the key, so this covers keys of up
+to about 140 bytes without tags or user metadata.
+"""
 
 
 def objects_left(in_use_bytes: int, quota_bytes: int) -> int:
-    """What is free within the store's file is used again, so what holds something is what counts."""
+    """Estimate how many more objects fit. Free pages in the file are reused, so they count as
+    free.
+    """
     return max(quota_bytes - in_use_bytes, 0) // OBJECT_SIZE_BYTES

@@ -43,7 +43,7 @@ LIFECYCLE_OUTCOMES = (
 
 @dataclass(slots=True)
 class DriveCounts:
-    """What a node counted on one drive: operations, seconds and bytes by kind of operation."""
+    """A drive's operations, seconds and bytes, each by kind of operation."""
 
     drive: str
     operations: dict[str, float] = field(default_factory=dict)
@@ -53,7 +53,7 @@ class DriveCounts:
 
 @dataclass(slots=True)
 class CommitCounts:
-    """Group commits of one kind ("metadata", "shards"): how many, and how many members in all."""
+    """The number of group commits of one kind ("metadata", "shards"), and of the writes in them."""
 
     kind: str
     commits: int = 0
@@ -63,7 +63,7 @@ class CommitCounts:
 
 @dataclass(frozen=True, slots=True)
 class BucketHeld:
-    """What one bucket holds, as quotas count it, and its quota; None: none of that kind."""
+    """A bucket's usage, as quotas count it, and its quota. None means no limit."""
 
     bucket: str
     objects: int
@@ -74,7 +74,7 @@ class BucketHeld:
 
 @dataclass(slots=True)
 class StoreCounts:
-    """Everything a scrape shows."""
+    """The values behind the metrics of `serve`, a gateway or a keeper."""
 
     requests: RequestCounts
     drives: tuple[DriveReport, ...] = ()
@@ -85,25 +85,24 @@ class StoreCounts:
     repairs_done: int = 0
     jobs: JobStatuses = field(default_factory=JobStatuses)
     buckets: tuple[BucketHeld, ...] = ()
-    """The largest ones, as many as the store's settings say."""
+    """The largest buckets, as many as the store's settings allow."""
     health: Health | None = None
     canary: CanaryResult = field(default_factory=CanaryResult)
     map_epoch: int = 0
     map_open_epochs: int = 0
     data_shards: int = 0
     parity_shards: int = 0
-    """k and m of the scheme of new objects."""
     metadata: MetadataStats | None = None
-    """None when the metadata store did not tell."""
+    """The metadata store's space, or None if it did not respond."""
     metadata_reads: CommitCounts = field(default_factory=lambda: CommitCounts("reads"))
-    """Reads that go to the metadata store by a call, which several may share."""
+    """The calls that read from the metadata store. Several reads may share one call."""
     node: str = ""
-    """Whose drives these are, when one node's."""
+    """The node's name, if all drives belong to one node."""
 
 
 @dataclass(slots=True)
 class NodeCounts:
-    """Everything that a scrape of a cluster's node shows."""
+    """The values behind the metrics of a cluster's node."""
 
     node: str
     drives: tuple[DriveReport, ...]
@@ -113,12 +112,14 @@ class NodeCounts:
 
 
 def render(counts: StoreCounts) -> bytes:
-    """The text exposition format."""
+    """Render a store's metrics in Prometheus's text format."""
     return _exposed(_families(counts))
 
 
 def render_node(counts: NodeCounts) -> bytes:
-    """The same for a node: of what gateways and keepers tell of the whole it tells nothing."""
+    """Render a node's own metrics, without those that gateways and keepers report for the
+    cluster.
+    """
     return _exposed(_node_families(counts))
 
 
@@ -161,7 +162,7 @@ def _families(counts: StoreCounts) -> Iterator[Metric]:
     )
     yield _gauge(
         "ostraka_garbage_pending",
-        "Deleted or replaced blobs whose space is not free yet.",
+        "Deleted or replaced blobs whose space has not been freed yet.",
         garbage.pending,
     )
     yield _gauge(
@@ -171,13 +172,14 @@ def _families(counts: StoreCounts) -> Iterator[Metric]:
     )
     yield _gauge(
         "ostraka_garbage_slowed_from",
-        "The garbage at which overwrites and deletes are slowed down. At twice as much they are refused.",
+        "Garbage backlog at which overwrites and deletes are slowed down. At twice this they are "
+        "rejected.",
         ENTRIES_BEFORE_SLOWDOWN,
     )
     lifecycle = CounterMetricFamily(
         "ostraka_lifecycle_records",
-        "Records that lifecycle rules ended, moved to another storage class, skipped or could not"
-        " read, since the keeper started.",
+        "Records that lifecycle rules expired, moved to another storage class, skipped or could "
+        "not read, since the keeper started.",
         labels=["outcome"],
     )
     for outcome in LIFECYCLE_OUTCOMES:
@@ -245,7 +247,7 @@ def _metadata_families(counts: StoreCounts) -> Iterator[Metric]:
     )
     size = GaugeMetricFamily(
         "ostraka_metadata_size_bytes",
-        "Size of the metadata store: of its file, and of what is in use.",
+        "Size of the metadata store: the whole file, and the part in use.",
         labels=["kind"],
     )
     quota = GaugeMetricFamily(
@@ -254,11 +256,11 @@ def _metadata_families(counts: StoreCounts) -> Iterator[Metric]:
     )
     left = GaugeMetricFamily(
         "ostraka_metadata_objects_left",
-        f"Plain objects that still fit, an estimate: {OBJECT_SIZE_BYTES} bytes each of what the file may"
-        " grow to and does not use. Not told where the quota is not.",
+        f"Estimated number of plain objects that still fit, at {OBJECT_SIZE_BYTES} bytes each. "
+        "Absent if the quota is unknown.",
     )
     full = GaugeMetricFamily(
-        "ostraka_metadata_full", "1 while the metadata store is full and refuses writes, else 0."
+        "ostraka_metadata_full", "1 while the metadata store is full and rejects writes, else 0."
     )
     if counts.metadata is not None:
         size.add_metric(["file"], counts.metadata.size_bytes)
@@ -317,23 +319,26 @@ def _scrub_families(scrub: ScrubStatus) -> Iterator[Metric]:
     counters = (
         ("bytes", "bytes", "Bytes of shards that the scrub verified"),
         ("shards", "shards", "Shards that the scrub verified"),
-        ("damaged_shards", "damaged", "Shards that the scrub found damaged or gone"),
-        ("skipped_shards", "skipped", "Shards that the scrub could not read: their drive failed"),
+        ("damaged_shards", "damaged", "Shards that the scrub found damaged or missing"),
+        (
+            "skipped_shards",
+            "skipped",
+            "Shards that the scrub could not read because their drive failed",
+        ),
         ("decoded_blobs", "decoded", "Blobs decoded from random shards and compared"),
-        ("different_blobs", "different", "Blobs that decoded to other bytes than were stored"),
+        ("different_blobs", "different", "Blobs whose decoded bytes differed from the stored ones"),
     )
     for name, field_name, meaning in counters:
         value = getattr(scrub, field_name)
         yield _counter(f"ostraka_scrub_{name}", f"{meaning}, since the keeper started.", value)
     yield _gauge(
         "ostraka_scrub_oldest_age_seconds",
-        "Time since the scrub verified the partitions that it verified longest ago.",
+        "Time since the least recently verified partitions were scrubbed.",
         scrub.oldest_age_seconds,
     )
 
 
 def _event_families(destinations: Mapping[str, DeliveryCounts]) -> Iterator[Metric]:
-    """As the keeper's duty tells of each destination."""
     labels = ["destination"]
     waiting = GaugeMetricFamily(
         "ostraka_events_waiting",
@@ -349,7 +354,7 @@ def _event_families(destinations: Mapping[str, DeliveryCounts]) -> Iterator[Metr
         )
         for name, meaning in (
             ("delivered", "Events that the destination accepted"),
-            ("failed", "Deliveries that the destination did not accept whole"),
+            ("failed", "Deliveries that the destination did not accept completely"),
             ("dropped", "Events dropped: too old, too many, or their destination was deleted"),
         )
     ]
@@ -361,14 +366,13 @@ def _event_families(destinations: Mapping[str, DeliveryCounts]) -> Iterator[Metr
 
 
 def _replication_families(replicated: Iterable[ReplicationCounts]) -> Iterator[Metric]:
-    """As the keeper's duty tells of each destination of a bucket that is replicated."""
     labels = ["bucket", "destination"]
     gauges = {
         "waiting": "Versions that wait to be replicated.",
-        "refused": "Versions that the other store has refused; they are tried again.",
+        "refused": "Versions that the remote store has rejected. They are retried.",
     }
     counters = {
-        "sent": "Versions and changes that the other store accepted, since the keeper started.",
+        "sent": "Versions and changes that the remote store accepted, since the keeper started.",
         "sent_bytes": "Bytes of objects that were replicated, since the keeper started.",
         "failed": "Attempts to replicate that failed, since the keeper started.",
     }
@@ -388,7 +392,7 @@ def _rate_families(jobs: JobStatuses) -> Iterator[Metric]:
     labels = ["duty", "unit"]
     rate = GaugeMetricFamily(
         "ostraka_background_rate",
-        "Units that a duty of the keeper does a second, smoothed over half a minute.",
+        "Units per second that a background job processes, smoothed over half a minute.",
         labels=labels,
     )
     left = GaugeMetricFamily(
@@ -396,7 +400,8 @@ def _rate_families(jobs: JobStatuses) -> Iterator[Metric]:
     )
     eta = GaugeMetricFamily(
         "ostraka_background_eta_seconds",
-        "Time until the duty is done at its present rate; 0 when nothing is left, absent if unknown.",
+        "Time until the job finishes at its current rate; 0 when nothing is left, absent if "
+        "unknown.",
         labels=["duty"],
     )
     for name, entry in sorted(jobs.items(), key=lambda item: item[0]):
@@ -411,7 +416,9 @@ def _rate_families(jobs: JobStatuses) -> Iterator[Metric]:
 
 
 def _stored_families(stored: RedundancyCount | None) -> Iterator[Metric]:
-    """As the census tells; without series while no inventory has counted, for 0 would be a lie."""
+    """Yield the redundancy count. There are no series before the first scan, because 0 would be
+    wrong.
+    """
     blobs = GaugeMetricFamily(
         "ostraka_stored_blobs",
         "Blobs by how many drives they may still lose. A blob is the body of an object or part, or a"
@@ -421,18 +428,18 @@ def _stored_families(stored: RedundancyCount | None) -> Iterator[Metric]:
     )
     size = GaugeMetricFamily(
         "ostraka_stored_blob_bytes",
-        "Size of these blobs, without parity and copies.",
+        "Size of the blobs in ostraka_stored_blobs, without parity and copies.",
         labels=["tolerance"],
     )
     began = GaugeMetricFamily(
         "ostraka_inventory_timestamp_seconds",
-        "When the count in ostraka_stored_blobs began, in Unix time. Drives that come or go later"
-        " still show at once.",
+        "When the count in ostraka_stored_blobs began, in Unix time. Drives that go offline or "
+        "return later still show at once.",
     )
     coarse = GaugeMetricFamily(
         "ostraka_coarse_blobs",
-        "Of ostraka_stored_blobs, those of which only a lower bound of the tolerance is known while"
-        " drives are away: there are too many different sets of drives.",
+        "Blobs in ostraka_stored_blobs whose tolerance is only a lower bound while drives are "
+        "offline, because there are too many distinct sets of drives.",
     )
     if stored is not None:
         for tolerance, held in stored.by_tolerance.items():
@@ -452,7 +459,8 @@ def _map_families(counts: StoreCounts) -> Iterator[Metric]:
     )
     misplaced = GaugeMetricFamily(
         "ostraka_misplaced_shards",
-        "Shards that are not where the newest cluster map wants them, by the last inventory.",
+        "Shards that are not on the drives that the newest cluster map assigns, as of the last "
+        "shard scan.",
     )
     repair = counts.jobs.repair or RepairStatus()
     if repair.misplaced_shards is not None:
@@ -460,7 +468,7 @@ def _map_families(counts: StoreCounts) -> Iterator[Metric]:
     yield misplaced
     yield _gauge(
         "ostraka_metadata_records_damaged",
-        "Metadata records that cannot be decoded, and that nothing on the drives could mend.",
+        "Metadata records that cannot be decoded and could not be repaired from the drives.",
         repair.damaged_records.count,
     )
 
@@ -479,7 +487,7 @@ def _snapshot_families(snapshot: SnapshotStatus | None) -> Iterator[Metric]:
         (
             "metadata_behind",
             "behind",
-            "1 while the metadata is older than the drives remember and nothing is deleted, else 0.",
+            "1 while the metadata is older than the drives, so that nothing is deleted, else 0.",
         ),
     )
     # Without a keeper's report the gauges are omitted, because an age of 0 would be wrong.
@@ -498,18 +506,18 @@ def _request_families(requests: RequestCounts) -> Iterator[Metric]:
     )
     latency = HistogramMetricFamily(
         "ostraka_request_seconds",
-        "From the first byte of a request to the last of its answer.",
+        "Time from the first byte of a request to the last byte of its response.",
         labels=["operation"],
     )
     first = HistogramMetricFamily(
         "ostraka_first_byte_seconds",
-        "From the first byte of a request to the first of its answer.",
+        "Time from the first byte of a request to the first byte of its response.",
         labels=["operation"],
     )
     received = CounterMetricFamily(
         "ostraka_received_bytes", "Bytes of request bodies.", labels=["operation"]
     )
-    sent = CounterMetricFamily("ostraka_sent_bytes", "Bytes of answers.", labels=["operation"])
+    sent = CounterMetricFamily("ostraka_sent_bytes", "Bytes of responses.", labels=["operation"])
     for name, operation in sorted(requests.operations.items()):
         for code, number in sorted(operation.codes.items()):
             total.add_metric([name, code], number)
@@ -519,10 +527,14 @@ def _request_families(requests: RequestCounts) -> Iterator[Metric]:
         sent.add_metric([name], operation.sent_bytes)
     yield from (total, latency, first, received, sent)
     yield _gauge("ostraka_requests_inflight", "Requests being served.", requests.inflight)
-    yield _counter("ostraka_internal_errors", "Requests that met a bug.", requests.internal_errors)
+    yield _counter(
+        "ostraka_internal_errors",
+        "Requests that failed because of a bug.",
+        requests.internal_errors,
+    )
     yield _counter(
         "ostraka_access_log_lost_lines",
-        "Lines of the access log, the audit log and logs that buckets asked for, that could not be written.",
+        "Lines of the access log, the audit log and bucket logs that could not be written.",
         requests.lost_log_lines,
     )
     yield _counter(
@@ -532,12 +544,13 @@ def _request_families(requests: RequestCounts) -> Iterator[Metric]:
     )
     yield _counter(
         "ostraka_unreadable_reads",
-        "Requests that failed because data cannot be read: drives are away, or too much is damaged.",
+        "Requests that failed because data cannot be read: drives are offline, or too many shards "
+        "are damaged.",
         requests.unreadable_reads,
     )
     yield _counter(
         "ostraka_degraded_writes",
-        "Writes that left out a drive or were stored with fewer data shards.",
+        "Writes that skipped a drive or were stored with fewer data shards.",
         requests.degraded_writes,
     )
     yield _counter(
@@ -547,7 +560,7 @@ def _request_families(requests: RequestCounts) -> Iterator[Metric]:
     )
     yield _counter(
         "ostraka_garbage_refused_commits",
-        "Overwrites and deletes that were refused (SlowDown) because of the garbage backlog.",
+        "Overwrites and deletes that were rejected (SlowDown) because of the garbage backlog.",
         requests.refused_commits,
     )
 
@@ -566,7 +579,7 @@ def _drive_families(drives: Iterable[DriveReport]) -> Iterator[Metric]:
     )
     shards = GaugeMetricFamily("ostraka_drive_shards", "Shards on the drive.", labels=["drive"])
     quarantined = GaugeMetricFamily(
-        "ostraka_drive_quarantined_shards", "Shards set aside as damaged.", labels=["drive"]
+        "ostraka_drive_quarantined_shards", "Shards quarantined as damaged.", labels=["drive"]
     )
     errors = CounterMetricFamily(
         "ostraka_drive_errors", "Operations that failed on the drive.", labels=["drive"]
@@ -605,7 +618,7 @@ def _process_families(processes: tuple[ProcessCounts, ...]) -> Iterator[Metric]:
     labels = ["process"]
     lag = GaugeMetricFamily(
         "ostraka_event_loop_lag_seconds",
-        "How late a timer ran at worst in the last one to two minutes.",
+        "Longest delay of a timer in the last one to two minutes.",
         labels=labels,
     )
     memory = GaugeMetricFamily(

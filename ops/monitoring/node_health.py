@@ -13,8 +13,11 @@ from storage_node.node import Node
 
 
 class NodeHealth:
-    """Answers from the first moment on; `node` and `name` come when the drives are open,
-    `registered` when the cluster knows of them."""
+    """A node's readiness and metrics, available from the start of the process.
+
+    The process sets `node` and `name` once its drives are open, and `registered` once it has
+    joined.
+    """
 
     def __init__(self, watch: ProcessWatch) -> None:
         self.node: Node | None = None
@@ -24,17 +27,17 @@ class NodeHealth:
         self._grown = Growing()
 
     async def why_unready(self) -> str:
-        """The reason, or "" when it is registered, and at least one drive answers reads."""
+        """Return why the node is not ready, or "" if it is registered and has a readable drive."""
         if self.node is None:
-            return "the drives are not open yet, or etcd does not answer"
+            return "the drives are not open yet, or etcd does not respond"
         if not self.registered:
-            return "this node is not registered yet: etcd does not answer"
+            return "this node is not registered yet: etcd does not respond"
         if any(report.condition not in LOST for report in self.node.reports()):
             return ""
-        return "no drive of this node can be read: its log says why"
+        return "no drive of this node can be read: see its log"
 
     async def metrics(self) -> bytes:
-        """The exposition. Drives are named as gateways name them: by node and path."""
+        """Render the node's metrics. Drives are labeled NODE:PATH, as gateways label them."""
         counts = NodeCounts(self.name, (), (), (), (self._watch.counts(),))
         if self.node is not None and self.name:
             reports = tuple(self._named(report) for report in self.node.reports())

@@ -1,14 +1,13 @@
-"""Sums counters over processes, and keeps those of processes that have ended.
+"""Sums counters over processes, including processes that have exited.
 
-A sum over processes would fall when one of them is replaced, which Prometheus takes for a restart
-of everything.
+A plain sum would fall when a process is replaced, which Prometheus would take for a counter reset.
 """
 
 from gateway.metrics import RequestCounts
 
 
 class RequestTotals:
-    """Adds up the snapshots of the workers, those that ended included."""
+    """Adds up the request counters of all workers, including workers that have exited."""
 
     def __init__(self) -> None:
         self._ended = RequestCounts()
@@ -16,7 +15,7 @@ class RequestTotals:
         self._away: set[int] = set()
 
     def take(self, worker: int, counts: RequestCounts | None) -> None:
-        """A worker's snapshot; None when it did not answer: its last one still counts."""
+        """Record a worker's counters. None means no response, so its last counters still count."""
         if counts is None:
             self._away.add(worker)
             return
@@ -28,7 +27,6 @@ class RequestTotals:
         self._newest[worker] = counts
 
     def total(self) -> RequestCounts:
-        """Everything so far."""
         total = RequestCounts()
         total.add(self._ended)
         for worker, counts in self._newest.items():
@@ -41,14 +39,14 @@ class RequestTotals:
 
 
 class Growing:
-    """Counters by name that only grow, over sources that begin at 0 again when they restart."""
+    """Named counters that never fall, although their sources restart from 0."""
 
     def __init__(self) -> None:
         self._before: dict[tuple[str, ...], float] = {}
         self._newest: dict[tuple[str, ...], float] = {}
 
     def take(self, value: float, *name: str) -> float:
-        """The newest value of a source; what the counter is in all."""
+        """Record a source's latest value, and return the total across its restarts."""
         newest = self._newest.get(name, 0.0)
         if value < newest:
             self._before[name] = self._before.get(name, 0.0) + newest

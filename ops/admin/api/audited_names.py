@@ -1,4 +1,6 @@
-"""What the audit log tells of a request to the admin port: names, never secrets."""
+"""Extracts from an admin request the names that the audit log records. Secrets are never
+included.
+"""
 
 import json
 import re
@@ -11,13 +13,13 @@ _NAMING: Final = ("account", "action", "name", "key_id", "bucket")
 
 
 def signer_of(authorization: str) -> str:
-    """The access key that a request claims to be signed with."""
+    """Return the access key in an Authorization header, without verifying the signature."""
     found = _SIGNER.search(authorization)
     return found[1] if found else ""
 
 
 def named_in(body: bytes) -> str:
-    """The names in a document, and the identities that an action of IAM is about."""
+    """Return the entities that a JSON request body names, as `field=value` pairs."""
     try:
         document: Any = json.loads(body) if body else {}
     except (ValueError, RecursionError):

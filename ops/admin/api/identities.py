@@ -12,7 +12,7 @@ router = signed_router("identities")
 
 
 class NewAccount(BaseModel, extra="forbid"):
-    """Body of POST /api/v1/accounts."""
+    """The request body that creates an account."""
 
     name: str = Field(min_length=1, max_length=64, pattern=r"^[A-Za-z0-9+=,.@_-]+$")
     email: str = Field(default="", max_length=254)

@@ -1,4 +1,4 @@
-"""Runs the admin port: uvicorn, TLS and access."""
+"""Runs an application on an admin port with uvicorn, TLS and the PROXY protocol."""
 
 import asyncio
 import contextlib
@@ -96,12 +96,12 @@ class AdminPort:
         await self._server.serve([self._listener])
 
     async def start(self) -> None:
-        """Until connections are accepted."""
+        """Wait until the server accepts connections."""
         while not self._server.started and not self.serving.done():  # noqa: ASYNC110 - uvicorn has no event
             await asyncio.sleep(0.02)
 
     async def serve_until(self, stop: asyncio.Event, *work: asyncio.Task[None]) -> None:
-        """Until `stop`, or until the server or one of `work` ends of itself."""
+        """Wait until `stop` is set, the server exits, or one of the `work` tasks finishes."""
         stopped = asyncio.create_task(stop.wait())
         try:
             await asyncio.wait({self.serving, stopped, *work}, return_when=asyncio.FIRST_COMPLETED)
@@ -109,6 +109,6 @@ class AdminPort:
             stopped.cancel()
 
     async def stop(self) -> None:
-        """Answer what is open, then end."""
+        """Finish the open requests, then stop the server."""
         self._server.stop()
         await self.serving

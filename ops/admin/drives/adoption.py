@@ -1,7 +1,8 @@
-"""Says on a new drive that it takes the place of a dead one.
+"""Prepares an empty drive to replace a dead one.
 
-The operator's word lies on the drive itself: its identity names the drive that it replaces. The store or node
-takes it into use as soon as it sees it, and a mount that fails later shows no such word.
+The operator's decision is stored on the new drive: its identity file names the drive that it
+replaces. The store or node uses the drive as soon as it sees that file. A failed mount has no such
+file, so it is never mistaken for a replacement.
 """
 
 import os
@@ -19,29 +20,30 @@ from storage_node.formats.identity import ALLOWED_IN_EMPTY_DRIVE, DriveIdentity,
 from storage_node.io.files import RealFiles, fsync_directory
 
 TAKEN_SECONDS = REOPEN_SECONDS_MAX + 30.0
-"""A missing drive is looked at every second, but one that goes on failing only so often."""
+"""How long to wait for a prepared drive to be used. A drive that keeps failing is retried
+rarely.
+"""
 
 
 class Owner(NamedTuple):
-    """Of a store's files."""
+    """The user and group ids that own a store's files."""
 
     user: int
     group: int
 
 
 def owner_of(path: Path | str) -> Owner:
-    """Raises OSError."""
     status = os.stat(path)
     return Owner(status.st_uid, status.st_gid)
 
 
 def owner_of_store(folder: Path) -> Owner:
-    """By its marker: on Kubernetes the folder itself is a volume of root. Raises OSError."""
+    """Return the owner of a store's marker file. On Kubernetes the directory itself is root's."""
     return owner_of(folder / MigrationStage.SERVED.value)
 
 
 class DeadDrive(NamedTuple):
-    """The drive whose place is to be taken. `condition` is what is told of it."""
+    """A drive that is to be replaced. `condition` is what its node reports."""
 
     drive: DriveId
     slot: Slot
@@ -51,14 +53,16 @@ class DeadDrive(NamedTuple):
 
 
 class _FilesOf(RealFiles):
-    """Files of another user from the moment they are made, for root: a command that is killed leaves
-    none that the store cannot read."""
+    """Creates files for another user when run as root.
+
+    Each file is handed over as it is created, so that a killed command leaves no file that the
+    store cannot read.
+    """
 
     def __init__(self, owner: Owner) -> None:
         self._owner = owner
 
     def open(self, path: str, flags: int) -> int:
-        """See FileLayer."""
         descriptor = super().open(path, flags)
         if flags & os.O_CREAT:
             os.fchown(descriptor, *self._owner)
@@ -66,26 +70,27 @@ class _FilesOf(RealFiles):
 
 
 class AdoptionRefused(OperationFailed):
-    """The folder cannot take a drive's place; the message is one sentence."""
+    """A directory cannot replace the dead drive. The message tells the operator why."""
 
 
 def not_taken(reason: str) -> AdoptionRefused:
-    """After so long a time."""
+    """Return the error for a prepared drive that is still not in use after the timeout."""
     return AdoptionRefused(
-        f"the drive is not taken into use yet: {reason or 'its log says why'}", "adoption_timed_out"
+        f"the drive is not in use yet: {reason or 'see the log of its store or node'}",
+        "adoption_timed_out",
     )
 
 
 def slot_of(store: StoreDirectory, folder: Path) -> Slot:
-    """Which of the store's drives lies there. Raises AdoptionRefused."""
+    """Return the slot of the store's drive at this path. Raises AdoptionRefused."""
     wanted = os.path.realpath(folder)
     for drive in store.drives:
         if os.path.realpath(drive.path) != wanted:
             continue
         if drive.may_adopt:
             raise AdoptionRefused(
-                f"{folder} is a folder that `ostraka serve` made, not a --drive:"
-                " it is filled again by itself when it is empty",
+                f"{folder} was created by `ostraka serve`, not given with --drive: it is refilled "
+                "automatically when it is empty",
                 "drive_self_created",
                 path=str(folder),
             )
@@ -96,7 +101,9 @@ def slot_of(store: StoreDirectory, folder: Path) -> Slot:
 
 
 def prepare(folder: Path, dead: DeadDrive, *, no_mount: bool) -> DriveId:
-    """Say on the empty drive that it replaces the dead one; its id. Raises AdoptionRefused."""
+    """Mark an empty drive as the dead drive's successor and return its id. Raises
+    AdoptionRefused.
+    """
     try:
         refuse_unfit(folder, dead, no_mount=no_mount)
         return _identify(folder, dead).drive
@@ -109,14 +116,16 @@ def prepare(folder: Path, dead: DeadDrive, *, no_mount: bool) -> DriveId:
 
 
 def refuse_unfit(folder: Path, dead: DeadDrive, *, no_mount: bool) -> None:
-    """Raise AdoptionRefused unless the folder is a new drive, and the old one is gone. Raises OSError."""
+    """Raise AdoptionRefused unless the old drive is offline and the directory is an empty, writable
+    mount. Raises OSError.
+    """
     if dead.condition in USABLE_CONDITIONS:
         raise AdoptionRefused(
-            f"the drive {folder} is there, and in use", "drive_already_in_use", path=str(folder)
+            f"the drive {folder} is online and in use", "drive_already_in_use", path=str(folder)
         )
     if not folder.is_dir():
         raise AdoptionRefused(
-            f"{folder} is no folder: mount the new drive there first",
+            f"{folder} is not a directory: mount the new drive there first",
             "not_a_directory",
             path=str(folder),
         )
@@ -127,28 +136,32 @@ def refuse_unfit(folder: Path, dead: DeadDrive, *, no_mount: bool) -> None:
         )
     if not no_mount and not is_mount_point(folder):
         raise AdoptionRefused(
-            f"nothing is mounted at {folder}: mount the new drive first (or say --no-mount, if this"
-            " drive never was a mount)",
+            f"nothing is mounted at {folder}: mount the new drive first (or use --no-mount if "
+            "this drive never was a mount point)",
             "successor_not_mounted",
             path=str(folder),
         )
     if os.geteuid() != 0 and not _is_theirs(folder, dead.owner):
         raise AdoptionRefused(
-            f"{folder} does not belong to the store's user: run this as root, who gives it to them",
+            f"{folder} does not belong to the store's user: run this command as root to change "
+            "its owner",
             "drive_not_writable",
             path=str(folder),
         )
 
 
 def _is_theirs(folder: Path, owner: Owner) -> bool:
-    """Whether the store's user may write there. On Kubernetes volumes are root's, and their group's to write."""
+    """Return whether the store's user may write to the directory.
+
+    On Kubernetes a volume belongs to root and is writable by its group.
+    """
     if os.geteuid() == owner.user:
         return os.access(folder, os.W_OK | os.X_OK)
     return folder.stat().st_uid == owner.user
 
 
 def _identify(folder: Path, dead: DeadDrive) -> DriveIdentity:
-    """Give the drive its identity, durably, and the drive to the store's user."""
+    """Give the drive to the store's user, and write its identity file durably."""
     if folder.stat().st_uid != dead.owner.user and os.geteuid() != dead.owner.user:
         os.chown(folder, *dead.owner)
     files = RealFiles() if os.geteuid() == dead.owner.user else _FilesOf(dead.owner)
@@ -158,7 +171,7 @@ def _identify(folder: Path, dead: DeadDrive) -> DriveIdentity:
         str(folder),
         cluster_id=dead.cluster_id,
         slot=dead.slot,
-        incarnation=0,  # who takes it into use raises it
+        incarnation=0,  # the process that opens the drive raises it
         adopted_by_drives_flag=False,
         replaces=dead.drive,
     )

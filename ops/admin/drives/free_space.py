@@ -1,7 +1,7 @@
-"""Decides whether the shards that a map change moves fit on the drives that receive them. Pure.
+"""Checks whether the shards that a map change moves fit on the drives that receive them.
 
-Placement, not free space, decides where a shard goes. Weights and failure domains can send most of a drained drive's
-shards to a few neighbours, so each filesystem is checked separately.
+Placement, not free space, decides where a shard goes. Weights and failure domains can send most of
+a drained drive's shards to a few neighbors, so each filesystem is checked separately.
 """
 
 from collections.abc import Hashable, Sequence
@@ -37,7 +37,6 @@ class Shortfall:
 
     @property
     def missing_bytes(self) -> int:
-        """How much more free space it needs."""
         return self.added_bytes - self.usable_bytes
 
 

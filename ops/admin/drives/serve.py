@@ -35,7 +35,7 @@ from placement.map_changes import MapChangeError, return_to_service
 from storage_node.io.files import RealFiles
 
 FOLLOW_SECONDS: Final = 60.0
-"""How long the storage process may take to open a drive or to close one."""
+"""The time that the storage process may take to open or close a drive."""
 
 
 class ServeDriveService(DriveService):
@@ -193,8 +193,11 @@ class ServeDriveService(DriveService):
 
 
 def _list_with_drive(store: StoreDirectory, wanted: str, newest: int) -> StoreDirectory:
-    """Where an older slot has that folder, and the map does not know it, the drive there had been removed before the
-    list was lost: the new one gets a slot of its own. Raises DirectoryRefused."""
+    """Return the list of drives with a new drive at the path `wanted`. Raises StoreDirectoryError.
+
+    If an older slot that is not in the map has this path, its drive was removed before the list was
+    lost, and the new drive gets a new slot.
+    """
     folder = os.path.realpath(wanted)
     forgotten = [
         Slot(drive.slot)
@@ -205,7 +208,7 @@ def _list_with_drive(store: StoreDirectory, wanted: str, newest: int) -> StoreDi
 
 
 def _map_with_drive(now: ClusterMap, seen: Sequence[DriveView], folder: str) -> ClusterMap:
-    """Return the map that the storage process will make for a new drive in this folder."""
+    """Return the map that the storage process will create for a new drive in this directory."""
     new = DriveId(bytes(16))
     sizes = {drive.drive: DriveSize(drive.capacity_bytes, drive.device) for drive in seen}
     try:
@@ -221,7 +224,6 @@ def _map_with_drive(now: ClusterMap, seen: Sequence[DriveView], folder: str) -> 
 
 
 def _find_by_id_or_path(seen: Sequence[DriveView], wanted: str) -> DriveView | None:
-    """The drive of that id, or in that folder."""
     folder = os.path.realpath(wanted)
     for drive in seen:
         if drive.drive.hex() == wanted or os.path.realpath(drive.path) == folder:

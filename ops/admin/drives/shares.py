@@ -1,4 +1,4 @@
-"""What drives hold by the placement of a cluster map, and what one more machine or a lost one would change. Pure."""
+"""Computes each drive's share of the shards, and maps with imaginary new drives. No I/O."""
 
 import dataclasses
 from collections import Counter
@@ -15,21 +15,21 @@ EXAMPLES: Final = 24
 
 
 def homes_of(placement: Placement) -> list[tuple[MapDrive, ...]]:
-    """Of each partition the drives that its shards belong on."""
+    """Return the preferred drives of each partition."""
     width = placement.map.scheme.width
     partitions = map(Partition, range(placement.map.partition_count))
     return [placement.write_order_of(partition)[:width] for partition in partitions]
 
 
 def shares_of(homes: Sequence[Sequence[MapDrive]]) -> dict[DriveId, float]:
-    """The part of all shards that belongs on each drive."""
+    """Return the fraction of all shards that belongs on each drive."""
     held = Counter(drive.drive_id for order in homes for drive in order)
     total = held.total() or 1
     return {drive: count / total for drive, count in held.items()}
 
 
 def examples_of(homes: Sequence[Sequence[MapDrive]]) -> list[list[str]]:
-    """Where the shards of some objects lie, by the drives' ids."""
+    """Return the drive ids of some evenly spaced partitions, as examples for the console."""
     some = homes[:: max(len(homes) // EXAMPLES, 1)]
     return [[drive.drive_id.hex() for drive in order] for order in some[:EXAMPLES]]
 
@@ -37,14 +37,13 @@ def examples_of(homes: Sequence[Sequence[MapDrive]]) -> list[list[str]]:
 def unreadable_without(
     homes: Sequence[Sequence[MapDrive]], lost: Collection[DriveId], tolerance: int
 ) -> float:
-    """The part of all objects that cannot be read while these drives are away."""
+    """Return the fraction of objects that are unreadable while the `lost` drives are offline."""
     broken = sum(sum(drive.drive_id in lost for drive in order) > tolerance for order in homes)
     return broken / max(len(homes), 1)
 
 
 def with_another_machine(now: ClusterMap) -> ClusterMap:
-    """The map with one more machine, with as many drives, and as large, as the one in the middle has. Raises
-    MapRefused."""
+    """Return the map with one more machine, whose drives match those of the median machine."""
     machines: dict[tuple[str, str], list[MapDrive]] = {}
     for drive in now.drives:
         machines.setdefault((drive.zone, drive.host), []).append(drive)
@@ -55,7 +54,7 @@ def with_another_machine(now: ClusterMap) -> ClusterMap:
 
 
 def with_another_drive(now: ClusterMap) -> ClusterMap:
-    """The map of one machine with one more drive, as large as the one in the middle. Raises MapRefused."""
+    """Return the map of a `serve` store with one more drive of the median size."""
     by_size = sorted(now.drives, key=lambda drive: drive.weight)
     return _with_new(now, [by_size[len(by_size) // 2]], now.drives[0].zone, now.drives[0].host)
 
@@ -74,5 +73,5 @@ def _with_new(now: ClusterMap, models: Sequence[MapDrive], zone: str, host: str)
         )
         for number, model in enumerate(models, 1)
     ]
-    # What moves now will have moved by then.
+    # Assume that the current moves have finished by then.
     return add_drives(dataclasses.replace(now, open_epochs=()), records)

@@ -1,4 +1,7 @@
-"""`ostraka admin drive adopt`: a new drive takes the place of a dead one, on one machine or in a cluster."""
+"""`ostraka admin drive adopt`: replaces a dead drive with an empty one at the same path.
+
+The command writes to the new drive itself, because only root can give it to the store's user.
+"""
 
 import asyncio
 import json
@@ -46,14 +49,19 @@ from storage_node.formats.identity import IDENTITY_NAME
 def adopt(
     options: AdminOptions,
     folder: Annotated[
-        Path, typer.Argument(metavar="FOLDER", help="Where the old drive was, empty.")
+        Path,
+        typer.Argument(
+            metavar="FOLDER", help="Path of the dead drive, where the empty drive is mounted."
+        ),
     ],
     no_mount: Annotated[
         bool, typer.Option("--no-mount", help="FOLDER is not a mount point, and never was.")
     ] = False,
 ) -> None:
-    """On the drive's machine, with its store or node running: an empty drive takes the place of the one that
-    died. What that held is rebuilt on it."""
+    """Replace a dead drive with an empty one at the same path, and rebuild its shards there.
+
+    Run this on the drive's machine while its store or node is running.
+    """
     try:
         cluster = cluster_meant(options.directory)
         if cluster is not None:
@@ -74,10 +82,10 @@ def adopt(
 
 
 def _adopt_in_store(options: AdminOptions, folder: Path, *, no_mount: bool) -> DriveId:
-    """Of `serve`. Raises ConfigError, DirectoryRefused, AdoptionRefused."""
+    """Adopt a drive of `serve`. Raises ConfigError, StoreDirectoryError and AdoptionRefused."""
     folder_of_store = options.directory or find_admin_port(options.url, None).store
     if folder_of_store is None:
-        raise ConfigError("say --dir DIR: the folder of `serve` is needed for this")
+        raise ConfigError("give --dir DIR: this command needs the directory of `serve`")
 
     def current_status() -> DriveStatus:
         drives = options.request(StatusResponse, "GET", "/api/v1/status").drives
@@ -100,7 +108,7 @@ def _adopt_in_store(options: AdminOptions, folder: Path, *, no_mount: bool) -> D
             raise not_taken(now.reason)
         time.sleep(0.5)
     act_as_owner(store.path)
-    write_marker(load_directory(store.path))  # if the old one was given up, the new one is not
+    write_marker(load_directory(store.path))  # clears the mark of a drive declared out
     return new
 
 

@@ -1,4 +1,4 @@
-"""`ostraka admin backup`: metadata and keys of a store in one file, and back."""
+"""`ostraka admin backup`: saves a store's metadata and keys in one file, and restores them."""
 
 import json
 import tempfile
@@ -34,14 +34,14 @@ from ops.text.units import size_text
 from placement.errors import MetastoreUnavailable
 
 backup_app = typer.Typer(
-    help="Metadata and keys in one file: objects stay on the drives.", no_args_is_help=True
+    help="Back up and restore metadata and keys. Objects stay on the drives.", no_args_is_help=True
 )
 KeyFile = Annotated[
     Path | None,
     typer.Option(
         metavar="FILE",
         envvar=CLUSTER_KEY_FILE,
-        help="The cluster key. Default: that of the store's folder.",
+        help="File with the cluster key. Default: the one in the store's directory.",
     ),
 ]
 
@@ -49,16 +49,18 @@ KeyFile = Annotated[
 @command(backup_app, "create")
 def create(
     options: AdminOptions,
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="A new file.")],
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="The backup file to create.")],
     cluster_key_file: KeyFile = None,
 ) -> None:
-    """Copy metadata and keys of a running store, and try to restore them. The metadata is at most half a
-    minute old. Keep the file as safe as the keys: it opens everything."""
+    """Save the metadata and keys of a running store, and test that they can be restored.
+
+    The metadata is at most half a minute old. Keep the file safe: it contains the keys to all data.
+    """
     if file.exists():
         raise exit_with_error(f"{file} exists already: name a new file", status=1)
     if not file.absolute().parent.is_dir():
         raise exit_with_error(
-            f"there is no folder {file.absolute().parent}: create it first", status=1
+            f"the directory {file.absolute().parent} does not exist: create it first", status=1
         )
     try:
         store = find_admin_port(options.url, options.directory).store
@@ -85,7 +87,7 @@ def check(
     file: Annotated[Path, typer.Argument(metavar="FILE")],
     as_json: Json = False,
 ) -> None:
-    """Try to restore a backup, beside it, and remove what that gave."""
+    """Test a backup by restoring it into a temporary directory next to it."""
     try:
         written = _try(file)
         backup = BackupFile(file)
@@ -171,7 +173,9 @@ def _restore_cluster(file: Path, cluster: ClusterOptions) -> int:
 def _secrets_of(
     store: Path | None, key_file: Path | None, directory: Path | None
 ) -> dict[str, bytes]:
-    """What opens the metadata. Raises ConfigError and OSError."""
+    """Return the files with the secrets that a backup needs, by name. Raises ConfigError and
+    OSError.
+    """
     if store is None and key_file is None and (gateway := find_gateway(directory)) is not None:
         return {KEY_NAME: gateway.settings.cluster_key}
     place = key_file or (store / KEY_NAME if store else None)
@@ -188,8 +192,10 @@ def _secrets_of(
 def write_tried(
     file: Path, about: BackupManifest, parts: Iterable[bytes], secrets: Mapping[str, bytes]
 ) -> int:
-    """Write a backup and try it; how many keys it gives back. One that cannot be restored does not stay.
-    Raises Refused and OSError."""
+    """Write a backup, test it, and return the number of metadata keys in it.
+
+    A backup that cannot be restored is deleted. Raises OperationFailed and OSError.
+    """
     write_backup(file, about, parts, secrets)
     try:
         return _try(file)
@@ -199,7 +205,7 @@ def write_tried(
 
 
 def _try(file: Path) -> int:
-    """Restore it into a folder beside it that does not stay; how many keys that wrote. Raises Refused."""
+    """Restore a backup into a temporary directory next to it, and return the number of keys."""
     backup = BackupFile(file)
     try:
         with tempfile.TemporaryDirectory(dir=file.absolute().parent, prefix=".ostraka-") as folder:

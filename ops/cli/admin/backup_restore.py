@@ -75,7 +75,8 @@ def _require_same_store(
     if cluster_id is not None:
         if cluster_id.hex() != backup.manifest.cluster_id:
             raise OperationFailed(
-                f"{directory} is another store than that of the backup: use a backup of this store"
+                f"the backup belongs to a different store than {directory}: use a backup of this "
+                "store"
             )
         return
     present = _read(directory / KEY_NAME)

@@ -1,4 +1,4 @@
-"""Signed requests to the admin port, and where it is."""
+"""The HTTP client of `ostraka admin`: finds the admin port and sends signed requests."""
 
 import hashlib
 import http.client
@@ -33,27 +33,32 @@ _NO_BACKUPS = (
 
 
 class Refusal(Exception):
-    """The admin port said no, or could not be reached."""
+    """The admin port rejected a request or could not be reached."""
 
 
 @dataclass(frozen=True, slots=True)
 class AdminAddress:
-    """Where to ask, and as whom. `tls_cert`: of a store of this machine, which is known by it. `store`: the
-    folder of `serve`, where that is known."""
+    """The admin port that a command uses, and the credentials for it.
+
+    `tls_cert` is the certificate that a store on this machine must present. `store` is the
+    directory of `serve`, if it is known.
+    """
 
     url: str
     credentials: Credentials
     tls_cert: str = ""
     store: Path | None = None
     s3_url: str = ""
-    """Where the same store answers S3, if that is known."""
+    """The same store's S3 endpoint, if it is known."""
     region: str = "us-east-1"
 
 
 def find_admin_port(url: str, directory: Path | None) -> AdminAddress:
-    """Of the store or the cluster's machine in `directory`; else as root of the environment; else of the one
-    store that runs on this machine, or the cluster that it belongs to. A URL other than the default one is
-    taken as it is. Raises ConfigError."""
+    """Find the admin port and root's credentials. Raises ConfigError.
+
+    The sources are, in order: `directory`, the environment, and the only store or cluster machine
+    that runs here. A `url` other than the default is always used as given.
+    """
     given = credentials_from_environment(os.environ)
     if directory is None and given is not None:
         return AdminAddress(url, given)
@@ -89,12 +94,14 @@ def _only_one(stores: list[Path]) -> Path:
             return one
         case []:
             raise ConfigError(
-                "no store of yours runs on this machine: give --dir DIR, or for another machine --url,"
-                " OSTRAKA_ROOT_ACCESS_KEY and OSTRAKA_ROOT_SECRET_KEY"
+                "no store of this user runs on this machine: give --dir DIR, or for another "
+                "machine give --url, OSTRAKA_ROOT_ACCESS_KEY and OSTRAKA_ROOT_SECRET_KEY"
             )
         case several:
             names = ", ".join(map(str, several))
-            raise ConfigError(f"several stores run on this machine: say --dir, one of {names}")
+            raise ConfigError(
+                f"several stores run on this machine: choose one of {names} with --dir"
+            )
 
 
 def call(
@@ -106,7 +113,9 @@ def call(
     *,
     timeout_seconds: float = TIMEOUT_SECONDS,
 ) -> Any:
-    """One signed request; the decoded answer. Raises Refusal or ConfigError."""
+    """Send a signed request and return the decoded JSON response. Raises Refusal and
+    ConfigError.
+    """
     check_base_url("--url", url or " ")
     admin = find_admin_port(url, directory)
     url, credentials = admin.url, admin.credentials
@@ -132,13 +141,17 @@ def call(
         raise Refusal(_error_text(status, content))
     try:
         return json.loads(content) if content else None
-    except ValueError:  # a proxy's page, or another program's
+    except ValueError:  # a page of a proxy or of another program
         raise Refusal(_error_text(status, content)) from None
 
 
 def _answer(admin: AdminAddress, timeout_seconds: float, *request: Any) -> tuple[int, bytes]:
-    """Status and body. The usual port of this machine may speak TLS where nothing tells so, as in a gateway's pod:
-    its certificate is for the names that clients use. Raises OSError and HTTPException."""
+    """Send a request, and return the status and body. Raises OSError and HTTPException.
+
+    The default port on this machine may use TLS without anything saying so, as in a gateway's pod.
+    It is then retried over TLS without verification, because its certificate is for the public
+    names.
+    """
     parts = urlsplit(admin.url)
     plain = connect(parts.netloc, parts.scheme, admin.tls_cert, timeout_seconds)
     try:
@@ -165,12 +178,12 @@ def _asked(connection: http.client.HTTPConnection, request: tuple[Any, ...]) -> 
 def connect(
     address: str, scheme: str, tls_cert: str, timeout_seconds: float
 ) -> http.client.HTTPConnection:
-    """To a server of a store; with `tls_cert` one of this machine, which must show that certificate."""
+    """Create a connection. With `tls_cert`, the server must present that certificate."""
     if scheme != "https":
         return http.client.HTTPConnection(address, timeout=timeout_seconds)
     context = ssl.create_default_context(cafile=tls_cert or None)
     if tls_cert:
-        context.check_hostname = False  # it is for the name that clients use
+        context.check_hostname = False  # the certificate is for the name that clients use
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     return http.client.HTTPSConnection(address, timeout=timeout_seconds, context=context)
 
@@ -178,15 +191,15 @@ def connect(
 def _why_refused(admin: AdminAddress) -> str:
     if admin.store is not None and admin.store in find_running_stores():
         return (
-            f"{admin.url} cannot be reached: name the admin port of the store in {admin.store} with --url, or"
-            f" restart it; its run/{PORTS_NAME}, which tells the ports, is damaged or gone"
+            f"{admin.url} cannot be reached, and the store's run/{PORTS_NAME} in {admin.store} is "
+            "damaged or missing: name its admin port with --url, or restart it"
         )
     if admin.store is not None:
         return (
-            f"{admin.url} cannot be reached: the store in {admin.store} does not run, start it first"
-            " (or name its admin port with --url)"
+            f"{admin.url} cannot be reached: the store in {admin.store} is not running; start it "
+            "first, or name its admin port with --url"
         )
-    return f"{admin.url} cannot be reached: nothing listens there, --url names the admin port"
+    return f"{admin.url} cannot be reached: nothing listens there; name the admin port with --url"
 
 
 def _error_text(status: int, content: bytes) -> str:

@@ -1,4 +1,4 @@
-"""`ostraka admin` for clusters: init, key, drive, node, map, scheme and object commands."""
+"""The `ostraka admin` commands for clusters: init, key, node, map, scheme and metadata."""
 
 import json
 import os
@@ -34,9 +34,9 @@ from placement.membership.records import NodeRecord
 from placement.runtime.clock import SystemRandomness
 from placement.schemes import Scheme
 
-node_app = typer.Typer(help="The nodes of a cluster.", no_args_is_help=True)
-map_app = typer.Typer(help="The cluster map.", no_args_is_help=True)
-scheme_app = typer.Typer(help="The scheme of new objects.", no_args_is_help=True)
+node_app = typer.Typer(help="List a cluster's nodes.", no_args_is_help=True)
+map_app = typer.Typer(help="Show and balance the cluster map.", no_args_is_help=True)
+scheme_app = typer.Typer(help="Set the erasure coding scheme of new objects.", no_args_is_help=True)
 
 
 def key(file: Path) -> None:
@@ -53,15 +53,18 @@ def key(file: Path) -> None:
 def init(
     cluster: ClusterOptions,
     scheme: Annotated[
-        str | None, typer.Option(metavar="K+M", help="Default: what the drives allow.")
+        str | None,
+        typer.Option(
+            metavar="K+M", help="Erasure coding scheme. Default: chosen by the number of drives."
+        ),
     ] = None,
-    drives: Annotated[int, typer.Option(help="Wait until this many are registered.")] = 1,
-    wait: Annotated[float, typer.Option(help="Seconds to wait for them.")] = 60.0,
+    drives: Annotated[int, typer.Option(help="Wait until this many drives are registered.")] = 1,
+    wait: Annotated[float, typer.Option(help="Seconds to wait for the drives.")] = 60.0,
     partitions: Annotated[
         int,
         typer.Option(
-            help="A power of two from 4096 to 65536; more balance many drives better. Cannot be"
-            " changed later."
+            help="Number of partitions, a power of two from 4096 to 65536. More partitions balance "
+            "many drives better. Cannot be changed later."
         ),
     ] = PARTITIONS_DEFAULT,
     credentials_file: Annotated[
@@ -79,7 +82,9 @@ def init(
         given = credentials_from_environment(os.environ)
         wanted = Scheme.parse(scheme) if scheme else None
         if partitions not in PARTITION_COUNTS:
-            raise ConfigError(f"--partitions is one of {', '.join(map(str, PARTITION_COUNTS))}")
+            raise ConfigError(
+                f"--partitions must be one of {', '.join(map(str, PARTITION_COUNTS))}"
+            )
         if credentials_file is not None:
             _check_new_file(credentials_file)
     except (ConfigError, ValueError) as error:
@@ -102,8 +107,8 @@ def init(
     if credentials_file is not None:
         try:
             write_durably(credentials_file.absolute(), json.dumps(shown).encode())
-        except OSError as error:  # they are printed all the same
-            typer.echo(f"ostraka: {credentials_file} is not written: {error.strerror}", err=True)
+        except OSError as error:  # the credentials are printed anyway
+            typer.echo(f"ostraka: cannot write {credentials_file}: {error.strerror}", err=True)
     if as_json:
         document = {
             "drives": len(new.drives),
@@ -123,11 +128,11 @@ def init(
 
 
 def _check_new_file(file: Path) -> None:
-    """Raises ConfigError where it could not be written, or would replace what is there."""
+    """Raise ConfigError if the file exists or cannot be created."""
     if file.exists():
         raise ConfigError(f"{file} exists already")
     if not os.access(file.absolute().parent, os.W_OK):
-        raise ConfigError(f"{file} cannot be written: its folder is not there, or not writable")
+        raise ConfigError(f"{file} cannot be written: its directory is missing or not writable")
 
 
 @node_app.command("list")
@@ -136,7 +141,7 @@ def list_nodes(
     cluster: ClusterOptions,
     as_json: Json = False,
 ) -> None:
-    """List nodes: registered ones, and those that the map still expects."""
+    """List the registered nodes, and the offline nodes that have drives in the map."""
     settings = settings_of(cluster)
 
     async def work() -> list[NodeRow]:
@@ -246,8 +251,10 @@ def balance_map(
     dry_run: DryRun = False,
     as_json: Json = False,
 ) -> None:
-    """Balance the map: bring every drive near its weight's share. Only once all
-    processes run a version that knows balanced maps."""
+    """Balance the map, so that every drive holds about its weight's share.
+
+    Run this only after all processes run a release that supports balanced maps.
+    """
     result = run_service(
         cluster, lambda service: service.edit_map(lambda now, *_: balance(now), dry_run=dry_run)
     )

@@ -1,5 +1,4 @@
-"""Finds how commands reach the gateway of this machine, where it is part of a cluster: the cluster key opens
-root's credentials."""
+"""Finds the cluster that this machine belongs to, and reads root's credentials with its key."""
 
 import asyncio
 import os
@@ -23,11 +22,11 @@ from placement.errors import MetastoreUnavailable
 from placement.runtime.clock import SystemClock, SystemRandomness
 
 REACH_SECONDS: Final = 10.0
-"""How long etcd may take to answer a command."""
+"""The timeout for reading root's credentials from etcd."""
 
 
 class ClusterGateway(NamedTuple):
-    """`admin_url` is empty where only the cluster is known, and not which of its gateways runs here."""
+    """A cluster, and the URLs of its gateway on this machine. The URLs are empty if unknown."""
 
     settings: ClusterSettings
     admin_url: str = ""
@@ -36,8 +35,10 @@ class ClusterGateway(NamedTuple):
 
 
 def find_gateway(directory: Path | None) -> ClusterGateway | None:
-    """That of `ostraka up` in this folder, or without one in the usual folder, or what the environment says;
-    None: this is no machine of a cluster. Raises ConfigError."""
+    """Return the cluster that `directory`, the environment or the default directory of `up` names.
+
+    Return None if this machine is not part of a cluster. Raises ConfigError.
+    """
     told = os.environ
     if directory is None and told.get(ETCD) and told.get(CLUSTER_KEY_FILE):
         return ClusterGateway(ClusterOptions.from_environment().settings())
@@ -56,17 +57,18 @@ def find_gateway(directory: Path | None) -> ClusterGateway | None:
 
 
 def cluster_meant(directory: Path | None) -> ClusterGateway | None:
-    """The cluster that a command is about which names no other place; None: a store of `serve`. Raises
-    ConfigError."""
+    """Return the cluster that a command refers to, or None for a `serve` store. Raises
+    ConfigError.
+    """
     is_named = directory is not None or os.environ.get(ETCD) or os.environ.get(DIRECTORY)
     return find_gateway(directory) if is_named or not find_running_stores() else None
 
 
 @cache
 def root_of(directory: Path | None) -> Credentials:
-    """Root's, as the metadata of that gateway's cluster has them; asked once a command. Raises ConfigError."""
+    """Read root's credentials from the cluster's metadata, once per command. Raises ConfigError."""
     gateway = find_gateway(directory)
-    assert gateway is not None, "who asks has found one"
+    assert gateway is not None, "the caller has found a cluster"
 
     async def read() -> Credentials:
         clock, randomness = SystemClock(), SystemRandomness()
@@ -91,5 +93,7 @@ def root_of(directory: Path | None) -> Credentials:
     try:
         return asyncio.run(read())
     except (MetastoreUnavailable, MetadataError, TimeoutError) as error:
-        reason = str(error) or "no answer"
-        raise ConfigError(f"etcd does not tell root's keys ({reason}): is it running?") from error
+        reason = str(error) or "no response"
+        raise ConfigError(
+            f"cannot read root's credentials from etcd ({reason}): check that it is running"
+        ) from error

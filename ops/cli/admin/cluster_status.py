@@ -64,7 +64,7 @@ def read_status(settings: ClusterSettings) -> StatusResponse:
 
 
 def read_outage(settings: ClusterSettings) -> Status | None:
-    """Return the status if etcd does not answer reads, and None if it does."""
+    """Return the status if etcd does not serve reads, and None if it does."""
     return run(lambda: _outage(settings))
 
 

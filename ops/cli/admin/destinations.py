@@ -13,7 +13,7 @@ _PATH = "/api/v1/destinations"
 _COLUMNS: Final = {"name": "name", "arn": "arn", "address": "url"}
 
 
-app = typer.Typer(help="Where buckets may send event notifications to.", no_args_is_help=True)
+app = typer.Typer(help="Manage the destinations of event notifications.", no_args_is_help=True)
 
 
 @command(app, "create")
@@ -23,7 +23,7 @@ def create(
     address: Annotated[
         str,
         typer.Argument(
-            metavar="ADDRESS", help="Of a webhook (http, https), or a broker and its topic."
+            metavar="ADDRESS", help="URL of a webhook (http, https), or of a broker and its topic."
         ),
     ],
     authorization_file: Annotated[
@@ -34,10 +34,12 @@ def create(
     ] = None,
     replace: Annotated[
         bool,
-        typer.Option("--replace", help="Change an existing one; what waits for it is kept."),
+        typer.Option(
+            "--replace", help="Replace an existing destination and keep its queued events."
+        ),
     ] = False,
 ) -> None:
-    """Create a notification destination, and print the ARN for buckets' rules."""
+    """Create a notification destination, and print the ARN that buckets' rules use."""
     document: dict[str, str | bool] = {"name": name, "url": address, "replace": replace}
     if authorization_file is not None:
         document["authorization"] = text_of(authorization_file).strip()

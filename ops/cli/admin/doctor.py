@@ -1,4 +1,4 @@
-"""`ostraka admin doctor`: looks at everything that is known to cost people a night."""
+"""`ostraka admin doctor`: checks a store for common problems."""
 
 from collections.abc import Sequence
 
@@ -14,8 +14,10 @@ CLOCK_SECONDS_MAX = 2.0
 
 
 def doctor(options: AdminOptions) -> None:
-    """Check drives, clocks, etcd, space, flush times, network, certificates, versions and settings, and
-    name the page that says what to do. Exits with 1 when something was found."""
+    """Check drives, clocks, etcd, space, flush times, network, certificates, versions and settings.
+
+    Each finding names the page that says what to do. The exit status is 1 if there is a finding.
+    """
     settings = local_cluster(options.url, options.directory)
     if settings is not None and (outage := read_outage(settings)):
         # No other check can run: root's credentials are in etcd.

@@ -19,13 +19,13 @@ from ops.store.directory import MigrationStage
 
 def migrate(
     directory: Annotated[
-        Path, typer.Argument(metavar="DIR", help="The folder of `serve`, which does not run.")
+        Path, typer.Argument(metavar="DIR", help="Directory of the stopped `serve` store.")
     ],
     host_label: Annotated[
         str | None,
-        typer.Option(help="As `ostraka node` will have it: this host's name by default."),
+        typer.Option(help="Host label that `ostraka node` will use. Default: this host's name."),
     ] = None,
-    zone: Annotated[str, typer.Option(help="As `ostraka node` will have it.")] = "default",
+    zone: Annotated[str, typer.Option(help="Zone that `ostraka node` will use.")] = "default",
     cancel: Annotated[
         bool, typer.Option("--cancel", help="Cancel an unfinished copy: `serve` may run again.")
     ] = False,
@@ -41,12 +41,16 @@ def migrate(
     path = directory.absolute()
     if _becomes_machine(path):
         if not cancel:
-            raise exit_with_error(f"`ostraka up --dir {path}` goes on with this store", status=1)
+            raise exit_with_error(
+                "this store is being turned into a cluster machine: continue with `ostraka up "
+                f"--dir {path}`",
+                status=1,
+            )
         _keep_store(path)
         _show_cancelled(path, as_json=as_json)
         return
     if not any((path / stage.value).exists() for stage in MigrationStage):
-        raise exit_with_error(f"{path} is no store of `ostraka serve`")
+        raise exit_with_error(f"{path} is not a store of `ostraka serve`")
     settings = settings_of(
         ClusterOptions(
             etcd=etcd,
@@ -67,8 +71,8 @@ def migrate(
     if as_json:
         typer.echo(json.dumps(done.to_json()))
         return
-    typer.echo(f"{done.keys} keys are in etcd, all compared; the map has epoch {done.epoch}")
-    typer.echo("now start, on this host and with the same options of etcd:")
+    typer.echo(f"{done.keys} keys were copied to etcd and verified; the map has epoch {done.epoch}")
+    typer.echo("now run this on this host, with the same etcd options:")
     options = " ".join(f"--drive {drive}" for drive in done.drives)
     typer.echo(
         f"  ostraka node --host-label {place.host} --zone {place.zone}"
@@ -78,7 +82,7 @@ def migrate(
 
 
 def _becomes_machine(path: Path) -> bool:
-    """Whether `ostraka up` has begun to make the store a machine of a cluster."""
+    """Return whether `ostraka up` has begun to turn the store into a cluster machine."""
     try:
         return MachineDirectory(path).planned_settings() is not None
     except ConfigError as error:

@@ -15,31 +15,31 @@ from ops.cli.option_groups import with_option_groups
 from ops.config.errors import ConfigError
 
 Url = Annotated[
-    str, typer.Option(help="The admin port. A store of this machine is asked where it listens.")
+    str, typer.Option(help="URL of the admin port. A store on this machine is found without it.")
 ]
 Dir = Annotated[
     Path | None,
     typer.Option(
         "--dir",
-        help="The store's folder, for its ports and root credentials. Default: the store that runs on"
-        " this machine, if the environment names no credentials.",
+        help="Directory of the store, which has its ports and root credentials. Default: the store "
+        "that runs on this machine, unless the environment has credentials.",
     ),
 ]
 Json = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 
 
 def text_of(file: Path) -> str:
-    """What a file that was named says; ends the command when it cannot be read."""
+    """Return the content of a text file. If it cannot be read, print an error and exit."""
     try:
         return file.read_text()
     except OSError as error:
         raise exit_with_error(f"{file} cannot be read: {error.strerror}") from None
     except UnicodeDecodeError:
-        raise exit_with_error(f"{file} cannot be read: it is no text") from None
+        raise exit_with_error(f"{file} is not UTF-8 text: save it as UTF-8 and try again") from None
 
 
 def with_query(path: str, parameters: Mapping[str, str]) -> str:
-    """The path of a request with parameters, encoded as its signature demands: a space is %20."""
+    """Append a query to a path, encoding spaces as %20 as the signature requires."""
     return f"{path}?{urlencode(parameters, quote_via=quote)}"
 
 

@@ -12,7 +12,7 @@ from ops.cli.cluster_options import ClusterOptions
 from ops.cli.option_groups import with_option_groups
 
 orphans_app = typer.Typer(
-    help="Objects on the drives that no record refers to.", no_args_is_help=True
+    help="Find and restore objects on the drives that no record refers to.", no_args_is_help=True
 )
 
 

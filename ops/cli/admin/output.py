@@ -1,4 +1,4 @@
-"""Output of `ostraka admin` commands: lists and confirmations."""
+"""Prints the tables, JSON and confirmations of `ostraka admin` commands."""
 
 import json
 from collections.abc import Iterable, Mapping, Sequence
@@ -12,11 +12,11 @@ from rich.table import Table
 from rich.text import Text
 
 _WIDTH_MAX: Final = 100_000
-"""Of a table: more than any has, so that nothing in it is cut."""
+"""A console width that exceeds any table, so that no value is truncated."""
 
 
 def print_table(headings: Iterable[str], rows: Iterable[Iterable[object]]) -> None:
-    """Every value whole and as it is. Lines may be longer than the terminal is wide, which wraps them."""
+    """Print a table without truncating values. The terminal wraps lines that are too long."""
     table = Table(*headings)
     for row in rows:
         table.add_row(*(Text(plain(str(value))) for value in row))
@@ -38,13 +38,13 @@ def print_items(
 
 
 def print_deleted(name: str, *, as_json: bool) -> None:
-    """That the one of that name is gone."""
     typer.echo(json.dumps({"deleted": name}) if as_json else f"deleted {name}")
 
 
 def plain(text: str) -> str:
-    """Text of others for a terminal or a line: what is not printable is written out, so that it can neither
-    steer the terminal nor begin a line."""
+    """Escape unprintable characters, so that untrusted text cannot control the terminal or add
+    lines.
+    """
     return "".join(
         one if one.isprintable() else one.encode("unicode_escape", "surrogatepass").decode()
         for one in text

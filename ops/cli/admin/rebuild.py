@@ -23,13 +23,12 @@ from ops.errors import OperationFailed
 from ops.store.file_owner import act_as_owner
 from ops.store.running_store import find_running_stores
 
-rebuild_app = typer.Typer(help="Metadata from the drives, when it is lost.", no_args_is_help=True)
+rebuild_app = typer.Typer(help="Rebuild lost metadata from the drives.", no_args_is_help=True)
 Running = Annotated[
     Path | None,
     typer.Option(
         "--dir",
-        help="The folder of a running `serve`. Default: the one of this machine, if it has one; else a"
-        " cluster is meant.",
+        help="Directory of a running `serve`. Default: the one on this machine, or else a cluster.",
     ),
 ]
 
@@ -57,14 +56,16 @@ def _tell(words: str) -> None:
 
 @rebuild_app.command("directory")
 def rebuild_directory(
-    directory: Annotated[Path, typer.Argument(metavar="DIR", help="The folder of `serve`.")],
+    directory: Annotated[
+        Path, typer.Argument(metavar="DIR", help="Directory of the `serve` store.")
+    ],
     missing: Annotated[
         int,
-        typer.Option(min=0, help="How many of its drives are gone for good."),
+        typer.Option(min=0, help="Number of the store's drives that are lost for good."),
     ] = 0,
     as_json: Json = False,
 ) -> None:
-    """Rebuild DIR/metadata from the drives of a stopped store. Run as root, it becomes DIR's owner."""
+    """Rebuild DIR/metadata from the drives of a stopped store. Root runs this as DIR's owner."""
     from ops.rebuild.targets import rebuild_directory as work
 
     act_as_owner(directory)
@@ -73,7 +74,9 @@ def rebuild_directory(
 
 @rebuild_app.command("keep")
 def keep(
-    directory: Annotated[Path, typer.Option("--dir", help="The folder of a stopped `serve`.")],
+    directory: Annotated[
+        Path, typer.Option("--dir", help="Directory of the stopped `serve` store.")
+    ],
     drive: Annotated[
         Path | None,
         typer.Option(metavar="PATH", help="Keep the state of this drive. Default: that of DIR."),
@@ -100,10 +103,15 @@ def keep(
 def rebuild_cluster(
     cluster: ClusterOptions,
     drive: Annotated[
-        Path, typer.Option(metavar="PATH", help="Any drive of the cluster, for the cluster's id.")
+        Path,
+        typer.Option(
+            metavar="PATH", help="Any drive of the cluster, from which the cluster's id is read."
+        ),
     ],
-    drives: Annotated[int, typer.Option(help="The number of drives; begin when all can be read.")],
-    wait: Annotated[float, typer.Option(help="Seconds to wait for them.")] = 600.0,
+    drives: Annotated[
+        int, typer.Option(help="Number of drives. The rebuild starts when all are readable.")
+    ],
+    wait: Annotated[float, typer.Option(help="Seconds to wait for the drives.")] = 600.0,
     as_json: Json = False,
 ) -> None:
     """Fill a new, empty etcd from the drives of the nodes that register with it."""
@@ -139,12 +147,14 @@ def later(
     ] = False,
     only: Annotated[
         list[str] | None,
-        typer.Option(metavar="BUCKET/KEY", help="Only these objects; repeat for each."),
+        typer.Option(metavar="BUCKET/KEY", help="Select only this object. May be repeated."),
     ] = None,
     directory: Running = None,
     as_json: Json = False,
 ) -> None:
-    """What shards tell that the rebuilt metadata does not: one line of JSON each with --json."""
+    """List the objects on the drives that the rebuilt metadata lacks. --json prints one line for
+    each.
+    """
     counts = list_or_restore(directory, cluster, restore=put_back, only=only or (), as_json=as_json)
     if not as_json:
         words = f"{counts.found} found"
@@ -229,7 +239,9 @@ def confirm(
     directory: Running = None,
     as_json: Json = False,
 ) -> None:
-    """The rebuilt metadata is right: from now on what it does not name may go from the drives."""
+    """Confirm the rebuilt metadata, which allows the deletion of shards that it does not refer
+    to.
+    """
     from ops.rebuild.restore import confirm_rebuild as work
     from ops.rebuild.targets import connect_store
 

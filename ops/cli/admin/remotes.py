@@ -13,33 +13,36 @@ from ops.cli.admin.output import print_deleted, print_items
 _PATH = "/api/v1/remotes"
 _COLUMNS: Final = {
     "name": "name",
-    "arn of a bucket": "arn",
+    "bucket arn": "arn",
     "store": "url",
     "region": "region",
     "access key": "access_key",
 }
 
 
-app = typer.Typer(help="Other stores that buckets may be replicated to.", no_args_is_help=True)
+app = typer.Typer(help="Manage the remote stores that buckets replicate to.", no_args_is_help=True)
 
 
 @command(app, "create")
 def create(
     options: AdminOptions,
     name: Annotated[str, typer.Argument(help="Letters, digits, dashes and underscores.")],
-    store: Annotated[str, typer.Argument(metavar="STORE", help="Its http(s) address.")],
-    access_key: Annotated[str, typer.Option(help="The access key at the remote.")],
-    secret_key_file: Annotated[Path, typer.Option(help="File with its secret key.")],
-    region: Annotated[str, typer.Option(help="Of the store.")] = REGION_DEFAULT,
+    store: Annotated[str, typer.Argument(metavar="STORE", help="URL of the remote store.")],
+    access_key: Annotated[str, typer.Option(help="Access key for the remote store.")],
+    secret_key_file: Annotated[
+        Path, typer.Option(help="File with the secret key for the remote store.")
+    ],
+    region: Annotated[str, typer.Option(help="Region of the remote store.")] = REGION_DEFAULT,
     account: Annotated[
-        str, typer.Option(help="Only this account's buckets may use it; --replace keeps it.")
+        str,
+        typer.Option(help="The only account whose buckets may use the remote. Kept by --replace."),
     ] = "",
     replace: Annotated[
         bool,
-        typer.Option("--replace", help="Change an existing one; what waits for it is kept."),
+        typer.Option("--replace", help="Replace an existing remote and keep its queue."),
     ] = False,
 ) -> None:
-    """Create a replication remote, and print the ARN for buckets' rules."""
+    """Create a replication remote, and print the ARN that buckets' rules use."""
     secret_key = text_of(secret_key_file).strip()
     document: dict[str, str | bool] = {
         "name": name,

@@ -1,4 +1,4 @@
-"""`ostraka admin top` and `trace`: what clients do now."""
+"""`ostraka admin top` and `trace`: show clients' requests as they happen."""
 
 import json
 import time
@@ -24,7 +24,9 @@ from placement.runtime.clock import SystemRandomness
 TRACE_SECONDS = 0.5
 ROWS_MAX = 12
 _CLEAR = "\x1b[H\x1b[2J"
-Times = Annotated[int, typer.Option("--count", help="End after so many looks; 0: with Ctrl-C.")]
+Times = Annotated[
+    int, typer.Option("--count", help="Stop after this many updates. 0 runs until Ctrl-C.")
+]
 
 
 class DriveActivity(msgspec.Struct, frozen=True):
@@ -46,13 +48,17 @@ class TopSample(msgspec.Struct, frozen=True):
 
 def trace(
     options: AdminOptions,
-    bucket: Annotated[str, typer.Option(help="Only of this bucket.")] = "",
-    key: Annotated[str, typer.Option(help="Only keys that begin so.")] = "",
-    status: Annotated[str, typer.Option(help="Only this status; 5 for all of 500.")] = "",
-    slower: Annotated[float, typer.Option(help="Only from so many milliseconds on.")] = 0.0,
+    bucket: Annotated[str, typer.Option(help="Show only requests for this bucket.")] = "",
+    key: Annotated[str, typer.Option(help="Show only keys with this prefix.")] = "",
+    status: Annotated[str, typer.Option(help="Show only this HTTP status, or 5 for all 5xx.")] = "",
+    slower: Annotated[
+        float, typer.Option(help="Show only requests that take at least this many milliseconds.")
+    ] = 0.0,
     count: Times = 0,
 ) -> None:
-    """Show requests as they finish, with the ids of their answers. In a cluster those of one gateway."""
+    """Show requests as they finish, with their request ids. In a cluster this covers one
+    gateway.
+    """
     parameters = {
         "watcher": SystemRandomness().token(8).hex(),
         "bucket": bucket,
@@ -72,18 +78,22 @@ def trace(
                 else request_line(request)
             )
         if response.lost:
-            typer.echo(f"ostraka: {response.lost} more were not shown: filter them", err=True)
+            typer.echo(
+                f"ostraka: {response.lost} more requests were not shown: use a filter", err=True
+            )
 
     _repeat(look, TRACE_SECONDS, count)
 
 
 def top(
     options: AdminOptions,
-    every: Annotated[float, typer.Option(help="Seconds between two looks.")] = 2.0,
+    every: Annotated[float, typer.Option(help="Seconds between updates.")] = 2.0,
     count: Times = 0,
 ) -> None:
-    """Show requests, bytes and latency by operation, bucket and drive, the busiest first. In a cluster the
-    requests of one gateway."""
+    """Show requests, bytes and latency by operation, bucket and drive, with the busiest first.
+
+    In a cluster this covers the requests of one gateway.
+    """
     path = with_query("/api/v1/request-counts", {"watcher": SystemRandomness().token(8).hex()})
     before = options.request(RequestTallies, "GET", path).drives
 
@@ -102,7 +112,7 @@ def top(
 
 
 def _repeat(look: Callable[[float], None], every_seconds: float, count: int) -> None:
-    """Until Ctrl-C; `look` is told how long ago the look before was."""
+    """Call `look` with the seconds since its previous call, `count` times or until Ctrl-C."""
     done, before = 0, time.monotonic()
     try:
         while True:
@@ -117,7 +127,7 @@ def _repeat(look: Callable[[float], None], every_seconds: float, count: int) -> 
 
 
 def request_line(request: TracedRequest) -> str:
-    """One request for people."""
+    """Format a finished request as one line."""
     at = datetime.fromtimestamp(request.at_ms / 1000, UTC).strftime("%H:%M:%S.%f")[:-3]
     where = "/".join(part for part in (request.bucket, request.key) if part) or "-"
     code = f" {request.error_code}" if request.error_code else ""
@@ -146,7 +156,7 @@ def drives_since(before: Iterable[DriveCounts], now: Iterable[DriveCounts]) -> l
 
 
 def show_top(sample: TopSample) -> None:
-    """Three tables for people."""
+    """Print the busiest operations, buckets and drives as three tables."""
     console = Console(highlight=False)
     if console.is_terminal:
         typer.echo(_CLEAR, nl=False)
@@ -177,7 +187,7 @@ def show_top(sample: TopSample) -> None:
 
 
 def _table(name: str, *numbers: str) -> Table:
-    """In a narrow terminal a long name takes several lines: cut off, those of many buckets are alike."""
+    """Create a table whose first column wraps, because truncated bucket names can look alike."""
     columns = (Column(number, no_wrap=True) for number in numbers)
     return Table(Column(name, overflow="fold"), *columns, box=None, pad_edge=False)
 

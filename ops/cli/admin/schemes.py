@@ -12,11 +12,14 @@ DEFAULT = "default"
 _CLASSES = "/api/v1/storage-classes"
 
 Class = Annotated[
-    str, typer.Argument(metavar="CLASS", help="Like STANDARD_IA, or one of your own.")
+    str,
+    typer.Argument(
+        metavar="CLASS", help="A storage class, such as STANDARD_IA or a name of your own."
+    ),
 ]
 
 
-class_app = typer.Typer(help="The schemes of storage classes.", no_args_is_help=True)
+class_app = typer.Typer(help="Manage the schemes of storage classes.", no_args_is_help=True)
 
 
 @command(class_app, "set")
@@ -30,7 +33,7 @@ def set_class(
 
 @command(class_app, "unset")
 def unset_class(options: AdminOptions, name: Class) -> None:
-    """Take a storage class out of use. Its objects stay as they are."""
+    """Stop accepting new objects in a storage class. Stored objects are unchanged."""
     path = with_name(_CLASSES, name)
     _print_classes(options, options.request(ClassSchemes, "DELETE", path))
 
@@ -46,10 +49,12 @@ def bucket_scheme(
     name: Annotated[str, typer.Argument(metavar="BUCKET")],
     scheme: Annotated[
         str | None,
-        typer.Argument(metavar="[K+M|default]", help="Left out: say which one it is."),
+        typer.Argument(
+            metavar="[K+M|default]", help="New scheme. Omit it to show the current one."
+        ),
     ] = None,
 ) -> None:
-    """The scheme of a bucket's new STANDARD objects; stored ones keep theirs."""
+    """Show or set the scheme of a bucket's new STANDARD objects. Stored objects keep theirs."""
     path = with_name("/api/v1/bucket-schemes", name)
     if scheme is None:
         result = options.request(BucketScheme, "GET", path)

@@ -25,16 +25,16 @@ from ops.text.units import size_text
 from placement.runtime.clock import SystemRandomness
 
 KEYS_EACH: Final = 4
-"""Objects that a client writes in turn: what the test takes on the drives is bounded."""
+"""The number of keys that each client overwrites in turn, which bounds the space used."""
 GAIN_MIN: Final = 1.05
-"""A doubled concurrency that brings less ends the test."""
+"""The test ends when doubling the clients raises the throughput by less than this factor."""
 TIMEOUT_SECONDS: Final = 60.0
 SIZE_BYTES_MAX: Final = 256 << 20
 
 
 @dataclass(frozen=True, slots=True)
 class Level:
-    """What so many clients reached together."""
+    """The throughput and latency of one operation with a given number of clients."""
 
     operation: str
     clients: int
@@ -45,11 +45,11 @@ class Level:
 
 
 class SpeedtestFailed(Exception):
-    """A request was refused, or the store does not answer."""
+    """The store rejected a request of the speed test, or did not respond."""
 
 
 class S3Client:
-    """One client with one connection. Its bodies are not signed: hashing them would be measured, too."""
+    """An S3 client with one connection. Bodies are unsigned, so that hashing is not measured."""
 
     def __init__(self, place: AdminAddress, endpoint: str, region: str) -> None:
         self._endpoint = endpoint.rstrip("/")
@@ -60,7 +60,7 @@ class S3Client:
         self._credentials = SigningCredentials(keys.access_key, str(keys.secret_key), region)
 
     def request(self, method: str, path: str, body: bytes = b"") -> None:
-        """Raises SpeedtestFailed."""
+        """Send one request and read its response. Raises SpeedtestFailed."""
         target = presign_target(
             self._credentials, method, path, self._host, signature_timestamp(), 3600
         )
@@ -75,18 +75,19 @@ class S3Client:
         if answer.status >= 300:
             words = content[:300].decode(errors="replace")
             said = words.partition("<Message>")[2].partition("</Message>")[0]
-            raise SpeedtestFailed(f"{method} was answered {answer.status}: {said or words}")
+            raise SpeedtestFailed(f"{method} failed with status {answer.status}: {said or words}")
 
     def close(self) -> None:
-        """Let go of the connection."""
         self._connection.close()
 
 
 def measure(
     operation: str, clients: Sequence[S3Client], bucket: str, body: bytes, seconds: float
 ) -> Level:
-    """All clients at work for so long. None is any more when this ends, with Ctrl-C too. Raises
-    SpeedtestFailed."""
+    """Run all clients for `seconds`. All have stopped on return, even after Ctrl-C.
+
+    Raises SpeedtestFailed.
+    """
     taken: list[float] = []
     failures: list[SpeedtestFailed] = []
     stopped = threading.Event()
@@ -128,8 +129,10 @@ def measure(
 def speedtest(
     make: Callable[[], S3Client], *, size_bytes: int, seconds: float, clients_max: int
 ) -> list[Level]:
-    """PUT and GET, each with twice the clients until that brings nothing more; what was stored is deleted.
-    Raises SpeedtestFailed."""
+    """Measure PUT and then GET, doubling the clients until the throughput stops rising.
+
+    The test's bucket is deleted afterwards. Raises SpeedtestFailed.
+    """
     randomness = SystemRandomness()
     bucket, body = f"speedtest-{randomness.token(6).hex()}", randomness.token(size_bytes)
     clients = [make()]
@@ -161,7 +164,7 @@ def speedtest(
 
 
 def _store(clients: Sequence[S3Client], bucket: str, body: bytes, numbers: Iterable[int]) -> None:
-    """Every object that these clients will read: a short step may not have written them all."""
+    """Write every object that these clients will read, which a short PUT step may not have done."""
     for number in numbers:
         for turn in range(KEYS_EACH):
             clients[number].request("PUT", f"/{bucket}/{number}-{turn}", body)
@@ -169,20 +172,26 @@ def _store(clients: Sequence[S3Client], bucket: str, body: bytes, numbers: Itera
 
 def run_speedtest(
     options: AdminOptions,
-    size: Annotated[int, typer.Option(help="Bytes of an object.")] = 4 << 20,
-    seconds: Annotated[float, typer.Option(help="How long each step takes.")] = 3.0,
-    clients: Annotated[int, typer.Option(help="At most so many at a time.")] = 64,
+    size: Annotated[int, typer.Option(help="Object size in bytes.")] = 4 << 20,
+    seconds: Annotated[float, typer.Option(help="Duration of each step in seconds.")] = 3.0,
+    clients: Annotated[int, typer.Option(help="Maximum number of concurrent clients.")] = 64,
     endpoint: Annotated[
-        str, typer.Option(metavar="URL", help="The S3 port. Default: that of this machine.")
+        str,
+        typer.Option(metavar="URL", help="URL of the S3 port. Default: the store on this machine."),
     ] = "",
-    region: Annotated[str, typer.Option(help="Region that the store signs for.")] = "",
+    region: Annotated[
+        str, typer.Option(help="Region to sign requests for. Default: the store's.")
+    ] = "",
 ) -> None:
-    """Measure PUT and GET with more and more clients, in a bucket that is deleted afterwards. The clients
-    run in this command: started on the store's machine, they take some of its time."""
+    """Measure PUT and GET with more and more clients, in a temporary bucket.
+
+    The clients run in this command, so on the store's machine they compete with it for CPU time.
+    """
     try:
         if not 1 <= size <= SIZE_BYTES_MAX or not 1 <= clients <= 256 or not 0 < seconds <= 60:
             raise ConfigError(
-                f"--size is up to {SIZE_BYTES_MAX} bytes, --clients up to 256, --seconds up to 60"
+                f"--size must be 1 to {SIZE_BYTES_MAX}, --clients 1 to 256, and --seconds above 0 "
+                "and at most 60"
             )
         check_base_url("--endpoint", endpoint)
         place = find_admin_port(options.url, options.directory)
