@@ -1,7 +1,7 @@
 """The checks of `ostraka admin doctor`. Each finding names a runbook. No I/O."""
 
 import shlex
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 import msgspec
@@ -211,11 +211,6 @@ def _share(drive: DriveStatus) -> float:
 
 def _is_drive(disk: Disk, facts: Facts) -> bool:
     return disk.path in {drive.path for drive in facts.status.drives}
-
-
-def books_of(findings: Iterable[Finding]) -> set[str]:
-    """Files below ops that the findings name."""
-    return {book_path(finding.runbook) for finding in findings}
 
 
 def book_path(runbook: str) -> str:

@@ -24,7 +24,7 @@ _QUEUES = (keys.GARBAGE, keys.DAMAGE, keys.EVENTS, keys.REPLICATIONS)
 
 
 async def upgrade_cluster(settings: ClusterSettings, report: Callable[[int], None]) -> int:
-    """Add checksums, unless a process of an earlier release is running. Raises Refused."""
+    """Add checksums, unless a process of an earlier release is running. Raises OperationFailed."""
     async with cluster_session(settings) as clients:
         versions = (await NodeSurveyor(clients).survey()).versions
         if outdated := sorted(name for name in versions if versions[name] == EARLIER_RELEASE):
@@ -39,7 +39,7 @@ async def upgrade_cluster(settings: ClusterSettings, report: Callable[[int], Non
 async def add_checksums(etcd: EtcdMetastore, report: Callable[[int], None]) -> int:
     """Turn checksums on, rewrite the records that lack one, and return their number.
 
-    This is safe while the cluster serves, and can be interrupted and repeated. Raises Refused.
+    This is safe while the cluster serves, and can be interrupted and repeated. Raises OperationFailed.
     """
     etcd.writes_checksums = True
     # The cluster's record goes first: it is what a starting process takes the format from.

@@ -121,9 +121,9 @@ def _drive_status(report: DriveReport, state: DriveState, inputs: HealthInputs) 
 
 
 def disk_of(report: DriveReport) -> str:
-    """Equal for drives of one disk of one machine; "" when nobody knows."""
+    """Return an id that is equal for drives on the same disk of a machine, or "" if unknown."""
     if not report.device:
         return ""
-    node, _, _ = report.path.partition(":/")  # NODE:PORT:/FOLDER in a cluster
+    node, _, _ = report.path.partition(":/")  # NODE:PORT:/PATH in a cluster
     machine = "" if report.path.startswith("/") else node.rpartition(":")[0]
     return f"{machine}:{report.device}"

@@ -64,7 +64,9 @@ class Code(StrEnum):
 
 
 class Effect(Flag):
-    """What a problem means for clients. The state of the store follows from the effects of all its problems."""
+    """The effect of a problem on clients. All problems' effects together determine the store's
+    state.
+    """
 
     NONE = 0
     DEGRADED = auto()

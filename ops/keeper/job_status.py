@@ -255,8 +255,8 @@ class JobStatuses(msgspec.Struct, omit_defaults=True):
     departures: DeparturesStatus | None = None
     census: JobStatus | None = None
     uploads: JobStatus | None = None
-    sightings: JobStatus | None = msgspec.field(default=None, name="last-seen")
-    """Renamed because the key "sightings" in etcd holds the record of when drives were seen."""
+    last_seen: JobStatus | None = msgspec.field(default=None, name="last-seen")
+    """The job "sightings", whose own key in etcd already holds the times when drives were seen."""
     sizes: JobStatus | None = None
     history: JobStatus | None = None
     progress: JobStatus | None = None
@@ -270,7 +270,7 @@ class JobStatuses(msgspec.Struct, omit_defaults=True):
 
     def add_failures(self, job: str, failures: JobStatus) -> None:
         """Copy the runner's record of failures into the status of the job with this name."""
-        field = _FIELDS.get(job, job)
+        field = "last_seen" if job == "sightings" else _FIELDS[job]
         status = getattr(self, field) or JobStatus()
         setattr(self, field, msgspec.structs.replace(status, **msgspec.structs.asdict(failures)))
 

@@ -46,7 +46,7 @@ class _Pace:
         return round(1 - left / self.most_left, 3)
 
     def sample(self, now: float, done: float) -> float:
-        """The smoothed rate."""
+        """Record the work done so far, and return the smoothed rate per second."""
         seconds = now - self.at
         if done < self.done:  # the counter was reset
             self.at, self.done = now, done

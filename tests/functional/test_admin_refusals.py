@@ -45,7 +45,7 @@ def test_a_value_that_is_refused_is_named_in_one_sentence_without_it(store: Stor
 def test_a_file_that_cannot_be_read_is_named(tmp_path: Path) -> None:
     garbled = tmp_path / "garbled"
     garbled.write_bytes(b"\xff")
-    for file, reason in ((tmp_path / "none", "No such file"), (garbled, "it is no text")):
+    for file, reason in ((tmp_path / "none", "No such file"), (garbled, "is not UTF-8 text")):
         words = ["destination", "create", "here", "http://x", "--authorization-file", str(file)]
         done = CliRunner().invoke(admin, words)
         assert done.exit_code == 2
@@ -80,4 +80,7 @@ def test_nodes_of_a_cluster_are_not_asked_of_serve(
 def test_a_backup_goes_into_a_folder_that_is_there(tmp_path: Path) -> None:
     done = CliRunner().invoke(admin, ["backup", "create", str(tmp_path / "none" / "b.tar")])
     assert done.exit_code == 1
-    assert done.stderr == f"ostraka: there is no folder {tmp_path / 'none'}: create it first\n"
+    assert (
+        done.stderr
+        == f"ostraka: the directory {tmp_path / 'none'} does not exist: create it first\n"
+    )

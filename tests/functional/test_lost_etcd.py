@@ -56,7 +56,7 @@ def test_a_cluster_comes_back_from_a_backup_or_its_key(
         try:
             told = first.admin("backup", "create", str(copies.pop()))
         except AssertionError as refused:
-            if "not copied to the drives yet" in str(refused):
+            if "not been copied to the drives yet" in str(refused):
                 return False
             raise
         return bool(told["as_of_ms"] > put_ms)

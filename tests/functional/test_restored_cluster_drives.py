@@ -26,7 +26,7 @@ def copied_until_ms(cluster, file):
             "as_of_ms"
         ]
     except ClusterFailed as error:
-        if "not copied to the drives yet" not in str(error):
+        if "not been copied to the drives yet" not in str(error):
             raise
         return 0
 

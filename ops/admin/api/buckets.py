@@ -12,14 +12,14 @@ router = signed_router("buckets")
 
 
 class NewQuota(BaseModel, extra="forbid"):
-    """Body of PUT …/quota; what is not given is not limited."""
+    """The request body that sets a quota. An omitted field means no limit."""
 
     max_bytes: int | None = Field(default=None, ge=0, le=QUOTA_MAX)
     max_objects: int | None = Field(default=None, ge=0, le=QUOTA_MAX)
 
 
 class NewSettings(BaseModel, extra="forbid"):
-    """Body of PUT /api/v1/settings; what is not given stays."""
+    """The request body that changes settings. An omitted field is left unchanged."""
 
     default_encryption: str | None = None
     bucket_metrics: int | None = None
@@ -27,7 +27,9 @@ class NewSettings(BaseModel, extra="forbid"):
 
 
 class NamedScheme(BaseModel, extra="forbid"):
-    """Body of PUT: a scheme in the form K+M; of a bucket also "", the default one."""
+    """The request body that sets a scheme, in the form K+M. For a bucket, "" selects the
+    default.
+    """
 
     scheme: str = Field(max_length=5)
 

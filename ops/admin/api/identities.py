@@ -21,7 +21,7 @@ class NewAccount(BaseModel, extra="forbid"):
 
 
 class IamCall(BaseModel, extra="forbid"):
-    """Body of POST /api/v1/iam: an action of IAM's query API and its parameters."""
+    """The request body with an action of IAM's query API and its parameters."""
 
     account: str = Field(min_length=1, max_length=64)
     action: str = Field(min_length=1, max_length=128)
@@ -29,7 +29,7 @@ class IamCall(BaseModel, extra="forbid"):
 
 
 class NewMasterKey(BaseModel, extra="forbid"):
-    """Body of POST /api/v1/kms-keys."""
+    """The request body that names a master key."""
 
     key_id: str = Field(min_length=1, max_length=128)
 

@@ -11,17 +11,20 @@ router = signed_router("targets")
 
 
 class NewDestination(BaseModel, extra="forbid"):
-    """Body of POST /api/v1/destinations."""
+    """The request body that creates a notification destination."""
 
     name: str = Field(min_length=1, max_length=80)
     url: str = Field(min_length=1, max_length=2048)
-    authorization: str = ""  # judged later: what is refused here is shown in the answer
+    authorization: str = ""  # validated later, because a rejection here would echo the secret
     replace: bool = False
 
 
 class NewRemote(BaseModel, extra="forbid"):
-    """Body of POST /api/v1/remotes. What is missing or wrong is judged later: what is refused here is
-    shown in the answer, and with a missing name the whole body."""
+    """The request body that creates a replication remote.
+
+    The service validates the fields, because a rejection here would echo the body with its secret
+    key.
+    """
 
     name: str = ""
     url: str = ""

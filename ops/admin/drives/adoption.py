@@ -96,7 +96,7 @@ def slot_of(store: StoreDirectory, folder: Path) -> Slot:
             )
         return Slot(drive.slot)
     raise AdoptionRefused(
-        f"{folder} is no drive of the store {store.path}", "not_a_drive", path=str(folder)
+        f"{folder} is not a drive of the store {store.path}", "not_a_drive", path=str(folder)
     )
 
 

@@ -17,7 +17,7 @@ Records = Mapping[DriveId, DriveRecord]
 Edit = Callable[[ClusterMap, Sequence[DriveView], Records], ClusterMap]
 """Computes the next map from the current map, all drives, and the registered drives' records.
 
-An edit raises MapRefused to reject the change.
+An edit raises MapChangeError to reject the change.
 """
 _READABLE: Final = frozenset(condition.value for condition in READABLE)
 
@@ -72,7 +72,7 @@ def reweight_by_size(current: ClusterMap, drives: Sequence[DriveView], _: Record
 
 
 def require_empty(drive: DriveView) -> None:
-    """Raise MapRefused if the drive holds shards, or might: they could be an object's last ones.
+    """Raise MapChangeError if the drive holds shards, or might: they could be an object's last ones.
 
     An offline drive that was declared out passes, because its shards have been written off.
     """
@@ -105,7 +105,7 @@ def require_empty(drive: DriveView) -> None:
 
 
 def require_room(current: ClusterMap, plan: Plan, drives: Sequence[DriveView]) -> None:
-    """Raise MapRefused if a change would fill drives.
+    """Raise MapChangeError if a change would fill drives.
 
     A change that adds a drive without retiring a working one only gets a warning, because it is the
     remedy for full or dead drives.
@@ -128,7 +128,7 @@ def with_blocking_drives(
     paths = {drive.drive.hex(): drive.path for drive in drives if not drive.node}
     names = ", ".join(paths.get(drive, drive[:12]) for drive in waits_for)
     return MapChangeError(
-        f"{error} (the moves wait for offline drives: {names}; if these are lost for good, declare"
+        f"{error} (the moves wait for offline drives: {names}; if these are permanently lost, declare"
         " them with `ostraka admin drive out`)",
         "moves_blocked" if error.code == "shards_still_moving" else error.code,
         **error.values,

@@ -77,7 +77,7 @@ class DriveList(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ChangeResult(msgspec.Struct, frozen=True, kw_only=True):
-    """What a change of the cluster map does, or would do if `done` is false.
+    """The effect of a change of the cluster map, which was only planned if `done` is false.
 
     `seconds` estimates how long the moves take, and `tolerance` is the number of drives that may
     fail meanwhile. If `is_upper_bound`, `moved_bytes` includes other programs' files. `shares` is

@@ -1,4 +1,4 @@
-"""The rules of `ostraka admin drive out`, which declares drives lost for good. No I/O."""
+"""The rules of `ostraka admin drive out`, which declares drives permanently lost. No I/O."""
 
 from collections.abc import Collection, Sequence
 from dataclasses import replace
@@ -17,7 +17,7 @@ _OFFLINE: Final = ("away", *(condition.value for condition in LOST))
 
 
 def find_lost_drives(drives: Sequence[DriveView], names: Sequence[str]) -> list[DriveView]:
-    """Return the named drives. Raises MapRefused if one is online or is not in the map."""
+    """Return the named drives. Raises MapChangeError if one is online or is not in the map."""
     selected = find_drives(drives, names)
     for drive in selected:
         name = drive.name
@@ -33,7 +33,7 @@ def find_lost_drives(drives: Sequence[DriveView], names: Sequence[str]) -> list[
 def declare_out(current: ClusterMap, lost: Collection[DriveId]) -> ClusterMap:
     """Return the map in which the lost drives are out, so that their shards are rebuilt elsewhere.
 
-    The map is unchanged if they are all out already. Raises MapRefused.
+    The map is unchanged if they are all out already. Raises MapChangeError.
     """
     out = {d.drive_id for d in current.drives if d.state is DriveState.OUT and not d.is_auto_out}
     new = [drive for drive in lost if drive not in out]
@@ -84,7 +84,7 @@ def plan_out(
     names: Sequence[str],
     stored_bytes: int | None = None,
 ) -> Plan:
-    """Return the effect of declaring the named drives out. Raises MapRefused."""
+    """Return the effect of declaring the named drives out. Raises MapChangeError."""
     lost = find_lost_drives(drives, names)
     new = declare_out(current, [drive.drive for drive in lost])
     plan = plan_change(current, new, drives, stored_bytes)

@@ -59,7 +59,7 @@ class _Layout(NamedTuple):
 class DriveService:
     """Lists and changes the drives of a cluster. `ServeDriveService` adapts it to `serve`.
 
-    A change raises MapRefused, AdoptionRefused or DirectoryRefused if it is not allowed, Refused if
+    A change raises MapChangeError, AdoptionRefused or StoreDirectoryError if it is not allowed, OperationFailed if
     it cannot be made at the moment, and AdminError if the request is malformed.
     """
 

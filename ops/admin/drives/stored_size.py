@@ -78,7 +78,9 @@ async def _sample(clients: Clients, drive: DriveView, position: float) -> Sequen
 
 
 def stored_bytes_of(scheme: Scheme, progress: JobStatuses) -> int | None:
-    """What the shards of all objects take, by the keeper's newest count; None before the first."""
+    """Return the size of all shards by the keeper's latest count, or None before the first
+    count.
+    """
     stored = progress.repair and progress.repair.stored
     if not stored:
         return None

@@ -158,7 +158,7 @@ def _view(
 def find_drives(drives: Sequence[DriveView], names: Sequence[str]) -> list[DriveView]:
     """Return the drive for each name: the start of an id, a slot, or [NODE:]PATH.
 
-    Raises MapRefused unless each name matches exactly one drive.
+    Raises MapChangeError unless each name matches exactly one drive.
     """
     result = []
     for name in names:

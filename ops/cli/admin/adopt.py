@@ -116,7 +116,10 @@ LOOK_SECONDS = 0.5
 
 
 async def adopt_in_cluster(settings: ClusterSettings, folder: Path, *, no_mount: bool) -> DriveId:
-    """The new drive, once it is in use. Raises AdoptionRefused, Refused, MetastoreUnavailable."""
+    """Adopt a drive of a cluster, and return its id once it is in use.
+
+    Raises AdoptionRefused, OperationFailed and MetastoreUnavailable.
+    """
     async with cluster_session(settings) as clients:
         new = prepare(folder, await _dead_drive(clients, folder), no_mount=no_mount)
         try:
@@ -140,7 +143,8 @@ async def _dead_drive(clients: Clients, folder: Path) -> DeadDrive:
     served = await last_drive_at(clients.metastore, old.node, old.path)
     if served is None or served.drive != old.drive:
         raise AdoptionRefused(
-            f"{folder} was given up already: start the node again, and it takes the new drive"
+            f"the drive at {folder} was already declared out: restart the node, and it will use "
+            "the new drive"
         )
     (cluster,) = await clients.metastore.get_many([CLUSTER])
     assert cluster is not None, "a cluster with a map has a record"
@@ -150,7 +154,7 @@ async def _dead_drive(clients: Clients, folder: Path) -> DeadDrive:
 
 
 async def _drives_in(clients: Clients, folder: Path) -> list[DriveView]:
-    """What the nodes of this machine have there."""
+    """Return the drives at this path that belong to nodes on this machine."""
     assert clients.member is not None
     here = nodes_here(clients.member.view.nodes)
     drives = await cluster_drives(clients)
@@ -158,8 +162,11 @@ async def _drives_in(clients: Clients, folder: Path) -> list[DriveView]:
 
 
 def nodes_here(nodes: Mapping[str, NodeRecord]) -> set[str]:
-    """Names of those that run on this machine. One with `--wire-only` does not tell its machine's boot: it is known
-    by its host's name, which is that of its pod on Kubernetes, where all nodes have drives at the same paths."""
+    """Return the names of the nodes that run on this machine.
+
+    A node with `--wire-only` reports no boot id, so it is matched by host name. On Kubernetes that
+    is the pod's name, which matters because all nodes there use the same drive paths.
+    """
     boot_id, host = read_boot_id(), socket.gethostname()
     return {
         name
@@ -173,7 +180,10 @@ def _is_at(path: str, folder: Path) -> bool:
 
 
 async def _owner_of_drives(clients: Clients, old: DriveView, folder: Path) -> Owner:
-    """The user whose files lie on the node's other drives; where it has none, who owns the folder, for root."""
+    """Return the owner of the node's other drives.
+
+    If it has none, return the directory's owner when run as root, and otherwise the current user.
+    """
     for drive in await cluster_drives(clients):
         if drive.node == old.node and drive.condition in USABLE_CONDITIONS:
             return owner_of(f"{drive.path}/{IDENTITY_NAME}")
@@ -181,7 +191,7 @@ async def _owner_of_drives(clients: Clients, old: DriveView, folder: Path) -> Ow
 
 
 async def _is_taken(clients: Clients, new: DriveId) -> bool:
-    """Its node puts it into the map first, and then into use."""
+    """Return whether the new drive is online. Its node adds it to the map before it opens it."""
     return any(
         drive.drive == new and drive.condition in USABLE_CONDITIONS
         for drive in await cluster_drives(clients)

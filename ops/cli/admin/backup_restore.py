@@ -30,7 +30,7 @@ def restore_directory(backup: BackupFile, directory: Path) -> RestoreResult:
     """Restore what the directory lacks.
 
     If the cluster key was lost or damaged, metadata that is still there stays: it is newer than the backup. Raises
-    Refused, DirectoryRefused, ConfigError and OSError.
+    OperationFailed, StoreDirectoryError, ConfigError and OSError.
     """
     key = backup.read_cluster_key()
     if (directory / MACHINE_NAME).exists():
@@ -68,7 +68,7 @@ def _restore_machine_key(backup: BackupFile, key: bytes, directory: Path) -> Res
 def _require_same_store(
     backup: BackupFile, key: bytes, directory: Path, cluster_id: bytes | None
 ) -> None:
-    """Raise Refused if the directory belongs to another store, or may hold another store's key.
+    """Raise OperationFailed if the directory belongs to another store, or may hold another store's key.
 
     A store keeps one key for life. So if the ids agree, any other key in the directory is a wrong one.
     """

@@ -18,7 +18,7 @@ T = TypeVar("T")
 
 
 def run(work: Callable[[], Awaitable[T]]) -> T:
-    """Run a command's work; what is refused is one sentence and status 1."""
+    """Run a command's coroutine. On an expected error, print its message and exit with status 1."""
 
     async def main() -> T:
         return await work()
@@ -26,7 +26,7 @@ def run(work: Callable[[], Awaitable[T]]) -> T:
     try:
         return asyncio.run(main())
     except TimeoutError:
-        error: Exception = OperationFailed("it took too long")
+        error: Exception = OperationFailed("the operation timed out")
     except (
         OperationFailed,
         MapChangeError,
@@ -39,7 +39,7 @@ def run(work: Callable[[], Awaitable[T]]) -> T:
 
 
 def settings_of(cluster: ClusterOptions) -> ClusterSettings:
-    """Where the cluster is; exits with 2 when the options contradict themselves."""
+    """Return the cluster's settings. Exit with status 2 if the options are inconsistent."""
     try:
         return cluster.settings()
     except ConfigError as error:

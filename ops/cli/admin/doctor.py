@@ -40,7 +40,7 @@ def _print(findings: list[Finding], checks: Sequence[str], *, as_json: bool) -> 
         return
     for check in dict.fromkeys((*checks, *(finding.check for finding in findings))):
         found = [finding for finding in findings if finding.check == check]
-        typer.echo(f"{check}: {'look at this' if found else 'fine'}")
+        typer.echo(f"{check}: {'needs attention' if found else 'ok'}")
         for finding in found:
             typer.echo(plain(f"  {finding.sentence}"))
             typer.echo(f"    see {book_path(finding.runbook)}")

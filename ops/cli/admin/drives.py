@@ -112,7 +112,7 @@ def declare_out(
     url: Url = URL_DEFAULT,
     as_json: Json = False,
 ) -> None:
-    """Declare offline drives lost for good.
+    """Declare offline drives permanently lost.
 
     The keeper stops waiting for them and rebuilds their shards on other drives. Their paths become
     free for new drives.
@@ -227,9 +227,9 @@ def _declare_out_while_stopped(
 
 
 def _mark_lost_in_stopped_store(path: Path, wanted: Sequence[str], *, dry_run: bool) -> list[str]:
-    """All drives of the store that are given up now. Raises Refused."""
+    """Mark drives as lost in a stopped store's marker, and return the paths of all lost drives."""
     if not (path / "ostraka.json").exists():
-        raise OperationFailed(f"{path} is no store: there is no ostraka.json")
+        raise OperationFailed(f"{path} is not a store: it has no ostraka.json")
     act_as_owner(path)
     try:
         directory = open_directory(path.absolute(), (), SystemRandomness())
@@ -241,10 +241,14 @@ def _mark_lost_in_stopped_store(path: Path, wanted: Sequence[str], *, dry_run: b
         for drive in directory.drives:
             is_named = named.pop(os.path.realpath(drive.path), None) is not None
             if is_named and os.path.exists(f"{drive.path}/{IDENTITY_NAME}"):
-                raise OperationFailed(f"the drive {drive.path} is there")
+                raise OperationFailed(
+                    f"the drive {drive.path} is online, so it cannot be declared lost"
+                )
             drives.append(replace(drive, is_gone=drive.is_gone or is_named))
         if named:
-            raise OperationFailed(f"{next(iter(named.values()))} is no drive of the store {path}")
+            raise OperationFailed(
+                f"{next(iter(named.values()))} is not a drive of the store {path}"
+            )
         if not dry_run:
             write_marker(replace(directory, drives=tuple(drives)))
     finally:

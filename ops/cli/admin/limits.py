@@ -22,18 +22,19 @@ bucket_app = typer.Typer(
 settings_app = typer.Typer(help="Show and change store-wide settings.", no_args_is_help=True)
 
 MaxBytes = Annotated[
-    str | None, typer.Option(metavar="SIZE", help="Bytes, as 10GiB or 500MB. Default: no limit.")
+    str | None,
+    typer.Option(metavar="SIZE", help="Size limit, such as 10GiB or 500MB. Default: no limit."),
 ]
 
-MaxObjects = Annotated[int | None, typer.Option(help="Objects and versions. Default: no limit.")]
+MaxObjects = Annotated[
+    int | None, typer.Option(help="Limit on objects and versions. Default: no limit.")
+]
 
 
 class SetByDefault(TyperGroup):
-    """A group in which whatever names no command is what `set` is for: `quota BUCKET --max-bytes 1`
-    is `quota set BUCKET --max-bytes 1`."""
+    """A command group whose default command is `set`: `quota BUCKET` means `quota set BUCKET`."""
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
-        """See click, of which typer brings its own copy or not."""
         if args and args[0] not in self.commands and not args[0].startswith("-"):
             args = ["set", *args]
         return super().resolve_command(ctx, args)

@@ -61,7 +61,7 @@ def rebuild_directory(
     ],
     missing: Annotated[
         int,
-        typer.Option(min=0, help="Number of the store's drives that are lost for good."),
+        typer.Option(min=0, help="Number of the store's drives that are permanently lost."),
     ] = 0,
     as_json: Json = False,
 ) -> None:
@@ -79,7 +79,9 @@ def keep(
     ],
     drive: Annotated[
         Path | None,
-        typer.Option(metavar="PATH", help="Keep the state of this drive. Default: that of DIR."),
+        typer.Option(
+            metavar="PATH", help="Keep the state of this drive. Default: the state of DIR."
+        ),
     ] = None,
     as_json: Json = False,
 ) -> None:
@@ -167,7 +169,7 @@ def later(
 
 @dataclass(slots=True)
 class RestoreCounts:
-    """How many objects and parts were found on the drives, and what became of them."""
+    """The numbers of objects and parts that were found on the drives, restored and skipped."""
 
     found: int = 0
     restored: int = 0

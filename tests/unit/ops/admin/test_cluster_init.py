@@ -96,7 +96,7 @@ def test_drives_that_hold_data_get_no_new_map_unless_it_may_go(
             )
 
         with pytest.raises(
-            OperationFailed, match="1 drives hold data of a cluster whose metadata is gone"
+            OperationFailed, match="1 drives hold data of a cluster whose metadata is lost"
         ):
             await init(discard_data=False)
         assert (await init(discard_data=True)).epoch == 1

@@ -54,7 +54,7 @@ def test_a_store_that_is_well_has_no_findings() -> None:
         ({"round_trips": {"m1": 0.001, "m2": None}}, "network", "node m2 does not answer"),
         ({"round_trips": {"m1": 0.08}}, "network", "answers after 80 ms"),
         ({"certificates": {"/c.pem": 5.0}}, "certificates", "runs out in 5 days"),
-        ({"certificates": {"/c.pem": -1.0}}, "certificates", "has run out"),
+        ({"certificates": {"/c.pem": -1.0}}, "certificates", "has expired"),
         (of_cluster(versions={"m1": "a", "m2": "b"}), "versions", "a (m1); b (m2)"),
         ({"disks": (disk("/mnt/d1", 1), disk("/mnt/d2", 1))}, "settings", "on one disk"),
         ({"disks": (disk("/mnt/d1", 1, "tmpfs"),)}, "settings", "in memory"),

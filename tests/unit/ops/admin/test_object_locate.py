@@ -106,7 +106,7 @@ def test_an_object_that_is_replaced_between_pages_is_not_told_as_one(
         monkeypatch.setattr(object_locate, "PAGE_SECONDS", 0)
         after = (await store.shards.page("jars", "parts")).after
         await store.write(b"two")
-        with pytest.raises(AdminError, match="replaced meanwhile"):
+        with pytest.raises(AdminError, match="was replaced while"):
             await store.shards.page("jars", "parts", "", after)
         for nonsense in ("x", "6f6e65.", "6f6e65.-1", "6f6e65.1234567890", "6f6e65.²"):
             with pytest.raises(AdminError, match="`after`"):

@@ -65,7 +65,7 @@ def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
         ("admin status --dir store", "set OSTRAKA_ROOT_ACCESS_KEY and OSTRAKA_ROOT_SECRET_KEY"),
         ("admin drive adpot d1", "did you mean adopt?"),
         ("admin account create", "needs name"),
-        ("admin migrate d1", "d1 is no store of `ostraka serve`"),
+        ("admin migrate d1", "d1 is not a store of `ostraka serve`"),
         ("join TOKEN", "did you mean `ostraka up --join TOKEN`?"),
         ("invte", "did you mean invite?"),
         ("invite --dir d1", "Set --dir"),

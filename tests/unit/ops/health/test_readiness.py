@@ -47,7 +47,7 @@ def test_full_drives_do_not_turn_clients_away(
     asked = SimpleNamespace(_clients=clients(conditions), _surveyor=surveyor)
     reason = asyncio.run(backend.why_unready(asked))
     assert reason == (
-        "" if ready else "2 of 6 drives are reached, 3 are needed: `ostraka admin status`"
+        "" if ready else "2 of 6 drives are online, but 3 are needed: see `ostraka admin status`"
     )
 
 

@@ -140,7 +140,7 @@ def test_a_lost_or_damaged_key_is_restored_and_the_metadata_stays(tmp_path):
 def test_a_key_that_may_be_another_stores_is_not_overwritten(tmp_path):
     file, store = written(tmp_path), store_without_key(tmp_path / "store", b"o" * 16)
     (store / "cluster.key").write_bytes(b"o" * 32)
-    assert "another store than that of the backup" in restore(file, store).stderr
+    assert "belongs to a different store" in restore(file, store).stderr
     (store / "ostraka.json").unlink()
     assert "move it away" in restore(file, store).stderr
     assert (store / "cluster.key").read_bytes() == b"o" * 32
@@ -162,7 +162,7 @@ def test_a_machine_of_a_cluster_gets_only_its_key_back(tmp_path):
     folder.create()
     folder.write_settings(MachineSettings(name="m", address="127.0.0.1", drives=[str(drive)]))
     format_drive(drive, b"o" * 16, 0)
-    assert "another store" in restore(file, folder.path).stderr
+    assert "a different store" in restore(file, folder.path).stderr
     format_drive(drive, CLUSTER_ID, 0)
     assert "start `ostraka up" in restore(file, folder.path).stdout
     assert folder.cluster_key.read_bytes() == KEY

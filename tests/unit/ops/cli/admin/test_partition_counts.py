@@ -20,4 +20,4 @@ def test_another_count_is_refused_before_anything_is_made(count: str, tmp_path: 
     where = ["--etcd", "http://127.0.0.1:1", "--cluster-key-file", key]
     done = CliRunner().invoke(admin, ["init", "--partitions", count, *where])
     assert done.exit_code != 0
-    assert "--partitions is one of 4096," in done.output
+    assert "--partitions must be one of 4096," in done.output
