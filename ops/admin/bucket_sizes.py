@@ -36,7 +36,7 @@ class BucketSize:
 
 
 @dataclass(frozen=True, slots=True)
-class BucketLook:
+class BucketFlags:
     """A bucket's versioning state ("", Enabled or Suspended), and whether it is public."""
 
     versioning: str
@@ -52,7 +52,7 @@ class BucketSizes:
 
     buckets: tuple[BucketSize, ...]
     all_followed: bool
-    looks: dict[str, BucketLook]
+    looks: dict[str, BucketFlags]
 
 
 async def bucket_sizes(
@@ -69,16 +69,19 @@ async def bucket_sizes(
         )
         wanted = {usage.bucket for _, usage in found}
     histories = await metadata.metastore.get_many([keys.size_history(each) for each, _ in found])
-    entries = await _entries(metadata, sorted(wanted))
+    entries = await _read_entries(metadata, sorted(wanted))
     sizes = []
     for (bucket_id, usage), history in zip(found, histories, strict=True):
         record = quotas.buckets.get(bucket_id)
         limit = Quota() if record is None else record.quota
         amount = usage.amount
         entry = entries.get(usage.bucket)
-        made = 0.0 if entry is None else entry.record.created_ms / 1000
+        created_seconds = 0.0 if entry is None else entry.record.created_ms / 1000
         samples = decode_samples(history)
-        before = [size_at(samples, made, now_seconds - age) for age in (DAY_SECONDS, MONTH_SECONDS)]
+        before = [
+            size_at(samples, created_seconds, now_seconds - age)
+            for age in (DAY_SECONDS, MONTH_SECONDS)
+        ]
         sizes.append(
             BucketSize(
                 usage.bucket,
@@ -89,15 +92,15 @@ async def bucket_sizes(
                 *(None if size is None else amount.size_bytes - size for size in before),
             )
         )
-    looks = {
-        name: BucketLook(entry.record.versioning, is_public_bucket(entry))
+    flags = {
+        name: BucketFlags(entry.record.versioning, is_public_bucket(entry))
         for name, entry in entries.items()
         if names
     }
-    return BucketSizes(tuple(sizes), quotas.settings.bucket_metrics > 0, looks)
+    return BucketSizes(tuple(sizes), quotas.settings.bucket_metrics > 0, flags)
 
 
-async def _entries(metadata: Metadata, names: Sequence[str]) -> dict[str, BucketEntry]:
+async def _read_entries(metadata: Metadata, names: Sequence[str]) -> dict[str, BucketEntry]:
     """Read these buckets' entries, skipping deleted buckets and damaged records."""
     entries = {}
     found = await metadata.metastore.get_many([keys.bucket(name) for name in names])

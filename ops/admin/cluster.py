@@ -51,9 +51,9 @@ async def init(
                 while await view.load() and len(view.drives) < max(drives, 1):  # noqa: ASYNC110
                     await asyncio.sleep(0.2)
         except TimeoutError:
-            raise OperationFailed(_missed(view, drives, wait_seconds)) from None
+            raise OperationFailed(_registration_timeout_text(view, drives, wait_seconds)) from None
         if not discard_data:
-            _refuse_lost_map(view)
+            _require_drives_without_data(view)
         new = first_map(list(view.drives.values()), scheme, partition_count)
         metadata = Metadata(
             metastore,
@@ -72,7 +72,7 @@ async def init(
         await metastore.close()
 
 
-def _refuse_lost_map(view: MembershipView) -> None:
+def _require_drives_without_data(view: MembershipView) -> None:
     holding = [drive for drive in view.drives.values() if drive.holds_shards]
     if holding:
         places = ", ".join(f"{drive.node} {drive.path}" for drive in holding[:3])
@@ -84,7 +84,7 @@ def _refuse_lost_map(view: MembershipView) -> None:
         )
 
 
-def _missed(view: MembershipView, drives: int, wait_seconds: float) -> str:
+def _registration_timeout_text(view: MembershipView, drives: int, wait_seconds: float) -> str:
     counts = Counter(drive.node for drive in view.drives.values())
     nodes = ", ".join(f"{name} with {counts[name]}" for name in sorted(view.nodes)) or "none"
     return (

@@ -22,14 +22,14 @@ class DestinationView:
     created_ms: int
 
 
-class DestinationsOfStore:
+class DestinationService:
     """Lists, creates and deletes notification destinations. All methods raise AdminError."""
 
     def __init__(self, metadata: Metadata) -> None:
         self._destinations = metadata.destinations
 
     async def list(self) -> list[DestinationView]:
-        return [_shown(record) for record in await self._destinations.list()]
+        return [_to_view(record) for record in await self._destinations.list()]
 
     async def create(
         self, name: str, url: str, authorization: str, *, replace: bool
@@ -38,8 +38,8 @@ class DestinationsOfStore:
             system = system_of(url)
             if system:
                 require_client(system)
-            made = await self._destinations.create(name, url, authorization, replace=replace)
-            return _shown(made)
+            record = await self._destinations.create(name, url, authorization, replace=replace)
+            return _to_view(record)
         except (DestinationInvalid, ClientMissing) as error:
             raise AdminError(
                 400, "InvalidInput", str(error), "invalid_destination", name=name
@@ -58,7 +58,7 @@ class DestinationsOfStore:
             ) from error
 
 
-def _shown(record: DestinationRecord) -> DestinationView:
+def _to_view(record: DestinationRecord) -> DestinationView:
     return DestinationView(
         record.name,
         destination_arn(record.name),

@@ -20,7 +20,7 @@ COMMIT_SECONDS_MAX: Final = 0.05
 ROUND_TRIP_SECONDS_MAX: Final = 0.01
 CERTIFICATE_DAYS_MIN: Final = 21.0
 DESCRIPTORS_MIN: Final = 4096
-_ENOUGH: Final = 20
+_SAMPLES_MIN: Final = 20
 """The minimum number of flushes or commits for a meaningful mean duration."""
 _NETWORK_FILESYSTEMS: Final = frozenset({"nfs", "nfs4", "cifs", "smb3", "9p", "fuse.sshfs", "ceph"})
 _VOLATILE_FILESYSTEMS: Final = frozenset({"tmpfs", "ramfs"})
@@ -50,7 +50,7 @@ class Disk(msgspec.Struct, frozen=True, kw_only=True):
     free_share: float
 
 
-class Facts(msgspec.Struct, frozen=True, kw_only=True):
+class DoctorInputs(msgspec.Struct, frozen=True, kw_only=True):
     """The measurements that doctor checks. `clocks` holds the seconds that each node is ahead."""
 
     status: StatusResponse
@@ -79,21 +79,21 @@ CHECKS: Final = (
 )  # fmt: skip
 
 
-def findings_of(facts: Facts) -> list[Finding]:
+def run_checks(inputs: DoctorInputs) -> list[Finding]:
     """Return the store's health problems, then the results of the checks that only doctor makes."""
     checks = {
-        "clocks": _clocks,
-        "etcd": _etcd,
-        "space": _space,
-        "flush times": _flushes,
-        "network": _network,
-        "certificates": _certificates,
-        "settings": _settings,
+        "clocks": _check_clocks,
+        "etcd": _check_etcd,
+        "space": _check_space,
+        "flush times": _check_flush_times,
+        "network": _check_network,
+        "certificates": _check_certificates,
+        "settings": _check_settings,
     }
-    return health_findings(facts.status.known_health()) + [
+    return health_findings(inputs.status.known_health()) + [
         Finding(name, sentence, runbook)
         for name, check in checks.items()
-        for sentence, runbook in check(facts)
+        for sentence, runbook in check(inputs)
     ]
 
 
@@ -111,16 +111,16 @@ def health_findings(health: Health) -> list[Finding]:
     ]
 
 
-Found = Iterator[tuple[str, str]]
+_Findings = Iterator[tuple[str, str]]
 
 
-def _clocks(facts: Facts) -> Found:
-    if not facts.clock_is_kept:
+def _check_clocks(inputs: DoctorInputs) -> _Findings:
+    if not inputs.clock_is_kept:
         yield (
             "this machine's clock is not synchronized: start chrony or systemd-timesyncd",
             "sizing.md",
         )
-    for name, ahead in facts.clocks.items():
+    for name, ahead in inputs.clocks.items():
         if CLOCK_SECONDS_MAX < abs(ahead) <= CLOCK_SKEW_SECONDS_MAX:  # more is a health problem
             way = "ahead" if ahead > 0 else "behind"
             yield (
@@ -129,57 +129,60 @@ def _clocks(facts: Facts) -> Found:
             )
 
 
-def _etcd(facts: Facts) -> Found:
-    if words := worst_known_bug(facts.etcd_version):
-        yield f"etcd {facts.etcd_version} {words}: {RECOMMENDED_VERSIONS} is needed", "upgrade.md"
+def _check_etcd(inputs: DoctorInputs) -> _Findings:
+    if fault := worst_known_bug(inputs.etcd_version):
+        yield f"etcd {inputs.etcd_version} {fault}: {RECOMMENDED_VERSIONS} is needed", "upgrade.md"
 
 
-def _space(facts: Facts) -> Found:
-    for drive in facts.status.drives:
-        if _share(drive) < FREE_SHARE_MIN and drive.state == "up":
-            yield f"drive {drive.path} has {_share(drive):.0%} free", "OstrakaCapacityLow"
-    for disk in facts.disks:
-        if disk.free_share < FREE_SHARE_MIN and not _is_drive(disk, facts):
+def _check_space(inputs: DoctorInputs) -> _Findings:
+    for drive in inputs.status.drives:
+        if _free_share(drive) < FREE_SHARE_MIN and drive.state == "up":
+            yield f"drive {drive.path} has {_free_share(drive):.0%} free", "OstrakaCapacityLow"
+    for disk in inputs.disks:
+        if disk.free_share < FREE_SHARE_MIN and not _is_drive(disk, inputs):
             yield f"the disk of {disk.path} has {disk.free_share:.0%} free", "OstrakaMetadataFull"
 
 
-def _flushes(facts: Facts) -> Found:
-    for drive, (count, seconds) in facts.drive_flush_seconds.items():
-        if count >= _ENOUGH and seconds / count > DRIVE_FLUSH_SECONDS_MAX:
+def _check_flush_times(inputs: DoctorInputs) -> _Findings:
+    for drive, (count, seconds) in inputs.drive_flush_seconds.items():
+        if count >= _SAMPLES_MIN and seconds / count > DRIVE_FLUSH_SECONDS_MAX:
             yield (
                 f"a flush of drive {drive} takes {1000 * seconds / count:.0f} ms",
                 "OstrakaDriveErrors",
             )
-    if facts.commits >= _ENOUGH and facts.commit_seconds / facts.commits > COMMIT_SECONDS_MAX:
-        mean = 1000 * facts.commit_seconds / facts.commits
-        book = "OstrakaEtcdSlow" if facts.etcd_version else "sizing.md"
+    if (
+        inputs.commits >= _SAMPLES_MIN
+        and inputs.commit_seconds / inputs.commits > COMMIT_SECONDS_MAX
+    ):
+        mean = 1000 * inputs.commit_seconds / inputs.commits
+        book = "OstrakaEtcdSlow" if inputs.etcd_version else "sizing.md"
         yield f"a commit of metadata takes {mean:.0f} ms: it needs a faster disk", book
 
 
-def _network(facts: Facts) -> Found:
-    for name, seconds in facts.round_trips.items():
+def _check_network(inputs: DoctorInputs) -> _Findings:
+    for name, seconds in inputs.round_trips.items():
         if seconds is None:
             yield f"node {name} does not respond", "OstrakaNodeDead"
         elif seconds > ROUND_TRIP_SECONDS_MAX:
             yield f"node {name} takes {1000 * seconds:.0f} ms to respond", "OstrakaReadsSlow"
 
 
-def _certificates(facts: Facts) -> Found:
-    for name, days in facts.certificates.items():
+def _check_certificates(inputs: DoctorInputs) -> _Findings:
+    for name, days in inputs.certificates.items():
         if days < 0:
             yield f"the certificate {name} has expired or cannot be read", "one-machine.md"
         elif days < CERTIFICATE_DAYS_MIN:
             yield f"the certificate {name} expires in {days:.0f} days", "one-machine.md"
 
 
-def _settings(facts: Facts) -> Found:
-    drives = [disk for disk in facts.disks if _is_drive(disk, facts)]
+def _check_settings(inputs: DoctorInputs) -> _Findings:
+    drives = [disk for disk in inputs.disks if _is_drive(disk, inputs)]
     if len(drives) > 1 and len({disk.device for disk in drives}) < len(drives):
         yield (
             "several drives are on one disk, so they fail together",
             "one-machine.md",
         )
-    for disk in facts.disks:
+    for disk in inputs.disks:
         if disk.filesystem in _VOLATILE_FILESYSTEMS:
             yield f"{disk.path} is in memory: a restart loses it", "one-machine.md"
         elif disk.filesystem in _NETWORK_FILESYSTEMS:
@@ -187,32 +190,32 @@ def _settings(facts: Facts) -> Found:
                 f"{disk.path} is on {disk.filesystem}, which does not guarantee durable writes",
                 "one-machine.md",
             )
-    if facts.descriptors_max < DESCRIPTORS_MIN:
+    if inputs.descriptors_max < DESCRIPTORS_MIN:
         yield (
-            f"a process may open only {facts.descriptors_max} files: raise LimitNOFILE=",
+            f"a process may open only {inputs.descriptors_max} files: raise LimitNOFILE=",
             "one-machine.md",
         )
-    if len(set(facts.regions.values())) > 1:
-        told = ", ".join(f"{name} {region}" for name, region in sorted(facts.regions.items()))
+    if len(set(inputs.regions.values())) > 1:
+        regions = ", ".join(f"{name} {region}" for name, region in sorted(inputs.regions.items()))
         yield (
-            f"the machines serve different regions; give all of them the same --region: {told}",
+            f"the machines serve different regions; give all of them the same --region: {regions}",
             "three-machines.md",
         )
-    if facts.is_open_without_tls:
+    if inputs.is_open_without_tls:
         yield (
             "other machines are served without TLS: use --tls-cert, or a proxy",
             "behind-a-proxy.md",
         )
 
 
-def _share(drive: DriveStatus) -> float:
+def _free_share(drive: DriveStatus) -> float:
     return drive.free_bytes / drive.capacity_bytes if drive.capacity_bytes else 1.0
 
 
-def _is_drive(disk: Disk, facts: Facts) -> bool:
-    return disk.path in {drive.path for drive in facts.status.drives}
+def _is_drive(disk: Disk, inputs: DoctorInputs) -> bool:
+    return disk.path in {drive.path for drive in inputs.status.drives}
 
 
-def book_path(runbook: str) -> str:
+def runbook_path(runbook: str) -> str:
     """Return the path of a runbook or documentation page in the repository."""
     return f"ops/docs/{runbook}" if runbook.endswith(".md") else f"ops/runbooks/{runbook}.md"

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from cryptography import x509
 
-from ops.admin.doctor import Disk, Facts
+from ops.admin.doctor import Disk, DoctorInputs
 from ops.admin.status import StatusResponse
 from ops.config.process_settings import ProcessSettings
 from ops.monitoring.metrics import CommitCounts, DriveCounts
@@ -20,7 +20,7 @@ from placement.errors import PeerUnavailable
 from placement.runtime.clock import SystemClock
 from storage_node.interface import NodeInterface
 
-ANSWER_SECONDS: Final = 3.0
+NODE_TIMEOUT_SECONDS: Final = 3.0
 _TIMEX_SIZE_BYTES: Final = 512
 """An upper bound of the size of the kernel's `struct timex`."""
 _TIME_ERROR: Final = 5
@@ -28,7 +28,7 @@ _TIME_ERROR: Final = 5
 _LOOPBACK: Final = ("127.0.0.1", "localhost", "::1")
 
 
-async def gather_facts(
+async def gather_doctor_inputs(
     settings: ProcessSettings,
     status: StatusResponse,
     *,
@@ -37,19 +37,19 @@ async def gather_facts(
     drives: Iterable[DriveCounts],
     commits: Iterable[CommitCounts],
     regions: Mapping[str, str],
-) -> Facts:
-    """Measure the nodes and this machine. Each node gets `ANSWER_SECONDS` to respond."""
-    told = await asyncio.gather(*(_ask_node(node) for node in nodes.values()))
-    answers = dict(zip(nodes, told, strict=True))
+) -> DoctorInputs:
+    """Measure the nodes and this machine. Each node gets `NODE_TIMEOUT_SECONDS` to respond."""
+    results = await asyncio.gather(*(_measure_node(node) for node in nodes.values()))
+    timings = dict(zip(nodes, results, strict=True))
     own = [one for one in commits if one.kind == "metadata"]
     clocks = {
         name: one.clock_offset
-        for name, one in answers.items()
+        for name, one in timings.items()
         if one and one.clock_offset is not None
     }
-    return Facts(
+    return DoctorInputs(
         status=status,
-        clock_is_kept=clock_is_kept(),
+        clock_is_kept=is_clock_synchronized(),
         clocks=clocks,
         etcd_version=etcd_version,
         drive_flush_seconds={
@@ -58,7 +58,7 @@ async def gather_facts(
         },
         commits=sum(one.commits for one in own),
         commit_seconds=sum(one.seconds for one in own),
-        round_trips={name: one.round_trip if one else None for name, one in answers.items()},
+        round_trips={name: one.round_trip if one else None for name, one in timings.items()},
         certificates=certificate_days(settings, _now_seconds()),
         regions=regions,
         disks=tuple(_disks(settings)),
@@ -79,10 +79,10 @@ class _NodeTiming(NamedTuple):
     clock_offset: float | None
 
 
-async def _ask_node(node: NodeInterface) -> _NodeTiming | None:
+async def _measure_node(node: NodeInterface) -> _NodeTiming | None:
     """Measure a node's latency and clock. Return None if the node does not respond."""
     try:
-        async with asyncio.timeout(ANSWER_SECONDS):
+        async with asyncio.timeout(NODE_TIMEOUT_SECONDS):
             await node.stats()  # type: ignore[attr-defined]  # the first call may have to connect
             began, wall = time.monotonic(), _now_seconds()
             stats = await node.stats()  # type: ignore[attr-defined]
@@ -97,7 +97,7 @@ def _now_seconds() -> float:
     return SystemClock().now_ns() / 1e9
 
 
-def clock_is_kept() -> bool:
+def is_clock_synchronized() -> bool:
     """Return whether the kernel considers its clock synchronized, or True if that is unknown."""
     timex = ctypes.create_string_buffer(_TIMEX_SIZE_BYTES)  # all zero, so the call changes nothing
     try:
@@ -114,11 +114,11 @@ def certificate_days(settings: ProcessSettings, now_seconds: float) -> dict[str,
     days = {}
     for file in filter(None, files):
         try:
-            found = x509.load_pem_x509_certificates(Path(file).read_bytes())
+            certificates = x509.load_pem_x509_certificates(Path(file).read_bytes())
         except (OSError, ValueError):
             days[file] = -1.0
             continue
-        ends = min(one.not_valid_after_utc.timestamp() for one in found)
+        ends = min(one.not_valid_after_utc.timestamp() for one in certificates)
         days[file] = (ends - now_seconds) / 86400
     return days
 

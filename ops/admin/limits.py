@@ -36,23 +36,23 @@ from ops.admin.errors import AdminError, unavailable
 from ops.keeper.buckets.counts import BucketCount
 from ops.keeper.gc.orphan_ledger import retention_hours
 from ops.keeper.gc.orphan_rules import RETENTION_HOURS_MAX
-from ops.monitoring.metrics import BucketHeld
+from ops.monitoring.metrics import BucketGauges
 from placement.errors import MetastoreUnavailable, OutcomeUnknown
 from placement.metastore.interface import KeyValue, Range, prefix_end
 from placement.runtime.clock import Clock
 
-BUCKETS_A_PAGE: Final = 500
+BUCKETS_PER_PAGE: Final = 500
 COUNT_SECONDS_MAX: Final = 20.0
 """The time limit for counting a bucket that the keeper does not track."""
 BUCKET_METRICS_MAX: Final = 1000
 """The maximum number of buckets with their own metrics. Each adds at least two series."""
 NO_ENCRYPTION: Final = "none"
-_KEYS_A_READ: Final = 100
+_KEYS_PER_READ: Final = 100
 T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
-class Held:
+class BucketUsage:
     """A bucket's usage. `noncurrent` excludes delete markers, and `parts` are those of unfinished
     uploads.
 
@@ -71,7 +71,7 @@ class Held:
 
 
 @dataclass(frozen=True, slots=True)
-class Limit:
+class QuotaLimits:
     """A quota in bytes and objects. None means no limit."""
 
     max_bytes: int | None = None
@@ -88,8 +88,8 @@ class BucketView:
     created_ms: int
     versioning: str
     object_lock: bool
-    quota: Limit | None
-    held: Held | None
+    quota: QuotaLimits | None
+    held: BucketUsage | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,7 +106,7 @@ class AccountView:
 
     account_id: str
     name: str
-    quota: Limit | None
+    quota: QuotaLimits | None
     size_bytes: int
     objects: int
 
@@ -121,7 +121,7 @@ class SettingsView:
     """Earlier releases do not report this setting."""
 
 
-class Limits:
+class QuotaService:
     """Reads bucket usage, and reads and changes quotas and settings. All methods raise
     AdminError.
     """
@@ -133,43 +133,43 @@ class Limits:
     async def sizes(self, names: Collection[str]) -> BucketSizes:
         """Return the sizes of the named buckets, or of the largest if no names are given."""
         now_seconds = self._clock.now_ns() / 1e9
-        return await _answered(bucket_sizes(self._metadata, now_seconds, names))
+        return await _with_admin_errors(bucket_sizes(self._metadata, now_seconds, names))
 
     async def buckets(self, after: str) -> BucketPage:
         """Return the page of all accounts' buckets that follows the bucket named `after`."""
         start = keys.bucket(after) + b"\x00" if after else keys.BUCKETS
-        request = Range(start, prefix_end(keys.BUCKETS), limit=BUCKETS_A_PAGE)
-        page = await _answered(self._metadata.metastore.range(request))
+        request = Range(start, prefix_end(keys.BUCKETS), limit=BUCKETS_PER_PAGE)
+        page = await _with_admin_errors(self._metadata.metastore.range(request))
         entries = [decode_bucket_entry(kv.key[len(keys.BUCKETS) :].decode(), kv) for kv in page.kvs]
-        usages = await self._values([keys.usage(each.bucket_id) for each in entries])
-        quotas = await self._values([keys.bucket_quota(each.bucket_id) for each in entries])
+        usages = await self._read_many([keys.usage(each.bucket_id) for each in entries])
+        quotas = await self._read_many([keys.bucket_quota(each.bucket_id) for each in entries])
         views = [
-            _view(
+            _to_bucket_view(
                 entry,
                 None if quota is None else decode(QuotaRecord, quota.value).quota,
-                None if usage is None else _followed(decode(UsageRecord, usage.value)),
+                None if usage is None else _tracked_usage(decode(UsageRecord, usage.value)),
             )
             for entry, usage, quota in zip(entries, usages, quotas, strict=True)
         ]
         return BucketPage(tuple(views), page.more)
 
-    async def _values(self, wanted: list[bytes]) -> list[KeyValue | None]:
+    async def _read_many(self, wanted: list[bytes]) -> list[KeyValue | None]:
         found: list[KeyValue | None] = []
-        for begin in range(0, len(wanted), _KEYS_A_READ):
-            step = wanted[begin : begin + _KEYS_A_READ]
-            found += await _answered(self._metadata.metastore.get_many(step))
+        for begin in range(0, len(wanted), _KEYS_PER_READ):
+            step = wanted[begin : begin + _KEYS_PER_READ]
+            found += await _with_admin_errors(self._metadata.metastore.get_many(step))
         return found
 
     async def bucket(self, name: str) -> BucketView:
         """Return a bucket. Its usage is counted now unless the keeper tracks it."""
-        entry = await _answered(self._metadata.buckets.read_unchecked(name))
+        entry = await _with_admin_errors(self._metadata.buckets.read_unchecked(name))
         key = keys.bucket_quota(entry.bucket_id)
-        quota = await _answered(read_quota(self._metadata, key))
-        usage = await _answered(read_usage(self._metadata, entry.bucket_id))
-        held = await self._counted(entry) if usage is None else _followed(usage)
-        return _view(entry, quota, held)
+        quota = await _with_admin_errors(read_quota(self._metadata, key))
+        usage = await _with_admin_errors(read_usage(self._metadata, entry.bucket_id))
+        held = await self._count_usage(entry) if usage is None else _tracked_usage(usage)
+        return _to_bucket_view(entry, quota, held)
 
-    async def _counted(self, entry: BucketEntry) -> Held:
+    async def _count_usage(self, entry: BucketEntry) -> BucketUsage:
         count = BucketCount(bytes(entry.bucket_id), entry.name, entry.record.owner, {})
         until = self._clock.monotonic() + COUNT_SECONDS_MAX
         source = "counted"
@@ -177,40 +177,42 @@ class Limits:
             if self._clock.monotonic() > until:
                 source = "at least"
                 break
-            count.read(await _answered(self._metadata.metastore.range(request)))
-        return _held(count.usage(0, self._clock.now_ms()), source)
+            count.read(await _with_admin_errors(self._metadata.metastore.range(request)))
+        return _to_usage(count.usage(0, self._clock.now_ms()), source)
 
-    async def set_bucket_quota(self, name: str, limit: Limit | None) -> BucketView:
+    async def set_bucket_quota(self, name: str, limit: QuotaLimits | None) -> BucketView:
         """Set a bucket's quota, or remove it if `limit` is None."""
-        await _answered(set_bucket_quota(self._metadata, name, _quota(limit)))
-        entry = await _answered(self._metadata.buckets.read_unchecked(name))
-        return _view(entry, _quota(limit), None)
+        await _with_admin_errors(set_bucket_quota(self._metadata, name, _to_quota(limit)))
+        entry = await _with_admin_errors(self._metadata.buckets.read_unchecked(name))
+        return _to_bucket_view(entry, _to_quota(limit), None)
 
     async def bucket_quota(self, name: str) -> BucketView:
         """Return a bucket with its quota, and with its usage if the keeper tracks it."""
-        entry = await _answered(self._metadata.buckets.read_unchecked(name))
+        entry = await _with_admin_errors(self._metadata.buckets.read_unchecked(name))
         key = keys.bucket_quota(entry.bucket_id)
-        quota = await _answered(read_quota(self._metadata, key))
-        usage = await _answered(read_usage(self._metadata, entry.bucket_id))
-        return _view(entry, quota, None if usage is None else _followed(usage))
+        quota = await _with_admin_errors(read_quota(self._metadata, key))
+        usage = await _with_admin_errors(read_usage(self._metadata, entry.bucket_id))
+        return _to_bucket_view(entry, quota, None if usage is None else _tracked_usage(usage))
 
-    async def set_account_quota(self, name: str, limit: Limit | None) -> AccountView:
+    async def set_account_quota(self, name: str, limit: QuotaLimits | None) -> AccountView:
         """Set the quota for all buckets of an account together, or remove it if `limit` is None."""
-        await _answered(set_account_quota(self._metadata, name, _quota(limit)))
+        await _with_admin_errors(set_account_quota(self._metadata, name, _to_quota(limit)))
         return await self.account_quota(name)
 
     async def account_quota(self, name: str) -> AccountView:
-        record: AccountRecord = await _answered(self._metadata.accounts.get_by_name_or_id(name))
+        record: AccountRecord = await _with_admin_errors(
+            self._metadata.accounts.get_by_name_or_id(name)
+        )
         key = keys.account_quota(record.account_id)
-        quota = await _answered(read_quota(self._metadata, key))
+        quota = await _with_admin_errors(read_quota(self._metadata, key))
         held = ZERO_USAGE
         for usage in self._metadata.quotas.usage.values():
             if usage.owner == record.account_id:
                 held = held.plus(usage.amount)
-        return AccountView(record.account_id, record.name, _limit(quota), *held)
+        return AccountView(record.account_id, record.name, _to_limits(quota), *held)
 
     async def settings(self) -> SettingsView:
-        return _shown(await _answered(store_settings(self._metadata)))
+        return _to_settings_view(await _with_admin_errors(store_settings(self._metadata)))
 
     async def set_settings(
         self,
@@ -253,10 +255,10 @@ class Limits:
                 now = msgspec.structs.replace(now, orphan_retention_hours=orphan_retention_hours)
             return now
 
-        return _shown(await _answered(change_settings(self._metadata, change)))
+        return _to_settings_view(await _with_admin_errors(change_settings(self._metadata, change)))
 
 
-def largest_buckets(quotas: Quotas) -> tuple[BucketHeld, ...]:
+def largest_buckets(quotas: Quotas) -> tuple[BucketGauges, ...]:
     """Return the usage of the largest buckets for the metrics, as many as the settings allow."""
     most = min(quotas.settings.bucket_metrics, BUCKET_METRICS_MAX)
     largest = heapq.nlargest(
@@ -268,7 +270,7 @@ def largest_buckets(quotas: Quotas) -> tuple[BucketHeld, ...]:
         limit = Quota() if record is None else record.quota
         amount = usage.amount
         found.append(
-            BucketHeld(
+            BucketGauges(
                 usage.bucket,
                 amount.objects,
                 amount.size_bytes,
@@ -279,7 +281,7 @@ def largest_buckets(quotas: Quotas) -> tuple[BucketHeld, ...]:
     return tuple(found)
 
 
-async def _answered(work: Awaitable[T]) -> T:
+async def _with_admin_errors(work: Awaitable[T]) -> T:
     """Await a metadata operation, and convert its errors to AdminError."""
     try:
         return await work
@@ -298,7 +300,9 @@ async def _answered(work: Awaitable[T]) -> T:
         raise unavailable(error) from error
 
 
-def _view(entry: BucketEntry, quota: Quota | None, held: Held | None) -> BucketView:
+def _to_bucket_view(
+    entry: BucketEntry, quota: Quota | None, held: BucketUsage | None
+) -> BucketView:
     record = entry.record
     return BucketView(
         name=entry.name,
@@ -307,17 +311,17 @@ def _view(entry: BucketEntry, quota: Quota | None, held: Held | None) -> BucketV
         created_ms=record.created_ms,
         versioning=record.versioning,
         object_lock=record.object_lock,
-        quota=_limit(quota),
+        quota=_to_limits(quota),
         held=held,
     )
 
 
-def _followed(usage: UsageRecord) -> Held:
-    return _held(usage, "followed")
+def _tracked_usage(usage: UsageRecord) -> BucketUsage:
+    return _to_usage(usage, "followed")
 
 
-def _held(usage: UsageRecord, source: str) -> Held:
-    return Held(
+def _to_usage(usage: UsageRecord, source: str) -> BucketUsage:
+    return BucketUsage(
         source=source,
         counted_ms=usage.counted_ms,
         objects=usage.objects,
@@ -329,15 +333,15 @@ def _held(usage: UsageRecord, source: str) -> Held:
     )
 
 
-def _quota(limit: Limit | None) -> Quota | None:
+def _to_quota(limit: QuotaLimits | None) -> Quota | None:
     return None if limit is None else Quota(limit.max_bytes, limit.max_objects)
 
 
-def _limit(quota: Quota | None) -> Limit | None:
-    return None if quota is None else Limit(*quota)
+def _to_limits(quota: Quota | None) -> QuotaLimits | None:
+    return None if quota is None else QuotaLimits(*quota)
 
 
-def _shown(settings: StoreSettings) -> SettingsView:
+def _to_settings_view(settings: StoreSettings) -> SettingsView:
     return SettingsView(
         settings.default_encryption or NO_ENCRYPTION,
         settings.bucket_metrics,

@@ -26,8 +26,8 @@ from placement.ids import BlobId, DriveId
 from placement.metastore.interface import KeyValue, Range, prefix_end
 from storage_node.interface import READABLE, DriveReport, NodeInterface, ShardHolder
 
-OBJECTS_A_PAGE = 5_000
-LOST_A_PAGE = 500
+OBJECTS_PER_PAGE = 5_000
+LOST_PER_PAGE = 500
 PAGE_SECONDS = 5.0
 """A page ends after the batch that reaches one of these three limits."""
 BATCH_BLOBS = 100
@@ -37,11 +37,11 @@ After each batch the scan pauses for as long as the batch took, leaving half the
 """
 NODE_SECONDS = 5.0
 """A node's timeout for one batch. A node that exceeds it is skipped for the rest of the page."""
-BUCKETS_A_READ = 100
+BUCKETS_PER_READ = 100
 
 
 @dataclass(frozen=True, slots=True)
-class AbsentDrive:
+class UnreadableDrive:
     """An unreadable drive that may hold missing shards.
 
     `condition` is what its node reports, "away" if no node serves it, or "removed" if it has left
@@ -72,7 +72,7 @@ class LostObject:
     shards_left: int
     shards_needed: int
     blobs_lost: int
-    drives: tuple[AbsentDrive, ...]
+    drives: tuple[UnreadableDrive, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +89,7 @@ class LostPage:
 
 
 @dataclass(frozen=True, slots=True)
-class Position:
+class ScanPosition:
     """A position in the scan: a bucket's name, and a record key without its prefix and bucket
     id.
     """
@@ -103,7 +103,7 @@ class Position:
         return base64.urlsafe_b64encode(self.bucket.encode() + b"/" + self.start).decode()
 
     @classmethod
-    def parse(cls, text: str) -> "Position":
+    def parse(cls, text: str) -> "ScanPosition":
         """Decode a cursor. An empty cursor is the start of the scan. Raises AdminError."""
         if not text:
             return cls()
@@ -117,7 +117,7 @@ class Position:
 
 
 @dataclass(frozen=True, slots=True)
-class Version:
+class ScannedVersion:
     """An object version's record, as the scan read it."""
 
     bucket: str
@@ -125,7 +125,7 @@ class Version:
     record: ObjectRecord
 
     @property
-    def named(self) -> Iterator[BlobRef]:
+    def direct_blobs(self) -> Iterator[BlobRef]:
         """The blobs that the record refers to directly, rather than through a manifest."""
         for ref in (self.record.data, self.record.manifest):
             if ref is not None:
@@ -134,15 +134,15 @@ class Version:
 
 
 @dataclass(frozen=True, slots=True)
-class Batch:
+class VersionBatch:
     """Versions that are checked together, and the position that follows them."""
 
-    versions: Sequence[Version]
-    after: Position
+    versions: Sequence[ScannedVersion]
+    after: ScanPosition
 
 
 @dataclass(slots=True)
-class Loss:
+class VersionLoss:
     """The unreadable blobs of one version, and the drives that may hold their missing shards."""
 
     left: int = 0
@@ -152,19 +152,19 @@ class Loss:
 
     def add(self, blob: LocatedBlob, drives: Iterable[MapDrive]) -> None:
         """Count an unreadable blob, and note the drives that may hold its missing shards."""
-        left = _indexes(blob)
+        left = _count_shards(blob)
         if not self.blobs or left - blob.ref.k < self.left - self.needed:
             self.left, self.needed = left, blob.ref.k
         self.blobs += 1
         self.drives |= {drive.drive_id: drive for drive in drives}
 
 
-def _indexes(blob: LocatedBlob) -> int:
+def _count_shards(blob: LocatedBlob) -> int:
     """Return the number of distinct shard indexes that exist, even if they share drives."""
     return blob.ref.k + blob.ref.m - len(blob.missing)
 
 
-class LostObjects:
+class LostObjectFinder:
     """Lists the unreadable objects. `reports` returns a report for every drive in the map."""
 
     def __init__(
@@ -177,29 +177,29 @@ class LostObjects:
         """Return a page of the unreadable objects in the store, a bucket or a prefix. Raises
         AdminError.
         """
-        position = Position.parse(after)
+        position = ScanPosition.parse(after)
         clock = self._clients.clock
         until = clock.monotonic() + PAGE_SECONDS
         try:
-            look = Look(self._clients, {r.drive: r for r in await self._reports()})
+            checker = _PageChecker(self._clients, {r.drive: r for r in await self._reports()})
             lost: list[LostObject] = []
             examined = 0
             began = clock.monotonic()
             async for batch in self._batches(position, bucket, keys.escape(prefix.encode())):
-                lost += await look.lost_of(batch.versions)
+                lost += await checker.find_lost(batch.versions)
                 examined += len(batch.versions)
-                is_full = examined >= OBJECTS_A_PAGE or len(lost) >= LOST_A_PAGE
+                is_full = examined >= OBJECTS_PER_PAGE or len(lost) >= LOST_PER_PAGE
                 if is_full or clock.monotonic() >= until:
-                    return LostPage(tuple(lost), examined, batch.after.text, look.silent)
+                    return LostPage(tuple(lost), examined, batch.after.text, checker.silent)
                 await clock.sleep(clock.monotonic() - began)
                 began = clock.monotonic()
-            return LostPage(tuple(lost), examined, "", look.silent)
+            return LostPage(tuple(lost), examined, "", checker.silent)
         except (MetastoreUnavailable, PeerUnavailable) as error:
             raise unavailable(error) from error
 
     async def _batches(
-        self, position: Position, wanted: str, prefix: bytes
-    ) -> AsyncIterator[Batch]:
+        self, position: ScanPosition, wanted: str, prefix: bytes
+    ) -> AsyncIterator[VersionBatch]:
         """Yield the versions in batches. An empty batch ends each bucket, so that a page can also
         end among many empty buckets.
         """
@@ -207,12 +207,12 @@ class LostObjects:
             within = record.bucket_id + prefix
             start = record.bucket_id + (position.start if name == position.bucket else b"")
             async for kvs in scan_versions(self._clients.metastore, within, start):
-                for batch in _batched(name, kvs):
+                for batch in _split_into_batches(name, kvs):
                     yield batch
-            yield Batch((), Position(f"{name}\x00"))
+            yield VersionBatch((), ScanPosition(f"{name}\x00"))
 
     async def _buckets(
-        self, position: Position, wanted: str
+        self, position: ScanPosition, wanted: str
     ) -> AsyncIterator[tuple[str, BucketRecord]]:
         metastore = self._clients.metastore
         if wanted:
@@ -225,7 +225,7 @@ class LostObjects:
         start, more = keys.bucket(position.bucket), True
         while more:
             page = await metastore.range(
-                Range(start, prefix_end(keys.BUCKETS), limit=BUCKETS_A_READ)
+                Range(start, prefix_end(keys.BUCKETS), limit=BUCKETS_PER_READ)
             )
             for kv in page.kvs:
                 yield kv.key[len(keys.BUCKETS) :].decode(), decode(BucketRecord, kv.value)
@@ -233,30 +233,30 @@ class LostObjects:
             more = page.more
 
 
-def _batched(bucket: str, kvs: Sequence[KeyValue]) -> Iterator[Batch]:
+def _split_into_batches(bucket: str, kvs: Sequence[KeyValue]) -> Iterator[VersionBatch]:
     """Group versions into batches of about `BATCH_BLOBS` blobs. A manifest fills a whole batch."""
-    batch: list[Version] = []
+    batch: list[ScannedVersion] = []
     blobs = 0
     for kv in kvs:
-        version = Version(bucket, kv, record_or_placeholder(kv.key, kv.value))
+        version = ScannedVersion(bucket, kv, record_or_placeholder(kv.key, kv.value))
         if version.record.delete_marker:
             continue
         own = BATCH_BLOBS if version.record.manifest is not None else 1 + len(version.record.parts)
         if batch and blobs + own > BATCH_BLOBS:
-            yield Batch(batch, _behind(batch[-1]))
+            yield VersionBatch(batch, _position_after(batch[-1]))
             batch, blobs = [], 0
         batch.append(version)
         blobs += own
     if batch:
-        yield Batch(batch, _behind(batch[-1]))
+        yield VersionBatch(batch, _position_after(batch[-1]))
 
 
-def _behind(version: Version) -> Position:
+def _position_after(version: ScannedVersion) -> ScanPosition:
     within = version.kv.key[len(keys.OBJECTS) + BUCKET_ID_SIZE_BYTES :]
-    return Position(version.bucket, within + b"\x00")
+    return ScanPosition(version.bucket, within + b"\x00")
 
 
-class Look:
+class _PageChecker:
     """Checks the versions of one page, using the drive reports from the start of that page."""
 
     def __init__(self, clients: Clients, reports: dict[DriveId, DriveReport]) -> None:
@@ -270,7 +270,7 @@ class Look:
         """The names of the nodes that did not respond."""
         return tuple(sorted(self._silent))
 
-    async def lost_of(self, batch: Sequence[Version]) -> list[LostObject]:
+    async def find_lost(self, batch: Sequence[ScannedVersion]) -> list[LostObject]:
         """Return the versions of a batch that cannot be read.
 
         Suspects are checked twice, because shards move and versions may be replaced or deleted
@@ -285,51 +285,53 @@ class Look:
             for version, kv in zip(suspects, now, strict=True)
             if kv is not None and kv.mod_revision == version.kv.mod_revision
         ]
-        return [self._shown(version, loss) for version, loss in await self._losses(still)]
+        return [self._to_lost_object(version, loss) for version, loss in await self._losses(still)]
 
-    async def _losses(self, batch: Sequence[Version]) -> list[tuple[Version, Loss]]:
-        found = await self._find([ref for version in batch for ref in version.named])
+    async def _losses(
+        self, batch: Sequence[ScannedVersion]
+    ) -> list[tuple[ScannedVersion, VersionLoss]]:
+        found = await self._locate_blobs([ref for version in batch for ref in version.direct_blobs])
         losses = []
         for version in batch:
-            loss = Loss()
-            self._take(loss, [found[ref.blob] for ref in version.named])
+            loss = VersionLoss()
+            self._add_unreadable(loss, [found[ref.blob] for ref in version.direct_blobs])
             manifest = version.record.manifest
             if manifest is not None and not loss.blobs:
-                await self._look_at_parts(loss, found[manifest.blob])
+                await self._check_parts(loss, found[manifest.blob])
             if loss.blobs:
                 losses.append((version, loss))
         return losses
 
-    async def _look_at_parts(self, loss: Loss, manifest: LocatedBlob) -> None:
+    async def _check_parts(self, loss: VersionLoss, manifest: LocatedBlob) -> None:
         try:
             parts = decode_parts(await self._clients.objects.read_bytes(manifest.ref))
         except BlobDamaged:
-            loss.add(manifest, self._absent(manifest))
+            loss.add(manifest, self._unreadable_drives(manifest))
             return
         for begin in range(0, len(parts), BATCH_BLOBS):
             refs = [part.data for part in parts[begin : begin + BATCH_BLOBS]]
-            found = await self._find(refs)
-            self._take(loss, [found[ref.blob] for ref in refs])
+            found = await self._locate_blobs(refs)
+            self._add_unreadable(loss, [found[ref.blob] for ref in refs])
 
-    def _take(self, loss: Loss, blobs: Sequence[LocatedBlob]) -> None:
+    def _add_unreadable(self, loss: VersionLoss, blobs: Sequence[LocatedBlob]) -> None:
         for blob in blobs:
             # An empty blob is readable without any shard.
-            if blob.ref.size_bytes and _indexes(blob) < blob.ref.k:
-                loss.add(blob, self._absent(blob))
+            if blob.ref.size_bytes and _count_shards(blob) < blob.ref.k:
+                loss.add(blob, self._unreadable_drives(blob))
 
-    async def _find(self, refs: Sequence[BlobRef]) -> dict[bytes, LocatedBlob]:
+    async def _locate_blobs(self, refs: Sequence[BlobRef]) -> dict[bytes, LocatedBlob]:
         if not refs:
             return {}
         unique = tuple({ref.blob: ref for ref in refs}.values())
         wanted = [BlobId(ref.blob) for ref in unique]
         nodes = self._clients.live_nodes
-        asked = [name for name in sorted(nodes) if name not in self._silent]
-        told = await asyncio.gather(*(_told(nodes[name], wanted) for name in asked))
-        answers = {name: one for name, one in zip(asked, told, strict=True) if one is not None}
-        self._silent.update(set(asked) - answers.keys())
-        return {found.ref.blob: found for found in merge_locations(unique, answers)}
+        names = [name for name in sorted(nodes) if name not in self._silent]
+        results = await asyncio.gather(*(_query_holders(nodes[name], wanted) for name in names))
+        responses = {name: one for name, one in zip(names, results, strict=True) if one is not None}
+        self._silent.update(set(names) - responses.keys())
+        return {found.ref.blob: found for found in merge_locations(unique, responses)}
 
-    def _absent(self, blob: LocatedBlob) -> list[MapDrive]:
+    def _unreadable_drives(self, blob: LocatedBlob) -> list[MapDrive]:
         """Return the unreadable drives that may hold a blob's missing shards.
 
         Earlier maps are consulted only if the newest map's drives are too few to restore the blob.
@@ -341,7 +343,7 @@ class Look:
             for index in blob.missing:
                 if index < len(homes) and self._condition(homes[index].drive_id):
                     absent.setdefault(homes[index].drive_id, homes[index])
-            if _indexes(blob) + len(absent) >= blob.ref.k:
+            if _count_shards(blob) + len(absent) >= blob.ref.k:
                 break
         return list(absent.values())
 
@@ -357,10 +359,10 @@ class Look:
             return "away"
         return "" if report.condition in READABLE else report.condition.value
 
-    def _shown(self, version: Version, loss: Loss) -> LostObject:
+    def _to_lost_object(self, version: ScannedVersion, loss: VersionLoss) -> LostObject:
         record = version.record
         drives = [
-            AbsentDrive(
+            UnreadableDrive(
                 drive.drive_id.hex(),
                 report.path if (report := self._reports.get(drive.drive_id)) else "",
                 drive.node,
@@ -383,7 +385,7 @@ class Look:
         )
 
 
-async def _told(
+async def _query_holders(
     node: NodeInterface, wanted: Sequence[BlobId]
 ) -> Sequence[Sequence[ShardHolder]] | None:
     """Return the drives on which a node holds each blob's shards, or None if it does not

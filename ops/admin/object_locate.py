@@ -30,7 +30,7 @@ PAGE_SECONDS = 5.0
 
 
 @dataclass(frozen=True, slots=True)
-class ShardPlace:
+class LocatedShard:
     """A shard's drive and `health`: whole, damaged, missing, or unreachable if the drive is
     offline.
 
@@ -48,7 +48,7 @@ class ShardPlace:
 
 
 @dataclass(frozen=True, slots=True)
-class BlobPlaces:
+class LocatedBlob:
     """A blob's shards. `tolerance` is the number of drives it can lose, negative if it is
     unreadable.
     """
@@ -57,7 +57,7 @@ class BlobPlaces:
     scheme: str
     size_bytes: int
     tolerance: int
-    shards: tuple[ShardPlace, ...]
+    shards: tuple[LocatedShard, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,11 +67,11 @@ class ShardsPage:
     """
 
     version_id: str
-    blobs: tuple[BlobPlaces, ...]
+    blobs: tuple[LocatedBlob, ...]
     after: str
 
 
-class ObjectShards:
+class ShardLocator:
     """Locates an object's shards. `reports` returns a report for every drive in the map."""
 
     def __init__(
@@ -92,11 +92,11 @@ class ObjectShards:
             version = await self._version(bucket, key, version_id)
             refs = await self._refs(version)
             pinned = version.record.commit_id.hex()
-            begin = _begin(after, pinned)
-            look = Look(self._clients, await self._reports())
-            blobs: list[BlobPlaces] = []
+            begin = _parse_cursor(after, pinned)
+            checker = _BlobChecker(self._clients, await self._reports())
+            blobs: list[LocatedBlob] = []
             for ref in refs[begin:]:
-                blobs.append(await look.places(ref))
+                blobs.append(await checker.locate(ref))
                 if clock.monotonic() >= until:
                     break
         except (MetastoreUnavailable, PeerUnavailable, BucketBusy) as error:
@@ -166,7 +166,7 @@ class ObjectShards:
             return [version.record.manifest]  # the manifest is unreadable, so the parts are unknown
 
 
-def _begin(after: str, pinned: str) -> int:
+def _parse_cursor(after: str, pinned: str) -> int:
     """Return the blob number in a cursor, after checking that it belongs to the `pinned` commit."""
     if not after:
         return 0
@@ -183,7 +183,7 @@ def _begin(after: str, pinned: str) -> int:
     return int(number)
 
 
-class Look:
+class _BlobChecker:
     """Verifies the blobs of one page, using the drive reports from the start of that page."""
 
     def __init__(self, clients: Clients, reports: Sequence[DriveReport]) -> None:
@@ -192,29 +192,29 @@ class Look:
         self._readable = {r.drive for r in reports if r.condition in READABLE}
         self._drives = {drive.drive_id: drive for drive in clients.topology.map.drives}
 
-    async def places(self, ref: BlobRef) -> BlobPlaces:
+    async def locate(self, ref: BlobRef) -> LocatedBlob:
         """Read and verify every shard of a blob."""
         blob = BlobId(ref.blob)
         order = self._clients.topology.write_order(blob, ref.k + ref.m)
-        answers = await asyncio.gather(
-            *(_on_node(name, node, blob) for name, node in self._clients.live_nodes.items())
+        responses = await asyncio.gather(
+            *(_verify_on_node(name, node, blob) for name, node in self._clients.live_nodes.items())
         )
-        held = [shard for answer in answers for shard in answer]
+        held = [shard for response in responses for shard in response]
         shards = []
         for index in range(ref.k + ref.m):
             home = order[index] if index < len(order) else None
             there = [shard for shard in held if shard.index == index]
             if not there:
-                shards.append(self._absent(index, home))
-            shards += [self._present(shard, home) for shard in there]
+                shards.append(self._missing_shard(index, home))
+            shards += [self._stored_shard(shard, home) for shard in there]
         whole = [shard for shard in shards if shard.health == "whole"]
         tolerance = min(len({s.index for s in whole}), len({s.drive for s in whole})) - ref.k
         scheme = f"{ref.k}+{ref.m}"
-        return BlobPlaces(blob.hex(), scheme, ref.size_bytes, tolerance, tuple(shards))
+        return LocatedBlob(blob.hex(), scheme, ref.size_bytes, tolerance, tuple(shards))
 
-    def _present(self, shard: "Held", home: MapDrive | None) -> ShardPlace:
+    def _stored_shard(self, shard: "_VerifiedShard", home: MapDrive | None) -> LocatedShard:
         known = self._drives.get(shard.drive)
-        return ShardPlace(
+        return LocatedShard(
             index=shard.index,
             drive=shard.drive.hex(),
             path=self._paths.get(shard.drive, ""),
@@ -225,10 +225,10 @@ class Look:
             health="whole" if shard.is_whole else "damaged",
         )
 
-    def _absent(self, index: int, home: MapDrive | None) -> ShardPlace:
+    def _missing_shard(self, index: int, home: MapDrive | None) -> LocatedShard:
         if home is None:
-            return ShardPlace(index, "", "", "", "", "", False, "missing")
-        return ShardPlace(
+            return LocatedShard(index, "", "", "", "", "", False, "missing")
+        return LocatedShard(
             index=index,
             drive=home.drive_id.hex(),
             path=self._paths.get(home.drive_id, ""),
@@ -241,7 +241,7 @@ class Look:
 
 
 @dataclass(frozen=True, slots=True)
-class Held:
+class _VerifiedShard:
     """A shard on a node, and whether its content passed verification."""
 
     node: str
@@ -250,7 +250,7 @@ class Held:
     is_whole: bool
 
 
-async def _on_node(name: str, node: NodeInterface, blob: BlobId) -> Sequence[Held]:
+async def _verify_on_node(name: str, node: NodeInterface, blob: BlobId) -> Sequence[_VerifiedShard]:
     try:
         async with asyncio.timeout(VERIFY_SECONDS):
             (infos,) = await node.locate([blob])
@@ -259,6 +259,6 @@ async def _on_node(name: str, node: NodeInterface, blob: BlobId) -> Sequence[Hel
     except (PeerUnavailable, TimeoutError):
         return ()
     return [
-        Held(name, drive, shard.index, not isinstance(stat, Outcome))
+        _VerifiedShard(name, drive, shard.index, not isinstance(stat, Outcome))
         for (drive, shard), stat in zip(wanted, stats, strict=True)
     ]

@@ -29,7 +29,7 @@ _FAILED_READS_SECONDS: Final = 60.0
 _SAMPLES_MAX: Final = 256
 
 
-def etcd_of(statuses: Sequence[MemberStatus], *, responds: bool) -> Etcd:
+def summarize_etcd(statuses: Sequence[MemberStatus], *, responds: bool) -> Etcd:
     """Summarize the members' statuses. `responds` says whether a linearizable read succeeded."""
     if not any(status.reachable for status in statuses):
         return Etcd(responds=responds)
@@ -81,31 +81,31 @@ def _is_full(statuses: Sequence[MemberStatus]) -> bool:
     )
 
 
-def last_seen_of(sightings: LastSeenDrives, *, is_current: bool) -> dict[DriveId, LastSeen]:
+def last_seen_of(last_seen: LastSeenDrives, *, is_current: bool) -> dict[DriveId, LastSeen]:
     """Convert the keeper's record of drives.
 
     Unless the record `is_current`, it may be ten minutes old. A drive that was online when it was written went
     offline at an unknown time since.
     """
-    written_ms = max((sighting.seen_ms for sighting in sightings.values()), default=0)
+    written_ms = max((entry.seen_ms for entry in last_seen.values()), default=0)
     return {
         DriveId(bytes.fromhex(drive)): LastSeen(
             one.path,
             one.shards,
             one.seen_ms / 1000 if is_current or one.seen_ms < written_ms else None,
         )
-        for drive, one in sightings.items()
+        for drive, one in last_seen.items()
     }
 
 
 def empty_directories_of(
-    found: Mapping[str, EmptyPath], sightings: LastSeenDrives
+    found: Mapping[str, EmptyPath], last_seen: LastSeenDrives
 ) -> dict[DriveId, EmptyDirectory]:
     """Compare each empty directory's filesystem with the one on which its drive was last seen."""
     return {
         DriveId(bytes.fromhex(drive)): EmptyDirectory(
             path.is_mount,
-            (seen := sightings.get(drive)) is not None
+            (seen := last_seen.get(drive)) is not None
             and (seen.device, seen.capacity_bytes) == (path.device, path.capacity_bytes),
         )
         for drive, path in found.items()

@@ -30,7 +30,7 @@ class RemoteView:
     account_id: str
 
 
-class RemotesOfStore:
+class RemoteService:
     """Lists, creates and deletes replication remotes. All methods raise AdminError."""
 
     def __init__(self, metadata: Metadata) -> None:
@@ -38,7 +38,7 @@ class RemotesOfStore:
         self._accounts = metadata.accounts
 
     async def list(self) -> list[RemoteView]:
-        return [_shown(record) for record in await self._remotes.list()]
+        return [_to_view(record) for record in await self._remotes.list()]
 
     async def create(
         self,
@@ -58,14 +58,14 @@ class RemotesOfStore:
             account_id = (
                 (await self._accounts.get_by_name_or_id(account)).account_id
                 if account
-                else await self._whose(name)
+                else await self._existing_account_id(name)
             )
-            made = await self._remotes.create(
+            record = await self._remotes.create(
                 *(name, url, access_key, secret_key, region),
                 account_id=account_id,
                 replace=replace,
             )
-            return _shown(made)
+            return _to_view(record)
         except NoSuchAccount as error:
             raise AdminError(
                 404, "NoSuchEntity", str(error), "no_such_account", name=account
@@ -79,7 +79,7 @@ class RemotesOfStore:
                 409, "EntityAlreadyExists", str(error), "remote_exists", name=name
             ) from error
 
-    async def _whose(self, name: str) -> str:
+    async def _existing_account_id(self, name: str) -> str:
         """Return an existing remote's account, so that replacing its key does not open it to
         everyone.
         """
@@ -95,7 +95,7 @@ class RemotesOfStore:
             ) from error
 
 
-def _shown(record: RemoteRecord) -> RemoteView:
+def _to_view(record: RemoteRecord) -> RemoteView:
     return RemoteView(
         record.name,
         f"arn:aws:s3:::{record.name}/BUCKET",

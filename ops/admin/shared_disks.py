@@ -10,15 +10,15 @@ _GONE: Final = ("missing", "failed")
 _NAMED_MAX: Final = 4
 
 
-def space_of(status: StatusResponse) -> tuple[int, int]:
+def free_and_total_bytes(status: StatusResponse) -> tuple[int, int]:
     """Return the free and total bytes of the disks under the drives in use."""
-    disks = {drive.disk or drive.id: drive for drive in _used(status)}.values()
+    disks = {drive.disk or drive.id: drive for drive in _drives_in_use(status)}.values()
     return sum(d.free_bytes for d in disks), sum(d.capacity_bytes for d in disks)
 
 
 def shared_disk_warning(status: StatusResponse) -> str:
     """Return a warning if drives share a disk, or ""."""
-    used = _used(status)
+    used = _drives_in_use(status)
     by_disk: dict[str, list[str]] = {}
     for drive in used:
         if disk := drive.disk:
@@ -29,22 +29,22 @@ def shared_disk_warning(status: StatusResponse) -> str:
     if len(shared[0]) == len(used):
         return translate("warnings.one_disk")
     worst = max(shared, key=len)
-    told = translate("warnings.shared_disk", named=_named(worst))
+    warning = translate("warnings.shared_disk", named=_join_paths(worst))
     if len(shared) > 1:
-        told = translate("warnings.shared_disks", number=len(shared), named=_named(worst))
+        warning = translate("warnings.shared_disks", number=len(shared), named=_join_paths(worst))
     if len(worst) > status.tolerance:
-        told = f"{told} {translate('warnings.shared_disk_data_loss')}"
-    return told
+        warning = f"{warning} {translate('warnings.shared_disk_data_loss')}"
+    return warning
 
 
-def _used(status: StatusResponse) -> list[DriveStatus]:
+def _drives_in_use(status: StatusResponse) -> list[DriveStatus]:
     """Return the drives that are online and neither draining nor out."""
     return [
         drive for drive in status.drives if drive.state not in _GONE and drive.map_state == "up"
     ]
 
 
-def _named(paths: Sequence[str]) -> str:
+def _join_paths(paths: Sequence[str]) -> str:
     named = ", ".join(paths[:_NAMED_MAX])
     more = len(paths) - _NAMED_MAX
     return translate("health.and_more", named=named, number=more) if more > 0 else named

@@ -47,14 +47,14 @@ class StorageSchemes:
 
     async def classes(self) -> ClassSchemes:
         cluster = await self._map()
-        return _shown(cluster)
+        return _to_class_schemes(cluster)
 
     async def set_class(self, name: str, scheme: str) -> ClassSchemes:
         reason = unmappable_reason(name)
         if reason is not None:
             raise AdminError(400, "InvalidInput", f"{reason}.", "invalid_storage_class", name=name)
-        wanted = _parsed(scheme)
-        return _shown(await self._change(lambda now: with_class(now, name, wanted)))
+        wanted = _parse_scheme(scheme)
+        return _to_class_schemes(await self._change(lambda now: with_class(now, name, wanted)))
 
     async def unset_class(self, name: str) -> ClassSchemes:
         """Stop accepting new objects in a storage class."""
@@ -66,14 +66,14 @@ class StorageSchemes:
                 "class_without_scheme",
                 name=name,
             )
-        return _shown(await self._change(lambda now: without_class(now, name)))
+        return _to_class_schemes(await self._change(lambda now: without_class(now, name)))
 
-    async def fitting(self, scheme: str) -> ValidScheme:
+    async def validate(self, scheme: str) -> ValidScheme:
         """Parse a scheme, and check that the store has enough drives for it."""
-        return ValidScheme(str(await self._fitting(scheme)))
+        return ValidScheme(str(await self._parse_and_check(scheme)))
 
-    async def _fitting(self, scheme: str) -> Scheme:
-        wanted = _parsed(scheme)
+    async def _parse_and_check(self, scheme: str) -> Scheme:
+        wanted = _parse_scheme(scheme)
         try:
             require_scheme_fits(await self._map(), wanted)
         except MapChangeError as error:
@@ -86,7 +86,7 @@ class StorageSchemes:
             entry = await self._clients.metadata.buckets.read_unchecked(name)
         except NoSuchBucket as error:
             raise no_such_bucket(name) from error
-        return await self._of_bucket(entry)
+        return await self._bucket_scheme(entry)
 
     async def set_bucket(self, name: str, scheme: str) -> BucketScheme:
         """Set the scheme of a bucket's new STANDARD objects. An empty scheme selects the
@@ -94,7 +94,7 @@ class StorageSchemes:
         """
         named: tuple[int, int] | None = None
         if scheme:
-            wanted = await self._fitting(scheme)
+            wanted = await self._parse_and_check(scheme)
             named = (wanted.k, wanted.m)
 
         def change(record: BucketRecord) -> BucketRecord:
@@ -112,9 +112,9 @@ class StorageSchemes:
                 "contended",
                 bucket=name,
             ) from error
-        return await self._of_bucket(entry)
+        return await self._bucket_scheme(entry)
 
-    async def _of_bucket(self, entry: BucketEntry) -> BucketScheme:
+    async def _bucket_scheme(self, entry: BucketEntry) -> BucketScheme:
         own = entry.record.scheme
         default = str((await self._map()).scheme)
         scheme = default if own is None else str(Scheme(*own))
@@ -138,13 +138,13 @@ class StorageSchemes:
         return new
 
 
-def _parsed(text: str) -> Scheme:
+def _parse_scheme(text: str) -> Scheme:
     try:
         return Scheme.parse(text)
     except ValueError as error:
         raise AdminError(400, "InvalidInput", f"{error}.", "invalid_scheme", scheme=text) from error
 
 
-def _shown(cluster: ClusterMap) -> ClassSchemes:
+def _to_class_schemes(cluster: ClusterMap) -> ClassSchemes:
     classes = {name: str(scheme) for name, scheme in cluster.classes}
     return ClassSchemes(str(cluster.scheme), classes)

@@ -294,11 +294,11 @@ def invite(directory: Dir = DIRECTORY_DEFAULT) -> None:
 
 def root_keys(directory: Dir = DIRECTORY_DEFAULT) -> None:
     """Print root's access key and secret key as JSON. Works on every machine of a running cluster."""
-    from ops.cli.admin.cluster_gateway import root_of
+    from ops.cli.admin.cluster_gateway import read_root_credentials
 
     _load_machine(directory)
     try:
-        root = root_of(directory)
+        root = read_root_credentials(directory)
     except ConfigError as error:
         raise exit_with_error(error, status=1) from None
     print_status(json.dumps({"access_key": root.access_key, "secret_key": str(root.secret_key)}))

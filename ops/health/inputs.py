@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from ops.canary.result import CanaryResult
-from ops.health.keeper_facts import KeeperFacts
+from ops.health.keeper_findings import KeeperFindings
 from placement.cluster_map import ClusterMap
 from placement.ids import DriveId
 from storage_node.interface import DriveReport
@@ -96,7 +96,7 @@ class HealthInputs:
     """The maps of the open epochs: shards may still be where these placed them."""
     reports: Sequence[DriveReport] = ()
     """One report for each drive of the map. In a cluster the path is `NODE:PATH`."""
-    keeper: KeeperFacts = field(default_factory=KeeperFacts)
+    keeper: KeeperFindings = field(default_factory=KeeperFindings)
     canary: CanaryResult = field(default_factory=CanaryResult)
     workers_respond: bool = True
     """False if none of this gateway's worker processes responds. The canary does not pass through them."""

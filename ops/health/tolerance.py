@@ -4,7 +4,7 @@ from collections.abc import Collection, Sequence
 
 from ops.health.drives import Drive
 from ops.health.inputs import Etcd, HealthInputs, LocalMetadata
-from ops.health.keeper_facts import KeeperFacts
+from ops.health.keeper_findings import KeeperFindings
 from ops.health.partitions import Margins, margins_of, weakest
 from ops.health.result import Tolerance
 from placement.cluster_map import ClusterMap, DriveState
@@ -15,7 +15,7 @@ def placement_margins(
     cluster: ClusterMap,
     earlier_maps: Sequence[ClusterMap],
     offline: Collection[DriveId],
-    keeper: KeeperFacts,
+    keeper: KeeperFindings,
 ) -> Margins:
     """Return the margins that follow from where shards are placed. This covers objects that no scan has seen."""
     # Once a scan has run under the current map, its count covers whatever was not moved.
@@ -79,7 +79,7 @@ def tolerance_of(
     return Tolerance(drives=spare, machines=machines, zones=zones, etcd_members=quorum)
 
 
-def has_unverified_drives(keeper: KeeperFacts, drives: Sequence[Drive]) -> bool:
+def has_unverified_drives(keeper: KeeperFindings, drives: Sequence[Drive]) -> bool:
     """Return whether a drive has come online since the last scan. It may have come back without its shards."""
     verified = keeper.verified_slots
     return verified is not None and any(

@@ -47,7 +47,7 @@ from ops.keeper.repair.scheme_change import SchemeChange
 from ops.keeper.repair.scrub import Scrub
 from ops.keeper.repair.width_restoration import WidthRestoration
 from ops.keeper.replication.replicator import Replicator, remote_client_factory
-from ops.keeper.runner import Duty, Keeper
+from ops.keeper.runner import Job, Keeper
 from ops.store.clients import Clients, build_context
 from ops.store.map_store import MapStore
 from ops.store.metadata_age import DeletionGuard
@@ -62,7 +62,7 @@ ONLY_TERM = 1
 """The leadership term of a keeper that has no rivals, as under `serve`."""
 
 
-class Duties:
+class BackgroundJobs:
     """All background jobs of one keeper, and the view of the cluster that they share."""
 
     def __init__(
@@ -132,7 +132,7 @@ class Duties:
         self.inventories = InventoryReports(context)
         self.replications = Replicator(context, remote_client_factory(clients.clock))
         self.reencode = WidthRestoration(clients.metastore, recoding, clients.clock)
-        self.sightings = LastSeenRecorder(
+        self.last_seen = LastSeenRecorder(
             clients.metastore,
             nodes,
             clients.clock,
@@ -165,7 +165,7 @@ class Duties:
         waits = self._waits() | recovering
         return PlacementView(topology.placement, live - recovering, waits, topology.lost)
 
-    def readable(self) -> frozenset[DriveId]:
+    def readable_drives(self) -> frozenset[DriveId]:
         """Return the drives of the map that can be read, including full and draining ones."""
         topology = self._clients.topology
         return frozenset(d.drive_id for d in topology.map.drives) - topology.offline
@@ -242,7 +242,7 @@ class Duties:
             covered_slots=self._slots_of(scan.covered),
             written_off_slots=self._slots_of(self.repair.written_off),
             stored=msgspec.convert(
-                self.repair.redundancy.status(self.readable()), RedundancyCount | None
+                self.repair.redundancy.status(self.readable_drives()), RedundancyCount | None
             ),
             damaged_records=msgspec.convert(
                 self.repair.damaged_records.status(), DamagedRecordsStatus
@@ -314,40 +314,40 @@ class Duties:
         await self.guard.refresh()
         return not self.guard.is_behind and await self.snapshot.work()
 
-    def duties(self) -> list[Duty]:
+    def jobs(self) -> list[Job]:
         """Return all jobs with their intervals."""
         return [
-            Duty("repair", self._repair, every_seconds=0.5),
-            Duty("census", self.repair.redundancy.work, every_seconds=5.0),
-            Duty("garbage", self._once_confirmed(self.garbage.work), every_seconds=3.0),
-            Duty("re-encoding", self.reencode.work, every_seconds=1.0),
-            Duty(
+            Job("repair", self._repair, every_seconds=0.5),
+            Job("census", self.repair.redundancy.work, every_seconds=5.0),
+            Job("garbage", self._once_confirmed(self.garbage.work), every_seconds=3.0),
+            Job("re-encoding", self.reencode.work, every_seconds=1.0),
+            Job(
                 "sweep",
                 self._sweep,
                 min(SWEEP_POLL_SECONDS, self.sweep.every_seconds),
                 self.sweep.first_after_seconds,
             ),
-            Duty("scrub", self.scrub.work, self.scrub.every_seconds, first_after_seconds=2.0),
-            Duty(
+            Job("scrub", self.scrub.work, self.scrub.every_seconds, first_after_seconds=2.0),
+            Job(
                 "snapshot",
                 self._snapshot,
                 self.snapshot.pause_seconds,
                 first_after_seconds=self.snapshot.first_after_seconds,
             ),
-            Duty("uploads", self.ended_uploads.work, every_seconds=60.0, first_after_seconds=5.0),
-            Duty("sightings", self.sightings.work, SIGHTING_SECONDS, first_after_seconds=1.0),
-            Duty("sizes", self.sizes.work, every_seconds=60.0, first_after_seconds=10.0),
-            Duty("accounting", self.accounting.work, every_seconds=PUBLISH_SECONDS),
-            Duty("lifecycle", self.lifecycle.work, every_seconds=self.lifecycle.every_seconds),
-            Duty("inventories", self.inventories.work, self.inventories.every_seconds),
-            Duty("notifications", self._notify, every_seconds=1.0, drop=self.notifications.close),
-            Duty(
+            Job("uploads", self.ended_uploads.work, every_seconds=60.0, first_after_seconds=5.0),
+            Job("sightings", self.last_seen.work, SIGHTING_SECONDS, first_after_seconds=1.0),
+            Job("sizes", self.sizes.work, every_seconds=60.0, first_after_seconds=10.0),
+            Job("accounting", self.accounting.work, every_seconds=PUBLISH_SECONDS),
+            Job("lifecycle", self.lifecycle.work, every_seconds=self.lifecycle.every_seconds),
+            Job("inventories", self.inventories.work, self.inventories.every_seconds),
+            Job("notifications", self._notify, every_seconds=1.0, drop=self.notifications.close),
+            Job(
                 "replication",
                 self.replications.work,
                 every_seconds=1.0,
                 drop=self.replications.close,
             ),
-            Duty("moves", self.moves.work, every_seconds=1.0),
+            Job("moves", self.moves.work, every_seconds=1.0),
         ]
 
     async def close(self) -> None:
@@ -359,4 +359,4 @@ class Duties:
 
     def keeper(self) -> Keeper:
         """Return a runner for the jobs of `serve`, which need no leadership."""
-        return Keeper(self.duties(), self._clients.clock, self.failures)
+        return Keeper(self.jobs(), self._clients.clock, self.failures)

@@ -21,7 +21,7 @@ log = logging.getLogger("ostraka.keeper")
 
 
 @dataclass(slots=True)
-class Duty:
+class Job:
     """A periodic job. `work` does one bounded step, and returns True if more is due at once.
 
     `drop` cancels whatever the job keeps running between steps.
@@ -38,40 +38,40 @@ class Keeper:
     """Runs each background job in its own task."""
 
     def __init__(
-        self, duties: list[Duty], clock: Clock, failures: dict[str, JobStatus] | None = None
+        self, jobs: list[Job], clock: Clock, failures: dict[str, JobStatus] | None = None
     ) -> None:
         """Record the failures of each job in `failures`, under the job's name."""
         self._failures = {} if failures is None else failures
-        self._duties = duties
+        self._jobs = jobs
         self._clock = clock
 
     async def run(self) -> None:
         """Run all jobs until cancelled."""
         async with asyncio.TaskGroup() as group:
-            for duty in self._duties:
-                group.create_task(self._repeat(duty), name=duty.name)
+            for job in self._jobs:
+                group.create_task(self._repeat(job), name=job.name)
 
-    async def _repeat(self, duty: Duty) -> None:
-        await self._clock.sleep(duty.first_after_seconds)
+    async def _repeat(self, job: Job) -> None:
+        await self._clock.sleep(job.first_after_seconds)
         while True:
             begun = self._clock.monotonic()
             try:
-                more = await duty.work()
+                more = await job.work()
             except (MetastoreUnavailable, PeerUnavailable) as error:
-                self._record_failure(duty.name, error)
-                log.warning("%s: %s", duty.name, error)
+                self._record_failure(job.name, error)
+                log.warning("%s: %s", job.name, error)
                 await self._clock.sleep(FAILURE_PAUSE_SECONDS)
                 continue
             except (Exception, asyncio.CancelledError) as error:
                 if isinstance(error, asyncio.CancelledError) and is_being_cancelled():
                     raise
                 # A bug in one job must not stop the others, so log it and retry.
-                self._record_failure(duty.name, error)
-                log.exception("%s failed", duty.name)
+                self._record_failure(job.name, error)
+                log.exception("%s failed", job.name)
                 await self._clock.sleep(FAILURE_PAUSE_SECONDS)
                 continue
             took = self._clock.monotonic() - begun
-            await self._clock.sleep(max(took * REST_FACTOR, 0.0 if more else duty.every_seconds))
+            await self._clock.sleep(max(took * REST_FACTOR, 0.0 if more else job.every_seconds))
 
     def _record_failure(self, job: str, error: BaseException) -> None:
         count = self._failures.get(job, JobStatus()).failures + 1

@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from ops.monitoring.metrics import CommitCounts, DriveCounts
-from ops.monitoring.process_counters import Growing
+from ops.monitoring.process_counters import MonotonicCounters
 from ops.runtime.process_metrics import CommitStats
 from storage_node.interface import DriveReport
 
@@ -19,41 +19,46 @@ SHARD_OPERATIONS = {
 
 
 def drive_counts(
-    reports: Sequence[DriveReport], stats: Mapping[str, Any], grown: Growing
+    reports: Sequence[DriveReport], stats: Mapping[str, Any], counters: MonotonicCounters
 ) -> list[DriveCounts]:
-    """Return each drive's counters from `Node.stats`. `grown` hides the reset of a reopened
+    """Return each drive's counters from `Node.stats`. `counters` hides the reset of a reopened
     drive.
     """
     drives = []
     for report in reports:
         drive = report.drive.hex()
         counted = stats["drives"].get(drive, {})
-        shown = DriveCounts(drive=report.path)
+        counts = DriveCounts(drive=report.path)
         for operation, names in SHARD_OPERATIONS.items():
-            tables = (shown.operations, shown.seconds, shown.bytes)
+            tables = (counts.operations, counts.seconds, counts.bytes)
             for table, name in zip(tables, names, strict=True):
                 value = counted.get(name, 0)
-                table[operation] = grown.take(value, drive, name) if name else 0.0
-        drives.append(shown)
+                table[operation] = counters.record(value, drive, name) if name else 0.0
+        drives.append(counts)
     return drives
 
 
-def shard_commits(stats: Mapping[str, Any], grown: Growing) -> CommitCounts:
+def shard_commits(stats: Mapping[str, Any], counters: MonotonicCounters) -> CommitCounts:
     """Return the counters of a node's group commits of shards."""
     return commit_counts(
-        "shards", stats["groups"], stats["group_parts"], stats["flush_seconds"], grown
+        "shards", stats["groups"], stats["group_parts"], stats["flush_seconds"], counters
     )
 
 
 def commit_counts(
-    kind: str, commits: float, members: float, seconds: float, grown: Growing, source: str = ""
+    kind: str,
+    commits: float,
+    members: float,
+    seconds: float,
+    counters: MonotonicCounters,
+    source: str = "",
 ) -> CommitCounts:
     """Return commit counters that never fall. `source` names the process that counted them."""
     return CommitCounts(
         kind,
-        int(grown.take(commits, kind, source, "commits")),
-        int(grown.take(members, kind, source, "members")),
-        grown.take(seconds, kind, source, "seconds"),
+        int(counters.record(commits, kind, source, "commits")),
+        int(counters.record(members, kind, source, "members")),
+        counters.record(seconds, kind, source, "seconds"),
     )
 
 
@@ -61,12 +66,12 @@ class CommitTotals:
     """Adds up the commit counters of several processes, including processes that were replaced."""
 
     def __init__(self) -> None:
-        self._grown = Growing()
+        self._grown = MonotonicCounters()
         self._newest: dict[tuple[str, str], CommitCounts] = {}
 
-    def take(self, process: str, facts: Mapping[str, CommitStats]) -> None:
+    def record(self, process: str, commits: Mapping[str, CommitStats]) -> None:
         """Record a process's latest counters for each kind of commit."""
-        for kind, fact in facts.items():
+        for kind, fact in commits.items():
             counted = (fact.commits, fact.members, fact.seconds)
             self._newest[process, kind] = commit_counts(kind, *counted, self._grown, process)
 

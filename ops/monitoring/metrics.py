@@ -62,7 +62,7 @@ class CommitCounts:
 
 
 @dataclass(frozen=True, slots=True)
-class BucketHeld:
+class BucketGauges:
     """A bucket's usage, as quotas count it, and its quota. None means no limit."""
 
     bucket: str
@@ -84,7 +84,7 @@ class StoreCounts:
     repairs_pending: int = 0
     repairs_done: int = 0
     jobs: JobStatuses = field(default_factory=JobStatuses)
-    buckets: tuple[BucketHeld, ...] = ()
+    buckets: tuple[BucketGauges, ...] = ()
     """The largest buckets, as many as the store's settings allow."""
     health: Health | None = None
     canary: CanaryResult = field(default_factory=CanaryResult)
@@ -113,23 +113,23 @@ class NodeCounts:
 
 def render(counts: StoreCounts) -> bytes:
     """Render a store's metrics in Prometheus's text format."""
-    return _exposed(_families(counts))
+    return _to_exposition(_families(counts))
 
 
 def render_node(counts: NodeCounts) -> bytes:
     """Render a node's own metrics, without those that gateways and keepers report for the
     cluster.
     """
-    return _exposed(_node_families(counts))
+    return _to_exposition(_node_families(counts))
 
 
-def _exposed(families: Iterable[Metric]) -> bytes:
+def _to_exposition(families: Iterable[Metric]) -> bytes:
     registry = CollectorRegistry(auto_describe=False)
-    registry.register(_Once(list(families)))
+    registry.register(_FixedCollector(list(families)))
     return generate_latest(registry)
 
 
-class _Once(Collector):
+class _FixedCollector(Collector):
     def __init__(self, families: Iterable[Metric]) -> None:
         self._families = families
 
@@ -289,7 +289,7 @@ def _commit_families(commits: Iterable[CommitCounts]) -> Iterator[Metric]:
     yield from (total, members, seconds)
 
 
-def _bucket_families(buckets: tuple[BucketHeld, ...]) -> Iterator[Metric]:
+def _bucket_families(buckets: tuple[BucketGauges, ...]) -> Iterator[Metric]:
     labels = ["bucket"]
     objects = GaugeMetricFamily(
         "ostraka_bucket_objects", "Objects and versions in the bucket.", labels=labels

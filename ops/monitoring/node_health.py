@@ -6,7 +6,7 @@ import msgspec
 
 from ops.monitoring.drive_counts import drive_counts, shard_commits
 from ops.monitoring.metrics import NodeCounts, render_node
-from ops.monitoring.process_counters import Growing
+from ops.monitoring.process_counters import MonotonicCounters
 from ops.runtime.process_metrics import ProcessWatch
 from storage_node.interface import LOST, DriveReport
 from storage_node.node import Node
@@ -24,7 +24,7 @@ class NodeHealth:
         self.name = ""
         self.registered = False
         self._watch = watch
-        self._grown = Growing()
+        self._grown = MonotonicCounters()
 
     async def why_unready(self) -> str:
         """Return why the node is not ready, or "" if it is registered and has a readable drive."""
@@ -40,7 +40,7 @@ class NodeHealth:
         """Render the node's metrics. Drives are labeled NODE:PATH, as gateways label them."""
         counts = NodeCounts(self.name, (), (), (), (self._watch.counts(),))
         if self.node is not None and self.name:
-            reports = tuple(self._named(report) for report in self.node.reports())
+            reports = tuple(self._with_node_name(report) for report in self.node.reports())
             stats = self.node.stats()
             counts = dataclasses.replace(
                 counts,
@@ -50,5 +50,5 @@ class NodeHealth:
             )
         return render_node(counts)
 
-    def _named(self, report: DriveReport) -> DriveReport:
+    def _with_node_name(self, report: DriveReport) -> DriveReport:
         return msgspec.structs.replace(report, path=f"{self.name}:{report.path}")

@@ -14,7 +14,7 @@ class RequestTotals:
         self._newest: dict[int, RequestCounts] = {}
         self._away: set[int] = set()
 
-    def take(self, worker: int, counts: RequestCounts | None) -> None:
+    def record(self, worker: int, counts: RequestCounts | None) -> None:
         """Record a worker's counters. None means no response, so its last counters still count."""
         if counts is None:
             self._away.add(worker)
@@ -38,14 +38,14 @@ class RequestTotals:
         return total
 
 
-class Growing:
+class MonotonicCounters:
     """Named counters that never fall, although their sources restart from 0."""
 
     def __init__(self) -> None:
         self._before: dict[tuple[str, ...], float] = {}
         self._newest: dict[tuple[str, ...], float] = {}
 
-    def take(self, value: float, *name: str) -> float:
+    def record(self, value: float, *name: str) -> float:
         """Record a source's latest value, and return the total across its restarts."""
         newest = self._newest.get(name, 0.0)
         if value < newest:

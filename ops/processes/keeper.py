@@ -9,7 +9,7 @@ from ops.admin.backend.backend import AdminBackend
 from ops.admin.backend.serve import ServeDeployment
 from ops.canary.canary import Canary
 from ops.config.process_settings import ProcessSettings
-from ops.keeper.jobs import Duties
+from ops.keeper.jobs import BackgroundJobs
 from ops.processes.admin_port import AdminApiPort
 from ops.runtime.process_metrics import ProcessWatch
 from ops.store.clients import connect
@@ -31,7 +31,7 @@ async def run_keeper(
         await apply_scheme(
             MapStore(clients.metastore), scheme, less_redundancy=settings.less_redundancy
         )
-    duties = Duties(clients, encryption=settings.encryption, cpu_pressure=RunQueueDelay())
+    duties = BackgroundJobs(clients, encryption=settings.encryption, cpu_pressure=RunQueueDelay())
     canary = Canary(clients, settings.encryption)
     watch = ProcessWatch("keeper").start()
     backend = AdminBackend(
@@ -55,7 +55,7 @@ async def run_keeper(
         with contextlib.suppress(asyncio.CancelledError):
             await working
         if stop.is_set():
-            await duties.sightings.finish()
+            await duties.last_seen.finish()
             await duties.snapshot.finish()
         await duties.close()
         await port.stop()

@@ -23,11 +23,11 @@ from ops.config.process_settings import (
 )
 from ops.keeper.gc.history_compaction import HistoryCompaction
 from ops.keeper.job_status import DeparturesStatus
-from ops.keeper.jobs import Duties
+from ops.keeper.jobs import BackgroundJobs
 from ops.keeper.metadata_snapshots import FINISH_SECONDS
 from ops.keeper.repair.absent_drives import OfflineDrives
 from ops.keeper.repair.drive_last_seen import EVERY_SECONDS as SIGHTING_SECONDS
-from ops.keeper.runner import Duty, Keeper
+from ops.keeper.runner import Job, Keeper
 from ops.processes.admin_port import AdminApiPort
 from ops.processes.keeper import BUFFERS
 from ops.processes.output import print_status, set_role
@@ -113,7 +113,7 @@ class ClusterJobs:
         self.departures = OfflineDrives(
             clients.metastore, maps, clients.member.view, clients.clock, grace_seconds
         )
-        self.duties = Duties(
+        self.duties = BackgroundJobs(
             clients,
             waits=self.departures.waiting,
             term=self.repair_term,
@@ -128,24 +128,24 @@ class ClusterJobs:
 
     def keeper(self) -> Keeper:
         """Return a runner for all the jobs."""
-        led = [self._require_leadership(job) for job in self.duties.duties()]
+        led = [self._require_leadership(job) for job in self.duties.jobs()]
         # Every keeper compacts. A full etcd grants no leases, so a restarted keeper could not
         # become the leader just when compaction is needed.
-        history = Duty("history", self.history.work, every_seconds=30.0)
+        history = Job("history", self.history.work, every_seconds=30.0)
         # Every keeper tracks offline drives, so that a new leader does not restart the grace
         # period.
-        departures = Duty("departures", self._departures, every_seconds=1.0)
-        publishing = Duty("progress", self._publish, every_seconds=PUBLISH_SECONDS)
+        departures = Job("departures", self._departures, every_seconds=1.0)
+        publishing = Job("progress", self._publish, every_seconds=PUBLISH_SECONDS)
         # Every keeper records when drives were last seen, in case the leader fails together with
         # them.
-        watching = Duty("drive watch", self.duties.sightings.poll, every_seconds=SIGHTING_SECONDS)
+        watching = Job("drive watch", self.duties.last_seen.poll, every_seconds=SIGHTING_SECONDS)
         return Keeper(
             [*led, history, departures, publishing, watching],
             self._clients.clock,
             self.duties.failures,
         )
 
-    def _require_leadership(self, job: Duty) -> Duty:
+    def _require_leadership(self, job: Job) -> Job:
         work, name = job.work, SHARED_LEADERS.get(job.name, job.name)
 
         async def led() -> bool | None:

@@ -20,7 +20,7 @@ from ops.keeper.job_status import (
     ReplicationStatus,
     SnapshotStatus,
 )
-from ops.monitoring.metrics import BucketHeld, CommitCounts, DriveCounts, StoreCounts, render
+from ops.monitoring.metrics import BucketGauges, CommitCounts, DriveCounts, StoreCounts, render
 from ops.runtime.process_metrics import MetadataStats, ProcessCounts
 from placement.ids import DriveId
 from storage_node.interface import DriveCondition, DriveReport
@@ -134,7 +134,7 @@ def _sample_counts() -> StoreCounts:
         drive_counts=(DriveCounts("/d", {"put": 1}, {"put": 1}, {"put": 1}),),
         commits=(CommitCounts("metadata", 1, 1, 0.1),),
         processes=(_PROCESS,),
-        buckets=(BucketHeld("b", 1, 1, 1, 1),),
+        buckets=(BucketGauges("b", 1, 1, 1, 1),),
         metadata=MetadataStats(2, 1, 3, full=False),
         node="local",
         canary=CanaryResult(write=StepResult(1.0, 0.01)),

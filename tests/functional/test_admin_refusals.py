@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from ops.cli.admin.client import Refusal, call
+from ops.cli.admin.client import AdminRequestError, call
 from ops.cli.admin.main import admin
 from ops.config.errors import ConfigError
 from ops.store.running_store import find_running_stores
@@ -23,21 +23,21 @@ def test_an_address_that_cannot_be_is_refused(store: StoreProcess, url: str) -> 
 
 
 def test_whoever_is_no_admin_port_is_told_so(store: StoreProcess) -> None:
-    with pytest.raises(Refusal, match="no admin port"):
+    with pytest.raises(AdminRequestError, match="no admin port"):
         call(store.endpoint, store.directory, "GET", "/api/v1/accounts")
-    with pytest.raises(Refusal, match="cannot be reached"):
+    with pytest.raises(AdminRequestError, match="cannot be reached"):
         call("http:// a b", store.directory, "GET", "/api/v1/accounts")
 
 
 @pytest.mark.parametrize("name", ["", "a%2Fb"])
 def test_what_cannot_be_a_name_is_not_deleted_in_words(store: StoreProcess, name: str) -> None:
-    with pytest.raises(Refusal, match="nothing with that name exists"):
+    with pytest.raises(AdminRequestError, match="nothing with that name exists"):
         call(store.admin_url, store.directory, "DELETE", f"/api/v1/accounts/{name}")
 
 
 def test_a_value_that_is_refused_is_named_in_one_sentence_without_it(store: StoreProcess) -> None:
     document = {"name": "x", "access_key": "operator", "secret_key": "short"}
-    with pytest.raises(Refusal, match=r"^secret_key: [^\n{]+$") as refused:
+    with pytest.raises(AdminRequestError, match=r"^secret_key: [^\n{]+$") as refused:
         call(store.admin_url, store.directory, "POST", "/api/v1/accounts", document)
     assert "'short'" not in str(refused.value)
 

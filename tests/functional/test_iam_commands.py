@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from ops.cli.admin.client import Refusal, call
+from ops.cli.admin.client import AdminRequestError, call
 from tests.functional.conftest import error_of
 from tests.support.iam_clients import client_of
 from tests.support.store_process import StoreProcess
@@ -128,7 +128,7 @@ def test_what_is_not_there_is_said_in_one_sentence(
     store: StoreProcess, account: str, action: str, parameters: dict[str, str], code: str
 ) -> None:
     document = {"account": account, "action": action, "parameters": parameters}
-    with pytest.raises(Refusal, match=f"^{code}: [^\n]+$"):
+    with pytest.raises(AdminRequestError, match=f"^{code}: [^\n]+$"):
         call(store.admin_url, store.directory, "POST", "/api/v1/iam", document)
 
 
@@ -157,7 +157,7 @@ def test_an_operator_may_bring_a_key_and_bring_it_again(store: StoreProcess, acc
         ("other", {"AccessKeyId": "a b", "SecretAccessKey": "long-enough"}, "3 to 128"),
         ("other", {"AccessKeyId": "SHORT", "SecretAccessKey": "short"}, "8 to 128"),
     ):
-        with pytest.raises(Refusal, match=reason) as refused:
+        with pytest.raises(AdminRequestError, match=reason) as refused:
             iam("CreateAccessKey", UserName=user, **given)
         assert given.get("SecretAccessKey", "\n") not in str(refused.value)
     assert iam("ListAccessKeys", UserName="other")["AccessKeyMetadata"] == []

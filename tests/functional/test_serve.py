@@ -163,7 +163,7 @@ def test_a_start_without_too_many_drives_names_the_way_out_and_that_works(
     assert command is not None, output
     out = command[1].split()
     assert "is online" in stopped.run_admin_offline(*out[1:], str(drives[3])).stderr
-    assert "no drive of the store" in stopped.run_admin_offline(*out[1:], "/mnt/other").stderr
+    assert "not a drive of the store" in stopped.run_admin_offline(*out[1:], "/mnt/other").stderr
     assert stopped.run_admin_offline(*out[1:], "--dry-run").exit_code == 0
     assert stopped.run_to_end()[0] == 1
     done = warm_start.run(out, CLEAN_ENVIRONMENT, 30)
@@ -270,7 +270,7 @@ def test_given_drives_are_not_adopted_when_they_come_back_empty(tmp_path: Path) 
         adopt = ("drive", "adopt", "--dir", str(store.directory))
         assert "nothing is mounted" in store.refused(*adopt, str(mounts[1]))
         assert "is online and in use" in store.refused(*adopt, str(mounts[0]))
-        assert "is no drive of the store" in store.refused(*adopt, str(tmp_path))
+        assert "is not a drive of the store" in store.refused(*adopt, str(tmp_path))
         store.admin(*adopt, str(mounts[1]), "--no-mount")
         eventually(lambda: is_whole(store), 60)
         mounts[2].rename(tmp_path / "broken")

@@ -13,7 +13,7 @@ from ops.admin.drives.views import cluster_reports
 from ops.canary.canary import Canary
 from ops.health import assess
 from ops.health.inputs import Etcd, HealthInputs
-from ops.health.keeper_facts import keeper_facts_of
+from ops.health.keeper_findings import keeper_findings_of
 from ops.health.result import Health, State
 from ops.keeper.job_status import read_job_statuses
 from ops.store.clients import Clients
@@ -132,7 +132,7 @@ async def _observe(clients: Clients, canary: Canary) -> HealthInputs:
         map=clients.topology.map,
         earlier_maps=clients.topology.earlier_maps,
         reports=reports,
-        keeper=keeper_facts_of(jobs),
+        keeper=keeper_findings_of(jobs),
         registered_nodes=frozenset(clients.member.view.nodes),
         canary=canary.result(),
     )

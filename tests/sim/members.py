@@ -266,7 +266,7 @@ class KeeperLife:
         sweep = self.duties.duties.sweep
         sweep.every_seconds = min(sweep.every_seconds, self._sweep_seconds)
         keeper = self.duties.keeper()
-        for duty in keeper._duties:
+        for duty in keeper._jobs:
             duty.every_seconds = min(duty.every_seconds, self._sweep_seconds)
             duty.first_after_seconds = min(duty.first_after_seconds, 5.0)
         await keeper.run()

@@ -11,7 +11,7 @@ from typing import Any
 from botocore.config import Config
 from typer.testing import CliRunner
 
-from ops.cli.admin.cluster_gateway import root_of
+from ops.cli.admin.cluster_gateway import read_root_credentials
 from ops.cli.admin.main import admin
 from tests.support import warm_start
 from tests.support.aws_session import SESSION
@@ -136,7 +136,7 @@ def killed_at_the_end(machines: list[Machine]) -> Iterator[list[Machine]]:
     finally:
         for machine in machines:
             machine.kill()
-        root_of.cache_clear()  # later tests run commands in this process too
+        read_root_credentials.cache_clear()  # later tests run commands in this process too
 
 
 def start_cluster(machines: list[Machine], *options: str) -> None:

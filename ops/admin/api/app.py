@@ -13,7 +13,7 @@ from starlette.exceptions import HTTPException
 
 from gateway.http.audit_log import AuditLog
 from ops.admin.api import buckets, diagnostics, drives, identities, targets
-from ops.admin.api.audited_names import signer_of
+from ops.admin.api.audited_names import claimed_access_key
 from ops.admin.api.routing import Gate, openapi_schema, signed_router
 from ops.admin.errors import AdminError, ErrorResponse, unavailable
 from ops.monitoring.metrics import render
@@ -79,7 +79,7 @@ def admin_app(gate: Gate, audit_log: Callable[[], AuditLog | None]) -> FastAPI:
         if log is not None and request.method != "GET":
             log.write_action(
                 remote=request.client.host if request.client else "",
-                access_key=signer_of(request.headers.get("authorization", "")),
+                access_key=claimed_access_key(request.headers.get("authorization", "")),
                 operation=f"{request.method} {request.url.path}",
                 identity=getattr(request.state, "identity", ""),
                 status=response.status_code,

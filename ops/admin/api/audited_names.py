@@ -12,13 +12,13 @@ _SIGNER: Final = re.compile(r"Credential=([A-Za-z0-9]{3,128})/")
 _NAMING: Final = ("account", "action", "name", "key_id", "bucket")
 
 
-def signer_of(authorization: str) -> str:
+def claimed_access_key(authorization: str) -> str:
     """Return the access key in an Authorization header, without verifying the signature."""
-    found = _SIGNER.search(authorization)
-    return found[1] if found else ""
+    match = _SIGNER.search(authorization)
+    return match[1] if match else ""
 
 
-def named_in(body: bytes) -> str:
+def audited_identity(body: bytes) -> str:
     """Return the entities that a JSON request body names, as `field=value` pairs."""
     try:
         document: Any = json.loads(body) if body else {}
@@ -26,8 +26,8 @@ def named_in(body: bytes) -> str:
         return ""
     if not isinstance(document, dict):
         return ""
-    told = [f"{name}={document[name]}" for name in _NAMING if isinstance(document.get(name), str)]
+    names = [f"{name}={document[name]}" for name in _NAMING if isinstance(document.get(name), str)]
     parameters = document.get("parameters")
     if isinstance(parameters, dict) and (subject := subject_of(parameters)):
-        told.append(subject)
-    return " ".join(told)
+        names.append(subject)
+    return " ".join(names)

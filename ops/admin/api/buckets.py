@@ -5,7 +5,7 @@ from pydantic import BaseModel, Field
 from gateway.domain.quotas import QUOTA_MAX
 from ops.admin.api.routing import Backend, signed_router
 from ops.admin.bucket_sizes import BucketSizes
-from ops.admin.limits import AccountView, BucketPage, BucketView, Limit, SettingsView
+from ops.admin.limits import AccountView, BucketPage, BucketView, QuotaLimits, SettingsView
 from ops.admin.storage_schemes import BucketScheme, ClassSchemes, ValidScheme
 
 router = signed_router("buckets")
@@ -61,7 +61,7 @@ async def get_bucket_quota(backend: Backend, name: str) -> BucketView:
 @router.put("/buckets/{name}/quota")
 async def set_bucket_quota(backend: Backend, name: str, new: NewQuota) -> BucketView:
     """Set a bucket's quota."""
-    return await backend.limits.set_bucket_quota(name, Limit(new.max_bytes, new.max_objects))
+    return await backend.limits.set_bucket_quota(name, QuotaLimits(new.max_bytes, new.max_objects))
 
 
 @router.delete("/buckets/{name}/quota")
@@ -79,7 +79,7 @@ async def get_account_quota(backend: Backend, name: str) -> AccountView:
 @router.put("/accounts/{name}/quota")
 async def set_account_quota(backend: Backend, name: str, new: NewQuota) -> AccountView:
     """Set the quota for all buckets of an account together."""
-    return await backend.limits.set_account_quota(name, Limit(new.max_bytes, new.max_objects))
+    return await backend.limits.set_account_quota(name, QuotaLimits(new.max_bytes, new.max_objects))
 
 
 @router.delete("/accounts/{name}/quota")
@@ -123,7 +123,7 @@ async def unset_class_scheme(backend: Backend, name: str) -> ClassSchemes:
 @router.get("/schemes")
 async def check_scheme(backend: Backend, scheme: str) -> ValidScheme:
     """Check that the store has enough drives for a scheme."""
-    return await backend.schemes.fitting(scheme)
+    return await backend.schemes.validate(scheme)
 
 
 @router.get("/bucket-schemes/{bucket}")

@@ -2,7 +2,7 @@
 
 from gateway.http.request_watch import TraceFilter
 from ops.admin.api.routing import Backend, signed_router
-from ops.admin.doctor import DoctorReport, findings_of
+from ops.admin.doctor import DoctorReport, run_checks
 from ops.admin.history import HistoryResponse
 from ops.admin.lost_objects import LostPage
 from ops.admin.metadata_copy import SnapshotIndex, SnapshotPartData
@@ -23,7 +23,7 @@ async def get_status(backend: Backend) -> StatusResponse:
 async def run_doctor(backend: Backend) -> DoctorReport:
     """Run the checks of `ostraka admin doctor`."""
     return DoctorReport(
-        findings_of(await backend.doctor_inputs()), backend.clients.clock.now_ns() / 1e9
+        run_checks(await backend.doctor_inputs()), backend.clients.clock.now_ns() / 1e9
     )
 
 

@@ -2,7 +2,7 @@
 
 from ops.admin.api.routing import Backend, signed_router
 from ops.admin.backend.backend import AdminBackend
-from ops.admin.drives.adoption import AdoptionRefused
+from ops.admin.drives.adoption import AdoptionError
 from ops.admin.drives.models import ChangeResult, DriveChange, DriveList
 from ops.admin.errors import AdminError
 from ops.errors import OperationFailed
@@ -33,7 +33,7 @@ async def make_drive_change(backend: Backend, change: DriveChange) -> ChangeResu
 async def _apply(backend: AdminBackend, request: DriveChange, *, dry_run: bool) -> ChangeResult:
     try:
         return await backend.deployment.drives.apply(request, dry_run=dry_run)
-    except (MapChangeError, AdoptionRefused, StoreDirectoryError) as error:
+    except (MapChangeError, AdoptionError, StoreDirectoryError) as error:
         raise AdminError.from_coded(409, "DriveChangeRefused", error, "drive_unusable") from error
     except OperationFailed as error:
         raise AdminError.from_coded(

@@ -14,7 +14,7 @@ from fastapi import APIRouter, Depends, Request, Response
 from fastapi.openapi.utils import get_openapi
 from fastapi.routing import APIRoute
 
-from ops.admin.api.audited_names import named_in
+from ops.admin.api.audited_names import audited_identity
 from ops.admin.api.auth import authenticate, read_body, require_signed_body
 from ops.admin.backend.backend import AdminBackend
 from ops.admin.errors import AdminError, ErrorResponse
@@ -84,7 +84,7 @@ class SignedRoute(APIRoute):
         async def handle_signed(request: Request) -> Response:
             signed_sha256 = await authenticate(request, (await _backend_of(request)).clients)
             body = await read_body(request)
-            request.state.identity = named_in(body)
+            request.state.identity = audited_identity(body)
             require_signed_body(signed_sha256, body)
             return await handle(request)
 

@@ -8,17 +8,17 @@ from gateway.metrics import RequestCounts
 from ops.admin.accounts import AccountService
 from ops.admin.backend.deployment import Deployment
 from ops.admin.backend.workers import GatewayWorkers
-from ops.admin.destinations import DestinationsOfStore
-from ops.admin.doctor import Facts
-from ops.admin.doctor_inputs import gather_facts
+from ops.admin.destinations import DestinationService
+from ops.admin.doctor import DoctorInputs
+from ops.admin.doctor_inputs import gather_doctor_inputs
 from ops.admin.history import History
-from ops.admin.limits import Limits, largest_buckets
-from ops.admin.lost_objects import LostObjects
+from ops.admin.limits import QuotaService, largest_buckets
+from ops.admin.lost_objects import LostObjectFinder
 from ops.admin.master_keys import MasterKeyService
 from ops.admin.metadata_copy import MetadataCopy
-from ops.admin.object_locate import ObjectShards
+from ops.admin.object_locate import ShardLocator
 from ops.admin.observations import FailedReads
-from ops.admin.remotes import RemotesOfStore
+from ops.admin.remotes import RemoteService
 from ops.admin.request_trace import RequestTrace
 from ops.admin.status import Status, status_response
 from ops.admin.storage_schemes import StorageSchemes
@@ -55,12 +55,12 @@ class AdminBackend:
         self._assess_lock = asyncio.Lock()
         self.accounts = AccountService(clients)
         self.master_keys = MasterKeyService(clients)
-        self.limits = Limits(clients.metadata, clients.clock)
+        self.limits = QuotaService(clients.metadata, clients.clock)
         self.schemes = StorageSchemes(clients)
-        self.destinations = DestinationsOfStore(clients.metadata)
-        self.remotes = RemotesOfStore(clients.metadata)
-        self.lost_objects = LostObjects(clients, deployment.reports)
-        self.object_shards = ObjectShards(clients, deployment.reports)
+        self.destinations = DestinationService(clients.metadata)
+        self.remotes = RemoteService(clients.metadata)
+        self.lost_objects = LostObjectFinder(clients, deployment.reports)
+        self.object_shards = ShardLocator(clients, deployment.reports)
         self.metadata_copy = MetadataCopy(clients)
         self.trace = RequestTrace(self._workers.call_all, self._drive_counts)
         self.history = History(clients.metastore, clients.clock)
@@ -123,11 +123,11 @@ class AdminBackend:
         counts.processes = tuple(sorted(counts.processes, key=lambda process: process.name))
         return counts
 
-    async def doctor_inputs(self) -> Facts:
+    async def doctor_inputs(self) -> DoctorInputs:
         """Measure everything that `ostraka admin doctor` checks."""
         status = await self.status()
         responds = status.inputs.metadata.responds
-        return await gather_facts(
+        return await gather_doctor_inputs(
             self._settings,
             status_response(status),
             nodes=self.clients.live_nodes,

@@ -13,18 +13,18 @@ from ops.admin.drives.views import cluster_reports
 from ops.admin.observations import (
     NodeSurveyor,
     empty_directories_of,
-    etcd_of,
     etcd_space,
     last_seen_of,
+    summarize_etcd,
 )
 from ops.health.inputs import HealthInputs
-from ops.health.keeper_facts import keeper_facts_of
+from ops.health.keeper_findings import keeper_findings_of
 from ops.health.readiness import why_clock_is_unready, why_drives_are_unready
 from ops.keeper.job_status import JobStatuses, read_job_statuses
 from ops.keeper.repair.drive_last_seen import LastSeenDrives, read_last_seen
 from ops.monitoring.drive_counts import CommitTotals, drive_counts
 from ops.monitoring.metrics import DriveCounts, StoreCounts
-from ops.monitoring.process_counters import Growing
+from ops.monitoring.process_counters import MonotonicCounters
 from ops.runtime.process_metrics import ProcessWatch
 from ops.store.clients import Clients
 from placement.errors import MetastoreUnavailable, PeerUnavailable
@@ -39,7 +39,7 @@ class ClusterDeployment:
 
     def __init__(self, clients: Clients) -> None:
         self._clients = clients
-        self._grown = Growing()
+        self._grown = MonotonicCounters()
         self._commits = CommitTotals()
         self._surveyor = NodeSurveyor(clients)
         self.drives = DriveService(clients)
@@ -70,17 +70,17 @@ class ClusterDeployment:
             self.reports(),
             self._surveyor.survey(),
         )
-        jobs, sightings = records or (JobStatuses(), {})
+        jobs, last_seen = records or (JobStatuses(), {})
         placed = {drive.drive_id for drive in self._clients.topology.map.drives}
         inputs = HealthInputs(
             metadata=replace(
-                etcd_of(statuses, responds=records is not None),
+                summarize_etcd(statuses, responds=records is not None),
                 has_checksums=store.writes_checksums,
             ),
             reports=reports if records else (),
-            keeper=keeper_facts_of(jobs),
-            last_seen=last_seen_of(sightings, is_current=False),
-            empty_directories=empty_directories_of(survey.empty_directories, sightings),
+            keeper=keeper_findings_of(jobs),
+            last_seen=last_seen_of(last_seen, is_current=False),
+            empty_directories=empty_directories_of(survey.empty_directories, last_seen),
             registered_nodes=frozenset(member.view.nodes),
             unused_drives=len(member.view.drives.keys() - placed),
             clock_offsets=survey.clock_offsets,
@@ -122,7 +122,7 @@ class ClusterDeployment:
     async def add_counts(self, counts: StoreCounts, watch: ProcessWatch) -> None:
         counts.processes += (watch.counts(self._clients.commits()),)
         for process in counts.processes:
-            self._commits.take(process.name, process.commits)
+            self._commits.record(process.name, process.commits)
         counts.commits = (self._commits.total("metadata"),)
         counts.metadata_reads = self._commits.total("reads")
 

@@ -13,13 +13,13 @@ from ops.admin.drives.serve import ServeDriveService
 from ops.admin.observations import empty_directories_of, last_seen_of, lost_key_file
 from ops.config.process_settings import NODE, ProcessSettings
 from ops.health.inputs import HealthInputs, LocalMetadata
-from ops.health.keeper_facts import keeper_facts_of
+from ops.health.keeper_findings import keeper_findings_of
 from ops.health.readiness import why_drives_are_unready
 from ops.keeper.job_status import FormerMetadata, JobStatuses
-from ops.keeper.jobs import Duties
+from ops.keeper.jobs import BackgroundJobs
 from ops.monitoring.drive_counts import commit_counts, drive_counts, shard_commits
 from ops.monitoring.metrics import CommitCounts, DriveCounts, StoreCounts
-from ops.monitoring.process_counters import Growing
+from ops.monitoring.process_counters import MonotonicCounters
 from ops.runtime.process_metrics import (
     CommitStats,
     ProcessCounts,
@@ -39,11 +39,11 @@ STORAGE_TIMEOUT_SECONDS = 5.0
 class ServeDeployment:
     """The `Deployment` of `ostraka serve`: one storage process, and jobs that run in this process."""
 
-    def __init__(self, settings: ProcessSettings, clients: Clients, jobs: Duties) -> None:
+    def __init__(self, settings: ProcessSettings, clients: Clients, jobs: BackgroundJobs) -> None:
         self._settings = settings
         self._clients = clients
         self._jobs = jobs
-        self._grown = Growing()
+        self._grown = MonotonicCounters()
         self._empty_directories = EmptyDirectories()
         self.drives = ServeDriveService(clients, settings.directory, self._job_statuses)
 
@@ -63,7 +63,7 @@ class ServeDeployment:
             reports = await self.reports()
             space = (await self._storage_counts()).metadata
             has_marks = await self._jobs.repair.has_damage_marks()
-            sightings = await self._jobs.sightings.known()
+            last_seen = await self._jobs.last_seen.known()
             is_draining = any(
                 drive.state is DriveState.DRAINING for drive in self._clients.topology.map.drives
             )
@@ -73,7 +73,7 @@ class ServeDeployment:
             return Observation(HealthInputs(metadata=metadata), self._job_statuses(), None)
         empty = await self._empty_directories.find(reports)
         jobs = self._job_statuses()
-        keeper = keeper_facts_of(jobs)
+        keeper = keeper_findings_of(jobs)
         inputs = HealthInputs(
             metadata=LocalMetadata(
                 directory=directory,
@@ -87,8 +87,8 @@ class ServeDeployment:
             ),
             reports=reports,
             keeper=replace(keeper, repairs_pending=max(keeper.repairs_pending, int(has_marks))),
-            last_seen=last_seen_of(sightings, is_current=True),
-            empty_directories=empty_directories_of(empty, sightings),
+            last_seen=last_seen_of(last_seen, is_current=True),
+            empty_directories=empty_directories_of(empty, last_seen),
             self_created_paths=frozenset(d.path for d in self._settings.drives if d.may_adopt),
         )
         return Observation(inputs, jobs, space)

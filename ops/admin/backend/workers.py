@@ -42,7 +42,7 @@ class GatewayWorkers:
         for number, counts in enumerate(
             await self._query_each(WorkerVerb.REQUEST_COUNTS, RequestCounts)
         ):
-            self._totals.take(number, counts)
+            self._totals.record(number, counts)
         return self._totals.total()
 
     async def process_counts(self) -> list[ProcessCounts]:

@@ -19,7 +19,7 @@ from storage_node.drive.supervisor import REOPEN_SECONDS_MAX
 from storage_node.formats.identity import ALLOWED_IN_EMPTY_DRIVE, DriveIdentity, create_identity
 from storage_node.io.files import RealFiles, fsync_directory
 
-TAKEN_SECONDS = REOPEN_SECONDS_MAX + 30.0
+ADOPTION_TIMEOUT_SECONDS = REOPEN_SECONDS_MAX + 30.0
 """How long to wait for a prepared drive to be used. A drive that keeps failing is retried
 rarely.
 """
@@ -37,9 +37,9 @@ def owner_of(path: Path | str) -> Owner:
     return Owner(status.st_uid, status.st_gid)
 
 
-def owner_of_store(folder: Path) -> Owner:
+def owner_of_store(path: Path) -> Owner:
     """Return the owner of a store's marker file. On Kubernetes the directory itself is root's."""
-    return owner_of(folder / MigrationStage.SERVED.value)
+    return owner_of(path / MigrationStage.SERVED.value)
 
 
 class DeadDrive(NamedTuple):
@@ -52,7 +52,7 @@ class DeadDrive(NamedTuple):
     owner: Owner
 
 
-class _FilesOf(RealFiles):
+class _FilesOwnedBy(RealFiles):
     """Creates files for another user when run as root.
 
     Each file is handed over as it is created, so that a killed command leaves no file that the
@@ -69,111 +69,111 @@ class _FilesOf(RealFiles):
         return descriptor
 
 
-class AdoptionRefused(OperationFailed):
+class AdoptionError(OperationFailed):
     """A directory cannot replace the dead drive. The message tells the operator why."""
 
 
-def not_taken(reason: str) -> AdoptionRefused:
+def adoption_timeout_error(reason: str) -> AdoptionError:
     """Return the error for a prepared drive that is still not in use after the timeout."""
-    return AdoptionRefused(
+    return AdoptionError(
         f"the drive is not in use yet: {reason or 'see the log of its store or node'}",
         "adoption_timed_out",
     )
 
 
-def slot_of(store: StoreDirectory, folder: Path) -> Slot:
+def slot_of(store: StoreDirectory, path: Path) -> Slot:
     """Return the slot of the store's drive at this path. Raises AdoptionRefused."""
-    wanted = os.path.realpath(folder)
+    wanted = os.path.realpath(path)
     for drive in store.drives:
         if os.path.realpath(drive.path) != wanted:
             continue
         if drive.may_adopt:
-            raise AdoptionRefused(
-                f"{folder} was created by `ostraka serve`, not given with --drive: it is refilled "
+            raise AdoptionError(
+                f"{path} was created by `ostraka serve`, not given with --drive: it is refilled "
                 "automatically when it is empty",
                 "drive_self_created",
-                path=str(folder),
+                path=str(path),
             )
         return Slot(drive.slot)
-    raise AdoptionRefused(
-        f"{folder} is not a drive of the store {store.path}", "not_a_drive", path=str(folder)
+    raise AdoptionError(
+        f"{path} is not a drive of the store {store.path}", "not_a_drive", path=str(path)
     )
 
 
-def prepare(folder: Path, dead: DeadDrive, *, no_mount: bool) -> DriveId:
+def prepare_successor(path: Path, dead: DeadDrive, *, no_mount: bool) -> DriveId:
     """Mark an empty drive as the dead drive's successor and return its id. Raises
     AdoptionRefused.
     """
     try:
-        refuse_unfit(folder, dead, no_mount=no_mount)
-        return _identify(folder, dead).drive
+        require_adoptable(path, dead, no_mount=no_mount)
+        return _write_identity(path, dead).drive
     except OSError as error:
-        raise AdoptionRefused(
-            f"{folder} cannot be written to: {error.strerror}",
+        raise AdoptionError(
+            f"{path} cannot be written to: {error.strerror}",
             "drive_not_writable",
-            path=str(folder),
+            path=str(path),
         ) from error
 
 
-def refuse_unfit(folder: Path, dead: DeadDrive, *, no_mount: bool) -> None:
+def require_adoptable(path: Path, dead: DeadDrive, *, no_mount: bool) -> None:
     """Raise AdoptionRefused unless the old drive is offline and the directory is an empty, writable
     mount. Raises OSError.
     """
     if dead.condition in USABLE_CONDITIONS:
-        raise AdoptionRefused(
-            f"the drive {folder} is online and in use", "drive_already_in_use", path=str(folder)
+        raise AdoptionError(
+            f"the drive {path} is online and in use", "drive_already_in_use", path=str(path)
         )
-    if not folder.is_dir():
-        raise AdoptionRefused(
-            f"{folder} is not a directory: mount the new drive there first",
+    if not path.is_dir():
+        raise AdoptionError(
+            f"{path} is not a directory: mount the new drive there first",
             "not_a_directory",
-            path=str(folder),
+            path=str(path),
         )
-    names = {entry.name for entry in folder.iterdir()}
+    names = {entry.name for entry in path.iterdir()}
     if names - ALLOWED_IN_EMPTY_DRIVE:
-        raise AdoptionRefused(
-            f"{folder} is not empty: a new drive is needed", "drive_not_empty", path=str(folder)
+        raise AdoptionError(
+            f"{path} is not empty: a new drive is needed", "drive_not_empty", path=str(path)
         )
-    if not no_mount and not is_mount_point(folder):
-        raise AdoptionRefused(
-            f"nothing is mounted at {folder}: mount the new drive first (or use --no-mount if "
+    if not no_mount and not is_mount_point(path):
+        raise AdoptionError(
+            f"nothing is mounted at {path}: mount the new drive first (or use --no-mount if "
             "this drive never was a mount point)",
             "successor_not_mounted",
-            path=str(folder),
+            path=str(path),
         )
-    if os.geteuid() != 0 and not _is_theirs(folder, dead.owner):
-        raise AdoptionRefused(
-            f"{folder} does not belong to the store's user: run this command as root to change "
+    if os.geteuid() != 0 and not _is_writable_by(path, dead.owner):
+        raise AdoptionError(
+            f"{path} does not belong to the store's user: run this command as root to change "
             "its owner",
             "drive_not_writable",
-            path=str(folder),
+            path=str(path),
         )
 
 
-def _is_theirs(folder: Path, owner: Owner) -> bool:
+def _is_writable_by(path: Path, owner: Owner) -> bool:
     """Return whether the store's user may write to the directory.
 
     On Kubernetes a volume belongs to root and is writable by its group.
     """
     if os.geteuid() == owner.user:
-        return os.access(folder, os.W_OK | os.X_OK)
-    return folder.stat().st_uid == owner.user
+        return os.access(path, os.W_OK | os.X_OK)
+    return path.stat().st_uid == owner.user
 
 
-def _identify(folder: Path, dead: DeadDrive) -> DriveIdentity:
+def _write_identity(path: Path, dead: DeadDrive) -> DriveIdentity:
     """Give the drive to the store's user, and write its identity file durably."""
-    if folder.stat().st_uid != dead.owner.user and os.geteuid() != dead.owner.user:
-        os.chown(folder, *dead.owner)
-    files = RealFiles() if os.geteuid() == dead.owner.user else _FilesOf(dead.owner)
+    if path.stat().st_uid != dead.owner.user and os.geteuid() != dead.owner.user:
+        os.chown(path, *dead.owner)
+    files = RealFiles() if os.geteuid() == dead.owner.user else _FilesOwnedBy(dead.owner)
     identity = create_identity(
         files,
         SystemRandomness(),
-        str(folder),
+        str(path),
         cluster_id=dead.cluster_id,
         slot=dead.slot,
         incarnation=0,  # the process that opens the drive raises it
         adopted_by_drives_flag=False,
         replaces=dead.drive,
     )
-    fsync_directory(files, str(folder))
+    fsync_directory(files, str(path))
     return identity

@@ -34,21 +34,21 @@ class Plan:
 
 
 def plan_change(
-    now: ClusterMap,
+    current: ClusterMap,
     new: ClusterMap,
     drives: Sequence[DriveView],
     stored_bytes: int | None = None,
     before: Placement | None = None,
 ) -> Plan:
-    """Compute which shards move if the map `now` is replaced by `new`.
+    """Compute which shards move if the map `current` is replaced by `new`.
 
     `stored_bytes` is the size of all shards. Without it the drives' used space is taken, which may
-    include other programs' files. `before` is the placement of `now`, if it is already computed.
+    include other programs' files. `before` is the placement of `current`, if it is already computed.
     """
-    before, after = before or Placement(now), Placement(new)
-    width = now.scheme.width
+    before, after = before or Placement(current), Placement(new)
+    width = current.scheme.width
     held, received, gained = Counter[DriveId](), Counter[DriveId](), Counter[DriveId]()
-    for partition in map(Partition, range(now.partition_count)):
+    for partition in map(Partition, range(current.partition_count)):
         old = before.write_order_of(partition)[:width]
         fresh = after.write_order_of(partition)[:width]
         old_ids = {drive.drive_id for drive in old}
@@ -56,7 +56,7 @@ def plan_change(
         received.update([d.drive_id for d in fresh if d.drive_id not in old_ids])
         gained.subtract(old_ids)
     gained.update(held)
-    total = now.partition_count * width
+    total = current.partition_count * width
     share = received.total() / total
     placed = [drive for drive in drives if drive.slot is not None]
     used = sum(drive.capacity_bytes - drive.free_bytes for drive in placed)

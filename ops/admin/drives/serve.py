@@ -15,7 +15,13 @@ import msgspec
 from gateway.metadata import keys
 from gateway.metadata.records import decode
 from gateway.metadata.snapshots import SnapshotState
-from ops.admin.drives.adoption import AdoptionRefused, DeadDrive, owner_of_store, prepare, slot_of
+from ops.admin.drives.adoption import (
+    AdoptionError,
+    DeadDrive,
+    owner_of_store,
+    prepare_successor,
+    slot_of,
+)
 from ops.admin.drives.models import DriveChange
 from ops.admin.drives.plans import Plan
 from ops.admin.drives.service import DriveService
@@ -34,7 +40,7 @@ from placement.ids import DriveId, Slot
 from placement.map_changes import MapChangeError, return_to_service
 from storage_node.io.files import RealFiles
 
-FOLLOW_SECONDS: Final = 60.0
+APPLY_TIMEOUT_SECONDS: Final = 60.0
 """The time that the storage process may take to open or close a drive."""
 
 
@@ -67,7 +73,7 @@ class ServeDriveService(DriveService):
                 free_bytes=report.free_bytes,
                 shards=report.shards,
                 reason=report.reason,
-                mended=report.repairs,
+                repairs=report.repairs,
                 device=report.device,
             )
             for report in reports
@@ -166,7 +172,7 @@ class ServeDriveService(DriveService):
         await asyncio.to_thread(write_marker, store)
         try:
             reply = await self._clients.rpc.call(
-                StorageVerb.RELOAD_DRIVES, b"", timeout_seconds=FOLLOW_SECONDS
+                StorageVerb.RELOAD_DRIVES, b"", timeout_seconds=APPLY_TIMEOUT_SECONDS
             )
         except PeerUnavailable as error:
             raise OperationFailed(
@@ -177,7 +183,7 @@ class ServeDriveService(DriveService):
         if reason := msgspec.msgpack.decode(reply.header, type=str):
             if rollback is not None:
                 await asyncio.to_thread(write_marker, rollback)
-            raise AdoptionRefused(reason, "drive_list_rejected")
+            raise AdoptionError(reason, "drive_list_rejected")
 
     async def _adopt(self, dead: DriveView, *, no_mount: bool) -> None:
         async with self._list_lock:
@@ -187,7 +193,7 @@ class ServeDriveService(DriveService):
         path, store = Path(old.path), load_directory(self._directory)
         owner = owner_of_store(store.path)
         dead = DeadDrive(old.drive, slot_of(store, path), old.condition, store.cluster_id, owner)
-        prepare(path, dead, no_mount=no_mount)
+        prepare_successor(path, dead, no_mount=no_mount)
         # Loading and writing the list clears the mark of a drive that was declared out.
         write_marker(load_directory(self._directory))
 
@@ -198,24 +204,24 @@ def _list_with_drive(store: StoreDirectory, wanted: str, newest: int) -> StoreDi
     If an older slot that is not in the map has this path, its drive was removed before the list was
     lost, and the new drive gets a new slot.
     """
-    folder = os.path.realpath(wanted)
+    path = os.path.realpath(wanted)
     forgotten = [
         Slot(drive.slot)
         for drive in store.drives
-        if drive.slot < newest and os.path.realpath(drive.path) == folder
+        if drive.slot < newest and os.path.realpath(drive.path) == path
     ]
     return with_drive(without_drives(store, forgotten) if forgotten else store, wanted)
 
 
-def _map_with_drive(now: ClusterMap, seen: Sequence[DriveView], folder: str) -> ClusterMap:
+def _map_with_drive(now: ClusterMap, drives: Sequence[DriveView], path: str) -> ClusterMap:
     """Return the map that the storage process will create for a new drive in this directory."""
     new = DriveId(bytes(16))
-    sizes = {drive.drive: DriveSize(drive.capacity_bytes, drive.device) for drive in seen}
+    sizes = {drive.drive: DriveSize(drive.capacity_bytes, drive.device) for drive in drives}
     try:
-        sizes[new] = DriveSize(RealFiles().space(folder).capacity_bytes, os.stat(folder).st_dev)
+        sizes[new] = DriveSize(RealFiles().space(path).capacity_bytes, os.stat(path).st_dev)
     except OSError as error:
-        raise AdoptionRefused(
-            f"drive {folder} cannot be read: {error.strerror}", "drive_unreadable", path=folder
+        raise AdoptionError(
+            f"drive {path} cannot be read: {error.strerror}", "drive_unreadable", path=path
         ) from error
     slot = Slot(1 + max(drive.slot for drive in now.drives))
     grown = next_map(now, {slot: new}, sizes=sizes)
@@ -223,9 +229,9 @@ def _map_with_drive(now: ClusterMap, seen: Sequence[DriveView], folder: str) -> 
     return grown
 
 
-def _find_by_id_or_path(seen: Sequence[DriveView], wanted: str) -> DriveView | None:
-    folder = os.path.realpath(wanted)
-    for drive in seen:
-        if drive.drive.hex() == wanted or os.path.realpath(drive.path) == folder:
+def _find_by_id_or_path(drives: Sequence[DriveView], wanted: str) -> DriveView | None:
+    path = os.path.realpath(wanted)
+    for drive in drives:
+        if drive.drive.hex() == wanted or os.path.realpath(drive.path) == path:
             return drive
     return None

@@ -11,15 +11,15 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from ops.admin.drives import edits
-from ops.admin.drives.adoption import AdoptionRefused
+from ops.admin.drives.adoption import AdoptionError
 from ops.admin.drives.models import ChangeResult, DriveChange, DriveList, SchemeWidths
 from ops.admin.drives.out import declare_out, find_lost_drives, plan_out
 from ops.admin.drives.plans import Plan, map_warnings, plan_change
 from ops.admin.drives.shares import (
-    examples_of,
-    homes_of,
+    example_placements,
+    preferred_drives,
     shares_of,
-    unreadable_without,
+    unreadable_share_without,
     with_another_machine,
 )
 from ops.admin.drives.stored_size import estimate_stored_bytes
@@ -27,7 +27,7 @@ from ops.admin.drives.views import DriveView, cluster_drives, find_drives
 from ops.admin.errors import AdminError, Notice, notice
 from ops.health.assess import assess
 from ops.health.inputs import Etcd, HealthInputs, LocalMetadata
-from ops.health.keeper_facts import keeper_facts_of
+from ops.health.keeper_findings import keeper_findings_of
 from ops.keeper.job_status import JobStatuses, read_job_statuses
 from ops.store.clients import Clients
 from ops.store.drive_reports import USABLE_CONDITIONS
@@ -190,7 +190,7 @@ class DriveService:
         else:
             lost = frozenset(drive.drive for drive in find_drives(drives, request.drives))
             plan = await self._plan(lambda before: mark_out(before, lost), drives)
-            share = unreadable_without(homes_of(placement), lost, current.scheme.m)
+            share = unreadable_share_without(preferred_drives(placement), lost, current.scheme.m)
             result = replace(await self._result(plan, drives, done=False), unreadable_share=share)
         known = {drive.drive_id for drive in current.drives}
         to_new = sum(share for drive, share in plan.received.items() if drive not in known)
@@ -199,7 +199,7 @@ class DriveService:
     async def _plan_refill(self, dead: DriveView, drives: Sequence[DriveView]) -> Plan:
         """Return the plan for rebuilding a dead drive's shards on its successor."""
         current, placement = self._clients.topology.map, self._clients.topology.placement
-        share = shares_of(homes_of(placement)).get(dead.drive, 0.0)
+        share = shares_of(preferred_drives(placement)).get(dead.drive, 0.0)
         stored = await self._stored_bytes(drives)
         used = sum(d.capacity_bytes - d.free_bytes for d in drives if d.slot is not None)
         moved = int(share * (used if stored is None else stored))
@@ -235,7 +235,7 @@ class DriveService:
                 for one in drives
                 if one.condition in USABLE_CONDITIONS
             ],
-            keeper=keeper_facts_of(jobs),
+            keeper=keeper_findings_of(jobs),
         )
         return max((await asyncio.to_thread(assess, inputs)).tolerance.drives or 0, 0)
 
@@ -258,13 +258,13 @@ class DriveService:
         node = self._clients.live_nodes.get(dead.node)
         if not isinstance(node, NodeClient):
             message = f"node {dead.node} does not respond: start it first"
-            raise AdoptionRefused(message, "node_unreachable", node=dead.node)
+            raise AdoptionError(message, "node_unreachable", node=dead.node)
         try:
             rejection = await node.adopt(dead.drive, no_mount=no_mount)
         except PeerUnavailable as error:
-            raise AdoptionRefused(str(error), "node_unreachable", node=dead.node) from error
+            raise AdoptionError(str(error), "node_unreachable", node=dead.node) from error
         if rejection is not None:
-            raise AdoptionRefused(str(rejection), rejection.code, **rejection.values)
+            raise AdoptionError(str(rejection), rejection.code, **rejection.values)
 
 
 def movement_notice(result: ChangeResult) -> Notice:
@@ -289,5 +289,7 @@ def _removal_notice(*, done: bool) -> Notice:
 
 
 def _compute_layout(cluster: ClusterMap, placement: Placement) -> _Layout:
-    homes = homes_of(placement)
-    return _Layout(cluster, shares_of(homes), examples_of(homes), map_warnings(cluster, placement))
+    homes = preferred_drives(placement)
+    return _Layout(
+        cluster, shares_of(homes), example_placements(homes), map_warnings(cluster, placement)
+    )

@@ -14,52 +14,56 @@ from placement.membership.records import DriveRecord
 EXAMPLES: Final = 24
 
 
-def homes_of(placement: Placement) -> list[tuple[MapDrive, ...]]:
+def preferred_drives(placement: Placement) -> list[tuple[MapDrive, ...]]:
     """Return the preferred drives of each partition."""
     width = placement.map.scheme.width
     partitions = map(Partition, range(placement.map.partition_count))
     return [placement.write_order_of(partition)[:width] for partition in partitions]
 
 
-def shares_of(homes: Sequence[Sequence[MapDrive]]) -> dict[DriveId, float]:
+def shares_of(placements: Sequence[Sequence[MapDrive]]) -> dict[DriveId, float]:
     """Return the fraction of all shards that belongs on each drive."""
-    held = Counter(drive.drive_id for order in homes for drive in order)
+    held = Counter(drive.drive_id for order in placements for drive in order)
     total = held.total() or 1
     return {drive: count / total for drive, count in held.items()}
 
 
-def examples_of(homes: Sequence[Sequence[MapDrive]]) -> list[list[str]]:
+def example_placements(placements: Sequence[Sequence[MapDrive]]) -> list[list[str]]:
     """Return the drive ids of some evenly spaced partitions, as examples for the console."""
-    some = homes[:: max(len(homes) // EXAMPLES, 1)]
+    some = placements[:: max(len(placements) // EXAMPLES, 1)]
     return [[drive.drive_id.hex() for drive in order] for order in some[:EXAMPLES]]
 
 
-def unreadable_without(
-    homes: Sequence[Sequence[MapDrive]], lost: Collection[DriveId], tolerance: int
+def unreadable_share_without(
+    placements: Sequence[Sequence[MapDrive]], lost: Collection[DriveId], tolerance: int
 ) -> float:
     """Return the fraction of objects that are unreadable while the `lost` drives are offline."""
-    broken = sum(sum(drive.drive_id in lost for drive in order) > tolerance for order in homes)
-    return broken / max(len(homes), 1)
+    broken = sum(sum(drive.drive_id in lost for drive in order) > tolerance for order in placements)
+    return broken / max(len(placements), 1)
 
 
-def with_another_machine(now: ClusterMap) -> ClusterMap:
+def with_another_machine(current: ClusterMap) -> ClusterMap:
     """Return the map with one more machine, whose drives match those of the median machine."""
     machines: dict[tuple[str, str], list[MapDrive]] = {}
-    for drive in now.drives:
+    for drive in current.drives:
         machines.setdefault((drive.zone, drive.host), []).append(drive)
     by_size = sorted(machines.values(), key=lambda drives: sum(drive.weight for drive in drives))
     zones = Counter(zone for zone, _ in machines)
     emptiest = min(zones, key=lambda zone: (zones[zone], zone))
-    return _with_new(now, by_size[len(by_size) // 2], emptiest, "another machine")
+    return _with_drives_like(current, by_size[len(by_size) // 2], emptiest, "another machine")
 
 
-def with_another_drive(now: ClusterMap) -> ClusterMap:
+def with_another_drive(current: ClusterMap) -> ClusterMap:
     """Return the map of a `serve` store with one more drive of the median size."""
-    by_size = sorted(now.drives, key=lambda drive: drive.weight)
-    return _with_new(now, [by_size[len(by_size) // 2]], now.drives[0].zone, now.drives[0].host)
+    by_size = sorted(current.drives, key=lambda drive: drive.weight)
+    return _with_drives_like(
+        current, [by_size[len(by_size) // 2]], current.drives[0].zone, current.drives[0].host
+    )
 
 
-def _with_new(now: ClusterMap, models: Sequence[MapDrive], zone: str, host: str) -> ClusterMap:
+def _with_drives_like(
+    current: ClusterMap, models: Sequence[MapDrive], zone: str, host: str
+) -> ClusterMap:
     records = [
         DriveRecord(
             drive=number.to_bytes(16, "big"),
@@ -74,4 +78,4 @@ def _with_new(now: ClusterMap, models: Sequence[MapDrive], zone: str, host: str)
         for number, model in enumerate(models, 1)
     ]
     # Assume that the current moves have finished by then.
-    return add_drives(dataclasses.replace(now, open_epochs=()), records)
+    return add_drives(dataclasses.replace(current, open_epochs=()), records)

@@ -29,7 +29,7 @@ log = logging.getLogger("ostraka.admin")
 
 
 async def estimate_stored_bytes(
-    clients: Clients, drives: Sequence[DriveView], progress: JobStatuses
+    clients: Clients, drives: Sequence[DriveView], jobs: JobStatuses
 ) -> int | None:
     """Return the bytes that all shards take, or None if no drive could be sampled."""
     served = [
@@ -58,7 +58,7 @@ async def estimate_stored_bytes(
         return int(estimate * with_absent)
     # A sample can miss a few large objects among many small ones, which the keeper's count includes. It can also
     # contain too many of them, but shards cannot take more than the filesystems have in use.
-    counted = stored_bytes_of(clients.topology.map.scheme, progress) or 0
+    counted = counted_stored_bytes(clients.topology.map.scheme, jobs) or 0
     return int(min(max(estimate * with_absent, counted), used * with_absent))
 
 
@@ -77,11 +77,11 @@ async def _sample(clients: Clients, drive: DriveView, position: float) -> Sequen
         return ()
 
 
-def stored_bytes_of(scheme: Scheme, progress: JobStatuses) -> int | None:
+def counted_stored_bytes(scheme: Scheme, jobs: JobStatuses) -> int | None:
     """Return the size of all shards by the keeper's latest count, or None before the first
     count.
     """
-    stored = progress.repair and progress.repair.stored
+    stored = jobs.repair and jobs.repair.stored
     if not stored:
         return None
     plain = sum(amount.bytes for amount in stored.by_tolerance.values())

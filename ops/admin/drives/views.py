@@ -49,7 +49,7 @@ class DriveView:
     free_bytes: int
     shards: int
     reason: str = ""
-    mended: str = ""
+    repairs: str = ""
     device: int = 0
     """Identifies the drive's filesystem on its host; 0 if unknown."""
 
@@ -72,10 +72,10 @@ class DriveView:
             free_bytes=self.free_bytes,
             shards=self.shards,
             reason=self.reason,
-            mended=self.mended,
+            mended=self.repairs,
             share=share,
             reason_notice=_report_notice(self.reason) if self.reason else None,
-            repair_notices=[_report_notice(text) for text in self.mended.split("; ") if text],
+            repair_notices=[_report_notice(text) for text in self.repairs.split("; ") if text],
         )
 
 
@@ -150,7 +150,7 @@ def _view(
         free_bytes=report.free_bytes if report else record.free_bytes if record else 0,
         shards=report.shards if report else 0,
         reason=report.reason if report else "",
-        mended=report.repairs if report else "",
+        repairs=report.repairs if report else "",
         device=report.device if report else 0,
     )
 

@@ -15,20 +15,20 @@ from typing import Annotated
 import typer
 
 from ops.admin.drives.adoption import (
-    TAKEN_SECONDS,
-    AdoptionRefused,
+    ADOPTION_TIMEOUT_SECONDS,
+    AdoptionError,
     DeadDrive,
     Owner,
-    not_taken,
+    adoption_timeout_error,
     owner_of,
     owner_of_store,
-    prepare,
+    prepare_successor,
     slot_of,
 )
 from ops.admin.drives.views import DriveView, cluster_drives
 from ops.admin.status import DriveStatus, StatusResponse
 from ops.cli.admin.client import find_admin_port
-from ops.cli.admin.cluster_gateway import cluster_meant
+from ops.cli.admin.cluster_gateway import selected_cluster
 from ops.cli.admin.direct import run
 from ops.cli.admin.options import AdminOptions
 from ops.cli.cluster import exit_with_error
@@ -63,7 +63,7 @@ def adopt(
     Run this on the drive's machine while its store or node is running.
     """
     try:
-        cluster = cluster_meant(options.directory)
+        cluster = selected_cluster(options.directory)
         if cluster is not None:
             settings = cluster.settings
             new = run(lambda: adopt_in_cluster(settings, folder, no_mount=no_mount))
@@ -71,7 +71,7 @@ def adopt(
             new = _adopt_in_store(options, folder, no_mount=no_mount)
     except ConfigError as error:
         raise exit_with_error(error) from None
-    except (AdoptionRefused, StoreDirectoryError) as error:
+    except (AdoptionError, StoreDirectoryError) as error:
         raise exit_with_error(error, status=1) from None
     except OSError as error:
         raise exit_with_error(f"{folder} cannot be used: {error.strerror}", status=1) from None
@@ -83,15 +83,15 @@ def adopt(
 
 def _adopt_in_store(options: AdminOptions, folder: Path, *, no_mount: bool) -> DriveId:
     """Adopt a drive of `serve`. Raises ConfigError, StoreDirectoryError and AdoptionRefused."""
-    folder_of_store = options.directory or find_admin_port(options.url, None).store
-    if folder_of_store is None:
+    store_directory = options.directory or find_admin_port(options.url, None).store
+    if store_directory is None:
         raise ConfigError("give --dir DIR: this command needs the directory of `serve`")
 
     def current_status() -> DriveStatus:
         drives = options.request(StatusResponse, "GET", "/api/v1/status").drives
         return next(d for d in drives if os.path.realpath(d.path) == os.path.realpath(folder))
 
-    store = load_directory(folder_of_store)
+    store = load_directory(store_directory)
     slot = slot_of(store, folder)
     old = current_status()
     dead = DeadDrive(
@@ -101,18 +101,18 @@ def _adopt_in_store(options: AdminOptions, folder: Path, *, no_mount: bool) -> D
         store.cluster_id,
         owner_of_store(store.path),
     )
-    new = prepare(folder, dead, no_mount=no_mount)
-    end = time.monotonic() + TAKEN_SECONDS
+    new = prepare_successor(folder, dead, no_mount=no_mount)
+    end = time.monotonic() + ADOPTION_TIMEOUT_SECONDS
     while not ((now := current_status()).state in USABLE_CONDITIONS and now.id == new.hex()):
         if time.monotonic() > end:
-            raise not_taken(now.reason)
+            raise adoption_timeout_error(now.reason)
         time.sleep(0.5)
     act_as_owner(store.path)
     write_marker(load_directory(store.path))  # clears the mark of a drive declared out
     return new
 
 
-LOOK_SECONDS = 0.5
+POLL_SECONDS = 0.5
 
 
 async def adopt_in_cluster(settings: ClusterSettings, folder: Path, *, no_mount: bool) -> DriveId:
@@ -121,28 +121,28 @@ async def adopt_in_cluster(settings: ClusterSettings, folder: Path, *, no_mount:
     Raises AdoptionRefused, OperationFailed and MetastoreUnavailable.
     """
     async with cluster_session(settings) as clients:
-        new = prepare(folder, await _dead_drive(clients, folder), no_mount=no_mount)
+        new = prepare_successor(folder, await _dead_drive(clients, folder), no_mount=no_mount)
         try:
-            async with asyncio.timeout(TAKEN_SECONDS):
-                while not await _is_taken(clients, new):  # noqa: ASYNC110 - no event
-                    await asyncio.sleep(LOOK_SECONDS)
+            async with asyncio.timeout(ADOPTION_TIMEOUT_SECONDS):
+                while not await _is_in_use(clients, new):  # noqa: ASYNC110 - no event
+                    await asyncio.sleep(POLL_SECONDS)
         except TimeoutError:
-            reasons = [drive.reason for drive in await _drives_in(clients, folder)]
-            raise not_taken("; ".join(filter(None, reasons))) from None
+            reasons = [drive.reason for drive in await _local_drives_at(clients, folder)]
+            raise adoption_timeout_error("; ".join(filter(None, reasons))) from None
         return new
 
 
 async def _dead_drive(clients: Clients, folder: Path) -> DeadDrive:
-    drives = await _drives_in(clients, folder)
+    drives = await _local_drives_at(clients, folder)
     if not drives:
-        raise AdoptionRefused(
+        raise AdoptionError(
             f"no node that runs on this machine has the drive {folder}: run this on the drive's machine, with"
             " its node running"
         )
     old = drives[0]
     served = await last_drive_at(clients.metastore, old.node, old.path)
     if served is None or served.drive != old.drive:
-        raise AdoptionRefused(
+        raise AdoptionError(
             f"the drive at {folder} was already declared out: restart the node, and it will use "
             "the new drive"
         )
@@ -153,15 +153,15 @@ async def _dead_drive(clients: Clients, folder: Path) -> DeadDrive:
     return DeadDrive(old.drive, served.slot, old.condition, cluster_id, owner)
 
 
-async def _drives_in(clients: Clients, folder: Path) -> list[DriveView]:
+async def _local_drives_at(clients: Clients, folder: Path) -> list[DriveView]:
     """Return the drives at this path that belong to nodes on this machine."""
     assert clients.member is not None
-    here = nodes_here(clients.member.view.nodes)
+    here = local_nodes(clients.member.view.nodes)
     drives = await cluster_drives(clients)
     return [drive for drive in drives if drive.node in here and _is_at(drive.path, folder)]
 
 
-def nodes_here(nodes: Mapping[str, NodeRecord]) -> set[str]:
+def local_nodes(nodes: Mapping[str, NodeRecord]) -> set[str]:
     """Return the names of the nodes that run on this machine.
 
     A node with `--wire-only` reports no boot id, so it is matched by host name. On Kubernetes that
@@ -190,7 +190,7 @@ async def _owner_of_drives(clients: Clients, old: DriveView, folder: Path) -> Ow
     return owner_of(folder) if os.geteuid() == 0 else Owner(os.geteuid(), os.getegid())
 
 
-async def _is_taken(clients: Clients, new: DriveId) -> bool:
+async def _is_in_use(clients: Clients, new: DriveId) -> bool:
     """Return whether the new drive is online. Its node adds it to the map before it opens it."""
     return any(
         drive.drive == new and drive.condition in USABLE_CONDITIONS

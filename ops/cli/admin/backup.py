@@ -76,10 +76,10 @@ def create(
             yield options.request(SnapshotPartData, "GET", path).data
 
     try:
-        written = write_tried(file, about, parts(), secrets)
+        written = write_and_test_backup(file, about, parts(), secrets)
     except (OperationFailed, MetastoreUnavailable, OSError) as error:
         raise exit_with_error(error, status=1) from None
-    _show(file, about, written, as_json=options.as_json)
+    _print_summary(file, about, written, as_json=options.as_json)
 
 
 @backup_app.command()
@@ -89,12 +89,12 @@ def check(
 ) -> None:
     """Test a backup by restoring it into a temporary directory next to it."""
     try:
-        written = _try(file)
+        written = _test_restore(file)
         backup = BackupFile(file)
         backup.close()
     except (OperationFailed, MetastoreUnavailable, OSError) as error:
         raise exit_with_error(error, status=1) from None
-    _show(file, backup.manifest, written, as_json=as_json)
+    _print_summary(file, backup.manifest, written, as_json=as_json)
 
 
 @backup_app.command()
@@ -178,18 +178,18 @@ def _secrets_of(
     """
     if store is None and key_file is None and (gateway := find_gateway(directory)) is not None:
         return {KEY_NAME: gateway.settings.cluster_key}
-    place = key_file or (store / KEY_NAME if store else None)
-    if place is None:
+    key_path = key_file or (store / KEY_NAME if store else None)
+    if key_path is None:
         raise ConfigError(
             "name the cluster key: --cluster-key-file FILE, or --dir DIR on one machine"
         )
-    secrets = {KEY_NAME: place.read_bytes()}
+    secrets = {KEY_NAME: key_path.read_bytes()}
     if store is not None and (store / CREDENTIALS_NAME).exists():
         secrets[CREDENTIALS_NAME] = (store / CREDENTIALS_NAME).read_bytes()
     return secrets
 
 
-def write_tried(
+def write_and_test_backup(
     file: Path, about: BackupManifest, parts: Iterable[bytes], secrets: Mapping[str, bytes]
 ) -> int:
     """Write a backup, test it, and return the number of metadata keys in it.
@@ -198,13 +198,13 @@ def write_tried(
     """
     write_backup(file, about, parts, secrets)
     try:
-        return _try(file)
+        return _test_restore(file)
     except BaseException:
         file.unlink()
         raise
 
 
-def _try(file: Path) -> int:
+def _test_restore(file: Path) -> int:
     """Restore a backup into a temporary directory next to it, and return the number of keys."""
     backup = BackupFile(file)
     try:
@@ -214,16 +214,16 @@ def _try(file: Path) -> int:
         backup.close()
 
 
-def _show(file: Path, about: BackupManifest, written: int, *, as_json: bool) -> None:
+def _print_summary(file: Path, about: BackupManifest, written: int, *, as_json: bool) -> None:
     size = file.stat().st_size
-    shown = {
+    summary = {
         "file": str(file),
         "as_of_ms": about.as_of_ms,
         "keys": written,
         "size_bytes": size,
     }
     if as_json:
-        typer.echo(json.dumps(shown))
+        typer.echo(json.dumps(summary))
         return
     when = time_text(about.as_of_ms)
     typer.echo(

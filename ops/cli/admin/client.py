@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 
 from gateway.http_client.client import USER_AGENT
 from gateway.s3.signing import SigningCredentials, authorization_header
-from ops.cli.admin.cluster_gateway import cluster_meant, root_of
+from ops.cli.admin.cluster_gateway import read_root_credentials, selected_cluster
 from ops.config.credentials import Credentials, credentials_from_environment
 from ops.config.errors import ConfigError
 from ops.config.gateway import check_base_url
@@ -32,7 +32,7 @@ _NO_BACKUPS = (
 )
 
 
-class Refusal(Exception):
+class AdminRequestError(Exception):
     """The admin port rejected a request or could not be reached."""
 
 
@@ -62,13 +62,13 @@ def find_admin_port(url: str, directory: Path | None) -> AdminAddress:
     given = credentials_from_environment(os.environ)
     if directory is None and given is not None:
         return AdminAddress(url, given)
-    if (gateway := cluster_meant(directory)) is not None:
-        credentials = given or root_of(directory)
+    if (gateway := selected_cluster(directory)) is not None:
+        credentials = given or read_root_credentials(directory)
         if not gateway.admin_url or url not in (URL_DEFAULT, gateway.admin_url):
             return AdminAddress(url, credentials)
         return AdminAddress(gateway.admin_url, credentials, gateway.tls_cert, s3_url=gateway.s3_url)
     if directory is None:
-        directory = _only_one(find_running_stores())
+        directory = _require_one_store(find_running_stores())
     try:
         credentials = load_credentials(directory)
     except ConfigError:
@@ -88,7 +88,7 @@ def find_admin_port(url: str, directory: Path | None) -> AdminAddress:
     )
 
 
-def _only_one(stores: list[Path]) -> Path:
+def _require_one_store(stores: list[Path]) -> Path:
     match stores:
         case [one]:
             return one
@@ -126,26 +126,30 @@ def call(
         "x-amz-date": signature_timestamp(),
         "x-amz-content-sha256": hashlib.sha256(body).hexdigest(),
     }
-    signatory = SigningCredentials(credentials.access_key, str(credentials.secret_key), REGION)
-    headers["authorization"] = authorization_header(signatory, method, path, headers)
+    signing = SigningCredentials(credentials.access_key, str(credentials.secret_key), REGION)
+    headers["authorization"] = authorization_header(signing, method, path, headers)
     headers["User-Agent"] = USER_AGENT
     try:
-        status, content = _answer(admin, timeout_seconds, method, path, body, headers)
+        status, content = _send_with_tls_fallback(
+            admin, timeout_seconds, method, path, body, headers
+        )
     except ConnectionRefusedError as error:
-        raise Refusal(_why_refused(admin)) from error
+        raise AdminRequestError(_connection_refused_text(admin)) from error
     except (OSError, http.client.HTTPException) as error:
-        raise Refusal(f"{url} cannot be reached: {error}") from error
+        raise AdminRequestError(f"{url} cannot be reached: {error}") from error
     if status == 404 and path == _BACKUP_PATH and b'"detail"' in content:
-        raise Refusal(f"{url} {_NO_BACKUPS}")
+        raise AdminRequestError(f"{url} {_NO_BACKUPS}")
     if status >= 300:
-        raise Refusal(_error_text(status, content))
+        raise AdminRequestError(_error_text(status, content))
     try:
         return json.loads(content) if content else None
     except ValueError:  # a page of a proxy or of another program
-        raise Refusal(_error_text(status, content)) from None
+        raise AdminRequestError(_error_text(status, content)) from None
 
 
-def _answer(admin: AdminAddress, timeout_seconds: float, *request: Any) -> tuple[int, bytes]:
+def _send_with_tls_fallback(
+    admin: AdminAddress, timeout_seconds: float, *request: Any
+) -> tuple[int, bytes]:
     """Send a request, and return the status and body. Raises OSError and HTTPException.
 
     The default port on this machine may use TLS without anything saying so, as in a gateway's pod.
@@ -155,7 +159,7 @@ def _answer(admin: AdminAddress, timeout_seconds: float, *request: Any) -> tuple
     parts = urlsplit(admin.url)
     plain = connect(parts.netloc, parts.scheme, admin.tls_cert, timeout_seconds)
     try:
-        return _asked(plain, request)
+        return _send(plain, request)
     except (ConnectionRefusedError, TimeoutError):
         raise
     except (OSError, http.client.HTTPException):
@@ -164,15 +168,15 @@ def _answer(admin: AdminAddress, timeout_seconds: float, *request: Any) -> tuple
         context = ssl._create_unverified_context()  # noqa: S323, SLF001
         secure = http.client.HTTPSConnection(parts.netloc, timeout=timeout_seconds, context=context)
         with suppress(ssl.SSLError):
-            return _asked(secure, request)
+            return _send(secure, request)
         raise
 
 
-def _asked(connection: http.client.HTTPConnection, request: tuple[Any, ...]) -> tuple[int, bytes]:
+def _send(connection: http.client.HTTPConnection, request: tuple[Any, ...]) -> tuple[int, bytes]:
     with closing(connection):
         connection.request(*request)
-        answer = connection.getresponse()
-        return answer.status, answer.read()
+        response = connection.getresponse()
+        return response.status, response.read()
 
 
 def connect(
@@ -188,7 +192,7 @@ def connect(
     return http.client.HTTPSConnection(address, timeout=timeout_seconds, context=context)
 
 
-def _why_refused(admin: AdminAddress) -> str:
+def _connection_refused_text(admin: AdminAddress) -> str:
     if admin.store is not None and admin.store in find_running_stores():
         return (
             f"{admin.url} cannot be reached, and the store's run/{PORTS_NAME} in {admin.store} is "

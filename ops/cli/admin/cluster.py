@@ -103,10 +103,10 @@ def init(
     )
     notices = map_warnings(new)
     warnings = [notice.message for notice in notices]
-    shown = {"access_key": credentials.access_key, "secret_key": str(credentials.secret_key)}
+    root_keys = {"access_key": credentials.access_key, "secret_key": str(credentials.secret_key)}
     if credentials_file is not None:
         try:
-            write_durably(credentials_file.absolute(), json.dumps(shown).encode())
+            write_durably(credentials_file.absolute(), json.dumps(root_keys).encode())
         except OSError as error:  # the credentials are printed anyway
             typer.echo(f"ostraka: cannot write {credentials_file}: {error.strerror}", err=True)
     if as_json:
@@ -116,15 +116,15 @@ def init(
             "warnings": warnings,
             "notices": msgspec.to_builtins(notices),
         }
-        typer.echo(json.dumps(document | (shown if given is None else {})))
+        typer.echo(json.dumps(document | (root_keys if given is None else {})))
         return
     typer.echo(f"new cluster: {len(new.drives)} drives, scheme {new.scheme}")
     for warning in warnings:
         typer.echo(f"warning: {warning}")
     if given is None:
         typer.echo("root credentials, shown once:")
-        typer.echo(f"  access key  {shown['access_key']}")
-        typer.echo(f"  secret key  {shown['secret_key']}")
+        typer.echo(f"  access key  {root_keys['access_key']}")
+        typer.echo(f"  secret key  {root_keys['secret_key']}")
 
 
 def _check_new_file(file: Path) -> None:

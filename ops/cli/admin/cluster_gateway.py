@@ -21,7 +21,7 @@ from ops.store.running_store import find_running_stores
 from placement.errors import MetastoreUnavailable
 from placement.runtime.clock import SystemClock, SystemRandomness
 
-REACH_SECONDS: Final = 10.0
+ETCD_TIMEOUT_SECONDS: Final = 10.0
 """The timeout for reading root's credentials from etcd."""
 
 
@@ -39,10 +39,10 @@ def find_gateway(directory: Path | None) -> ClusterGateway | None:
 
     Return None if this machine is not part of a cluster. Raises ConfigError.
     """
-    told = os.environ
-    if directory is None and told.get(ETCD) and told.get(CLUSTER_KEY_FILE):
+    environment = os.environ
+    if directory is None and environment.get(ETCD) and environment.get(CLUSTER_KEY_FILE):
         return ClusterGateway(ClusterOptions.from_environment().settings())
-    folder = MachineDirectory(directory or Path(told.get(DIRECTORY) or DIRECTORY_DEFAULT))
+    folder = MachineDirectory(directory or Path(environment.get(DIRECTORY) or DIRECTORY_DEFAULT))
     machine = folder.settings()
     if machine is None:
         return None
@@ -56,7 +56,7 @@ def find_gateway(directory: Path | None) -> ClusterGateway | None:
     )
 
 
-def cluster_meant(directory: Path | None) -> ClusterGateway | None:
+def selected_cluster(directory: Path | None) -> ClusterGateway | None:
     """Return the cluster that a command refers to, or None for a `serve` store. Raises
     ConfigError.
     """
@@ -65,14 +65,14 @@ def cluster_meant(directory: Path | None) -> ClusterGateway | None:
 
 
 @cache
-def root_of(directory: Path | None) -> Credentials:
+def read_root_credentials(directory: Path | None) -> Credentials:
     """Read root's credentials from the cluster's metadata, once per command. Raises ConfigError."""
     gateway = find_gateway(directory)
     assert gateway is not None, "the caller has found a cluster"
 
     async def read() -> Credentials:
         clock, randomness = SystemClock(), SystemRandomness()
-        async with asyncio.timeout(REACH_SECONDS):
+        async with asyncio.timeout(ETCD_TIMEOUT_SECONDS):
             metastore = await open_cluster_store(gateway.settings, clock, randomness)
             try:
                 metadata = Metadata(

@@ -7,11 +7,11 @@ from typing import Final
 
 from ops.admin.backend.backend import AdminBackend
 from ops.admin.backend.cluster import ClusterDeployment
-from ops.admin.observations import etcd_of
+from ops.admin.observations import summarize_etcd
 from ops.admin.status import Status, StatusResponse, status_response
 from ops.canary.canary import Canary
 from ops.cli.admin.client import URL_DEFAULT
-from ops.cli.admin.cluster_gateway import cluster_meant
+from ops.cli.admin.cluster_gateway import selected_cluster
 from ops.cli.admin.direct import run
 from ops.cli.cluster import exit_with_error
 from ops.config.environment import ROOT_ACCESS_KEY
@@ -37,7 +37,7 @@ def local_cluster(url: str, directory: Path | None) -> ClusterSettings | None:
     if url != URL_DEFAULT or ROOT_ACCESS_KEY in os.environ:
         return None
     try:
-        gateway = cluster_meant(directory)
+        gateway = selected_cluster(directory)
     except ConfigError as error:
         raise exit_with_error(error) from None
     return gateway.settings if gateway else None
@@ -81,7 +81,9 @@ async def _outage(settings: ClusterSettings) -> Status | None:
                 raise
             except MetastoreUnavailable:
                 await asyncio.sleep(_RETRY_SECONDS)
-        inputs = HealthInputs(metadata=etcd_of(await store.maintenance.statuses(), responds=False))
+        inputs = HealthInputs(
+            metadata=summarize_etcd(await store.maintenance.statuses(), responds=False)
+        )
         return Status(inputs, assess(inputs))
     finally:
         await store.close()

@@ -6,7 +6,7 @@ from typing import Annotated, Final
 import typer
 
 from ops.admin.destinations import DestinationView
-from ops.cli.admin.options import AdminOptions, command, text_of, with_name
+from ops.cli.admin.options import AdminOptions, command, read_text_file, with_name
 from ops.cli.admin.output import print_deleted, print_items
 
 _PATH = "/api/v1/destinations"
@@ -42,7 +42,7 @@ def create(
     """Create a notification destination, and print the ARN that buckets' rules use."""
     document: dict[str, str | bool] = {"name": name, "url": address, "replace": replace}
     if authorization_file is not None:
-        document["authorization"] = text_of(authorization_file).strip()
+        document["authorization"] = read_text_file(authorization_file).strip()
     created = options.request(DestinationView, "POST", _PATH, document)
     print_items([created], _COLUMNS, as_json=options.as_json, single=True)
 

@@ -4,10 +4,10 @@ from collections.abc import Sequence
 
 import typer
 
-from ops.admin.doctor import CHECKS, DoctorReport, Finding, book_path, health_findings
+from ops.admin.doctor import CHECKS, DoctorReport, Finding, health_findings, runbook_path
 from ops.cli.admin.cluster_status import local_cluster, read_outage
 from ops.cli.admin.options import AdminOptions
-from ops.cli.admin.output import plain, print_json
+from ops.cli.admin.output import escape_unprintable, print_json
 from placement.runtime.clock import SystemClock
 
 CLOCK_SECONDS_MAX = 2.0
@@ -40,7 +40,7 @@ def _print(findings: list[Finding], checks: Sequence[str], *, as_json: bool) -> 
         return
     for check in dict.fromkeys((*checks, *(finding.check for finding in findings))):
         found = [finding for finding in findings if finding.check == check]
-        typer.echo(f"{check}: {'needs attention' if found else 'ok'}")
+        typer.echo(f"{check}: {'needs attention' if found else 'fine'}")
         for finding in found:
-            typer.echo(plain(f"  {finding.sentence}"))
-            typer.echo(f"    see {book_path(finding.runbook)}")
+            typer.echo(escape_unprintable(f"  {finding.sentence}"))
+            typer.echo(f"    see {runbook_path(finding.runbook)}")

@@ -17,7 +17,7 @@ from ops.admin.drives.models import ChangeResult, DriveChange, DriveList
 from ops.admin.drives.service import DriveService, movement_notice
 from ops.admin.errors import notice
 from ops.cli.admin.client import URL_DEFAULT
-from ops.cli.admin.cluster_gateway import cluster_meant
+from ops.cli.admin.cluster_gateway import selected_cluster
 from ops.cli.admin.direct import run, settings_of
 from ops.cli.admin.options import AdminOptions, Json, Url, command
 from ops.cli.admin.output import print_json, print_table
@@ -187,7 +187,7 @@ def _uses_admin_port(options: AdminOptions, cluster: ClusterOptions) -> bool:
         return True
     if cluster.etcd or cluster.cluster_key_file is not None:
         return False
-    return bool(find_running_stores()) and cluster_meant(None) is None
+    return bool(find_running_stores()) and selected_cluster(None) is None
 
 
 def _absolute_if_path(drive: str) -> str:

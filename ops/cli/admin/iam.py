@@ -11,8 +11,8 @@ from urllib.parse import unquote
 
 import typer
 
-from ops.cli.admin.options import AdminOptions, command, text_of
-from ops.cli.admin.output import plain, print_items, print_json
+from ops.cli.admin.options import AdminOptions, command, read_text_file
+from ops.cli.admin.output import escape_unprintable, print_items, print_json
 from ops.cli.cluster import exit_with_error
 
 IamDocument = dict[str, Any]
@@ -78,7 +78,7 @@ class IamOptions(AdminOptions):
             return
         for name, value in entity.items():
             text = json.dumps(value) if isinstance(value, dict | list) else str(value)
-            typer.echo(f"{name:<24}  {plain(text)}")
+            typer.echo(f"{name:<24}  {escape_unprintable(text)}")
 
     def print_done(self, message: str) -> None:
         typer.echo(json.dumps({"done": message}) if self.as_json else message)
@@ -203,7 +203,7 @@ def create_role(
     trust: Annotated[Path, typer.Argument(help="JSON file with the role's trust policy.")],
 ) -> None:
     """Create a role. A new role has no permissions until a policy grants some."""
-    result = iam.call("CreateRole", RoleName=name, AssumeRolePolicyDocument=text_of(trust))
+    result = iam.call("CreateRole", RoleName=name, AssumeRolePolicyDocument=read_text_file(trust))
     iam.print_list([result["Role"]], _ROLE)
 
 
@@ -244,7 +244,7 @@ def create_policy(
     file: Annotated[Path, typer.Argument(help="JSON file with the policy document.")],
 ) -> None:
     """Create a managed policy."""
-    result = iam.call("CreatePolicy", PolicyName=name, PolicyDocument=text_of(file))
+    result = iam.call("CreatePolicy", PolicyName=name, PolicyDocument=read_text_file(file))
     iam.print_list([result["Policy"]], _POLICY)
 
 

@@ -6,7 +6,14 @@ from typing import Annotated, Any, Final, TypeVar
 import typer
 from typer.core import TyperGroup
 
-from ops.admin.limits import AccountView, BucketPage, BucketView, Held, Limit, SettingsView
+from ops.admin.limits import (
+    AccountView,
+    BucketPage,
+    BucketUsage,
+    BucketView,
+    QuotaLimits,
+    SettingsView,
+)
 from ops.cli.admin.options import AdminOptions, command, with_name, with_query
 from ops.cli.admin.output import print_json, print_table, time_text
 from ops.cli.cluster import exit_with_error
@@ -148,14 +155,14 @@ def _settings_lines(settings: SettingsView) -> Iterator[str]:
         yield f"orphan retention    {settings.orphan_retention_hours:g} hours"
 
 
-def _usage_cells(usage: Held | None) -> tuple[str, str]:
+def _usage_cells(usage: BucketUsage | None) -> tuple[str, str]:
     if usage is None:
         return "", ""
     size = usage.size_bytes + usage.noncurrent_bytes + usage.parts_bytes
     return str(usage.objects + usage.noncurrent), size_text(size, binary=True)
 
 
-def _quota_text(quota: Limit | None) -> str:
+def _quota_text(quota: QuotaLimits | None) -> str:
     limits = []
     if quota is not None and quota.max_bytes is not None:
         limits.append(size_text(quota.max_bytes, binary=True))
@@ -171,7 +178,9 @@ def _quota_app(
     app = typer.Typer(cls=SetByDefault, help=f"Limit the size of {subject}.", no_args_is_help=True)
     Name = Annotated[str, typer.Argument(metavar=metavar)]  # noqa: N806 - a type
 
-    def send(options: AdminOptions, method: str, name: str, quota: Limit | None = None) -> None:
+    def send(
+        options: AdminOptions, method: str, name: str, quota: QuotaLimits | None = None
+    ) -> None:
         path = f"{with_name(collection, name)}/quota"
         _print(options, options.request(model, method, path, quota), lines)
 
@@ -192,7 +201,7 @@ def _quota_app(
             raise exit_with_error(error) from None
         if max_objects is not None and max_objects < 0:
             raise exit_with_error("--max-objects must not be negative")
-        send(options, "PUT", name, Limit(size_bytes, max_objects))
+        send(options, "PUT", name, QuotaLimits(size_bytes, max_objects))
 
     @command(app, "show", help=f"Show the quota and usage of {subject}.")
     def show_quota(options: AdminOptions, name: Name) -> None:

@@ -66,7 +66,9 @@ def migrate(
         return
     place = migration.FailureDomains(host_label or socket.gethostname(), zone)
     done = run(
-        lambda: migration.migrate(path, settings, place, lambda words: typer.echo(words, err=True))
+        lambda: migration.migrate(
+            path, settings, place, lambda message: typer.echo(message, err=True)
+        )
     )
     if as_json:
         typer.echo(json.dumps(done.to_json()))

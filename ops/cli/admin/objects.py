@@ -11,12 +11,12 @@ from rich.console import Console
 
 from ops.admin.drives.views import cluster_reports
 from ops.admin.errors import AdminError
-from ops.admin.lost_objects import AbsentDrive, LostObject, LostPage
+from ops.admin.lost_objects import LostObject, LostPage, UnreadableDrive
 from ops.admin.object_locate import (
     PAGE_SECONDS,
     VERIFY_SECONDS,
-    BlobPlaces,
-    ObjectShards,
+    LocatedBlob,
+    ShardLocator,
     ShardsPage,
 )
 from ops.cli.admin.client import TIMEOUT_SECONDS
@@ -103,10 +103,10 @@ def _fetch_pages(
             return
 
 
-async def _locate_directly(settings: ClusterSettings, query: dict[str, str]) -> list[BlobPlaces]:
+async def _locate_directly(settings: ClusterSettings, query: dict[str, str]) -> list[LocatedBlob]:
     async with cluster_session(settings) as clients:
-        shards = ObjectShards(clients, lambda: cluster_reports(clients))
-        blobs: list[BlobPlaces] = []
+        shards = ShardLocator(clients, lambda: cluster_reports(clients))
+        blobs: list[LocatedBlob] = []
         after = ""
         while True:
             try:
@@ -136,7 +136,7 @@ def _print_lost_as_json(pages: Iterator[LostPage]) -> None:
 def _print_lost(pages: Iterator[LostPage]) -> None:
     examined = count = 0
     silent: set[str] = set()
-    drives: dict[str, AbsentDrive] = {}
+    drives: dict[str, UnreadableDrive] = {}
     objects_by_drive: Counter[str] = Counter()
     with Console(stderr=True).status("") as status:
         for page in pages:

@@ -9,7 +9,7 @@ from urllib.parse import quote, urlencode
 import msgspec
 import typer
 
-from ops.cli.admin.client import TIMEOUT_SECONDS, URL_DEFAULT, Refusal, call
+from ops.cli.admin.client import TIMEOUT_SECONDS, URL_DEFAULT, AdminRequestError, call
 from ops.cli.cluster import exit_with_error
 from ops.cli.option_groups import with_option_groups
 from ops.config.errors import ConfigError
@@ -28,7 +28,7 @@ Dir = Annotated[
 Json = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 
 
-def text_of(file: Path) -> str:
+def read_text_file(file: Path) -> str:
     """Return the content of a text file. If it cannot be read, print an error and exit."""
     try:
         return file.read_text()
@@ -65,7 +65,7 @@ class AdminOptions:
             )
         except ConfigError as error:
             raise exit_with_error(error) from None
-        except Refusal as error:
+        except AdminRequestError as error:
             raise exit_with_error(error, status=1) from None
 
     def request(

@@ -7,7 +7,7 @@ import typer
 
 from ops.cli.admin.direct import run
 from ops.cli.admin.options import Json
-from ops.cli.admin.rebuild import Running, find_store, list_or_restore
+from ops.cli.admin.rebuild import RunningStoreDir, find_store, list_or_restore
 from ops.cli.cluster_options import ClusterOptions
 from ops.cli.option_groups import with_option_groups
 
@@ -18,7 +18,9 @@ orphans_app = typer.Typer(
 
 @orphans_app.command("list")
 @with_option_groups
-def list_orphans(cluster: ClusterOptions, directory: Running = None, as_json: Json = False) -> None:
+def list_orphans(
+    cluster: ClusterOptions, directory: RunningStoreDir = None, as_json: Json = False
+) -> None:
     """Scan the drives and list the orphaned objects and parts. --json prints one line for each."""
     counts = list_or_restore(directory, cluster, since_ms=0, as_json=as_json)
     if not as_json:
@@ -33,7 +35,7 @@ def restore(
         list[str] | None,
         typer.Option(metavar="BUCKET/KEY", help="Restore only this object. May be repeated."),
     ] = None,
-    directory: Running = None,
+    directory: RunningStoreDir = None,
     as_json: Json = False,
 ) -> None:
     """Turn orphans into objects again, unless a newer object has the same key.
@@ -50,7 +52,9 @@ def restore(
 
 @orphans_app.command("resume")
 @with_option_groups
-def resume(cluster: ClusterOptions, directory: Running = None, as_json: Json = False) -> None:
+def resume(
+    cluster: ClusterOptions, directory: RunningStoreDir = None, as_json: Json = False
+) -> None:
     """Resume a halted sweep. It sets the orphans aside and deletes them after the retention time."""
     from ops.keeper.gc.orphan_ledger import resume_sweep
     from ops.rebuild.targets import connect_store

@@ -19,7 +19,7 @@ def print_table(headings: Iterable[str], rows: Iterable[Iterable[object]]) -> No
     """Print a table without truncating values. The terminal wraps lines that are too long."""
     table = Table(*headings)
     for row in rows:
-        table.add_row(*(Text(plain(str(value))) for value in row))
+        table.add_row(*(Text(escape_unprintable(str(value))) for value in row))
     Console(width=_WIDTH_MAX).print(table)
 
 
@@ -41,7 +41,7 @@ def print_deleted(name: str, *, as_json: bool) -> None:
     typer.echo(json.dumps({"deleted": name}) if as_json else f"deleted {name}")
 
 
-def plain(text: str) -> str:
+def escape_unprintable(text: str) -> str:
     """Escape unprintable characters, so that untrusted text cannot control the terminal or add
     lines.
     """

@@ -13,7 +13,7 @@ import typer
 
 from ops.cli.admin.direct import run, settings_of
 from ops.cli.admin.options import Json
-from ops.cli.admin.output import plain, time_text
+from ops.cli.admin.output import escape_unprintable, time_text
 from ops.cli.cluster import exit_with_error
 from ops.cli.cluster_options import ClusterOptions
 from ops.cli.option_groups import with_option_groups
@@ -24,7 +24,7 @@ from ops.store.file_owner import act_as_owner
 from ops.store.running_store import find_running_stores
 
 rebuild_app = typer.Typer(help="Rebuild lost metadata from the drives.", no_args_is_help=True)
-Running = Annotated[
+RunningStoreDir = Annotated[
     Path | None,
     typer.Option(
         "--dir",
@@ -50,8 +50,8 @@ def find_store(
     return directory, settings_of(cluster) if directory is None else None
 
 
-def _tell(words: str) -> None:
-    typer.echo(words, err=True)
+def _print_progress(message: str) -> None:
+    typer.echo(message, err=True)
 
 
 @rebuild_app.command("directory")
@@ -69,7 +69,9 @@ def rebuild_directory(
     from ops.rebuild.targets import rebuild_directory as work
 
     act_as_owner(directory)
-    _show(run(lambda: work(directory.absolute(), missing, _tell)).to_json(), as_json=as_json)
+    _print_rebuild(
+        run(lambda: work(directory.absolute(), missing, _print_progress)).to_json(), as_json=as_json
+    )
 
 
 @rebuild_app.command("keep")
@@ -120,11 +122,11 @@ def rebuild_cluster(
     from ops.rebuild.targets import rebuild_cluster as work
 
     settings = settings_of(cluster)
-    restored = run(lambda: work(settings, drive.absolute(), drives, wait, _tell))
-    _show(restored.to_json(), as_json=as_json)
+    restored = run(lambda: work(settings, drive.absolute(), drives, wait, _print_progress))
+    _print_rebuild(restored.to_json(), as_json=as_json)
 
 
-def _show(restored: dict[str, int], *, as_json: bool) -> None:
+def _print_rebuild(restored: dict[str, int], *, as_json: bool) -> None:
     from ops.rebuild.restore import DELETION_HELD_MESSAGE
 
     if as_json:
@@ -151,7 +153,7 @@ def later(
         list[str] | None,
         typer.Option(metavar="BUCKET/KEY", help="Select only this object. May be repeated."),
     ] = None,
-    directory: Running = None,
+    directory: RunningStoreDir = None,
     as_json: Json = False,
 ) -> None:
     """List the objects on the drives that the rebuilt metadata lacks. --json prints one line for
@@ -159,12 +161,12 @@ def later(
     """
     counts = list_or_restore(directory, cluster, restore=put_back, only=only or (), as_json=as_json)
     if not as_json:
-        words = f"{counts.found} found"
+        message = f"{counts.found} found"
         if put_back:
-            words += f", {counts.restored} put back, {counts.skipped} left"
+            message += f", {counts.restored} put back, {counts.skipped} left"
             target = f" --dir {shlex.quote(str(directory))}" if directory else ""
-            words += f"; then `ostraka admin rebuild confirm{target}`"
-        typer.echo(words)
+            message += f"; then `ostraka admin rebuild confirm{target}`"
+        typer.echo(message)
 
 
 @dataclass(slots=True)
@@ -201,8 +203,10 @@ def list_or_restore(
         async with connect_store(*store) as clients:
             found: list[UnrecordedWrite] = []
             # A drive that is still rebuilding its index would not list all its shards.
-            await wait_for_recovery(clients.live_nodes, _tell)
-            progress = ScanProgress(await count_shards(clients.nodes), time.monotonic, _tell)
+            await wait_for_recovery(clients.live_nodes, _print_progress)
+            progress = ScanProgress(
+                await count_shards(clients.nodes), time.monotonic, _print_progress
+            )
             async for item in find_unrecorded_writes(clients, progress.add_scanned, since_ms):
                 if only and f"{item.bucket}/{item.key}" not in only:
                     continue
@@ -211,17 +215,17 @@ def list_or_restore(
                 if restore:
                     found.append(item)
                 else:
-                    _say(item.to_json(), as_json=as_json)
-            async for item, refused in recover_writes(clients, found):
-                counts.skipped += bool(refused)
-                counts.restored += not refused
-                _say(item.to_json() | {"refused": refused}, as_json=as_json)
+                    _print_object(item.to_json(), as_json=as_json)
+            async for item, skip_reason in recover_writes(clients, found):
+                counts.skipped += bool(skip_reason)
+                counts.restored += not skip_reason
+                _print_object(item.to_json() | {"refused": skip_reason}, as_json=as_json)
         return counts
 
     return run(work)
 
 
-def _say(item: dict[str, Any], *, as_json: bool) -> None:
+def _print_object(item: dict[str, Any], *, as_json: bool) -> None:
     if as_json:
         typer.echo(json.dumps(item))
         return
@@ -231,14 +235,18 @@ def _say(item: dict[str, Any], *, as_json: bool) -> None:
     state = "" if item["readable"] else ", too few shards"
     if "refused" in item:
         state = f": {item['refused'] or 'put back'}"
-    typer.echo(plain(f"{when} {bucket}/{item['key']}{part}, {item['size_bytes']} bytes{state}"))
+    typer.echo(
+        escape_unprintable(
+            f"{when} {bucket}/{item['key']}{part}, {item['size_bytes']} bytes{state}"
+        )
+    )
 
 
 @rebuild_app.command("confirm")
 @with_option_groups
 def confirm(
     cluster: ClusterOptions,
-    directory: Running = None,
+    directory: RunningStoreDir = None,
     as_json: Json = False,
 ) -> None:
     """Confirm the rebuilt metadata, which allows the deletion of shards that it does not refer

@@ -7,7 +7,7 @@ import typer
 
 from gateway.metadata.settings.remotes import REGION_DEFAULT
 from ops.admin.remotes import RemoteView
-from ops.cli.admin.options import AdminOptions, command, text_of, with_name
+from ops.cli.admin.options import AdminOptions, command, read_text_file, with_name
 from ops.cli.admin.output import print_deleted, print_items
 
 _PATH = "/api/v1/remotes"
@@ -43,7 +43,7 @@ def create(
     ] = False,
 ) -> None:
     """Create a replication remote, and print the ARN that buckets' rules use."""
-    secret_key = text_of(secret_key_file).strip()
+    secret_key = read_text_file(secret_key_file).strip()
     document: dict[str, str | bool] = {
         "name": name,
         "url": store,

@@ -16,7 +16,7 @@ from rich.table import Column, Table
 from gateway.http.request_watch import TracedRequest
 from ops.admin.request_trace import RequestTallies, RequestTally, TracedRequests
 from ops.cli.admin.options import AdminOptions, with_query
-from ops.cli.admin.output import plain, print_json
+from ops.cli.admin.output import escape_unprintable, print_json
 from ops.monitoring.metrics import DriveCounts
 from ops.text.units import size_text
 from placement.runtime.clock import SystemRandomness
@@ -67,7 +67,7 @@ def trace(
         "slower_ms": str(slower),
     }
 
-    def look(_: float) -> None:
+    def update(_: float) -> None:
         response = options.request(
             TracedRequests, "GET", with_query("/api/v1/requests", parameters)
         )
@@ -82,7 +82,7 @@ def trace(
                 f"ostraka: {response.lost} more requests were not shown: use a filter", err=True
             )
 
-    _repeat(look, TRACE_SECONDS, count)
+    _repeat(update, TRACE_SECONDS, count)
 
 
 def top(
@@ -97,7 +97,7 @@ def top(
     path = with_query("/api/v1/request-counts", {"watcher": SystemRandomness().token(8).hex()})
     before = options.request(RequestTallies, "GET", path).drives
 
-    def look(seconds: float) -> None:
+    def update(seconds: float) -> None:
         nonlocal before
         if not seconds:
             return
@@ -108,16 +108,16 @@ def top(
         before = response.drives
         (print_json if options.as_json else show_top)(sample)
 
-    _repeat(look, min(max(every, 0.2), 5.0), count + 1 if count else 0)
+    _repeat(update, min(max(every, 0.2), 5.0), count + 1 if count else 0)
 
 
-def _repeat(look: Callable[[float], None], every_seconds: float, count: int) -> None:
-    """Call `look` with the seconds since its previous call, `count` times or until Ctrl-C."""
+def _repeat(update: Callable[[float], None], every_seconds: float, count: int) -> None:
+    """Call `update` with the seconds since its previous call, `count` times or until Ctrl-C."""
     done, before = 0, time.monotonic()
     try:
         while True:
             now = time.monotonic()
-            look(now - before if done else 0.0)
+            update(now - before if done else 0.0)
             done, before = done + 1, now
             if done == count:
                 return
@@ -131,7 +131,7 @@ def request_line(request: TracedRequest) -> str:
     at = datetime.fromtimestamp(request.at_ms / 1000, UTC).strftime("%H:%M:%S.%f")[:-3]
     where = "/".join(part for part in (request.bucket, request.key) if part) or "-"
     code = f" {request.error_code}" if request.error_code else ""
-    return plain(
+    return escape_unprintable(
         f"{at}Z {request.request_id} {request.remote or '-'} {request.operation or '-'} {where}"
         f" {request.status}{code} {request.total_ms:.1f} ms"
         f" in {size_text(request.bytes_in)} out {size_text(request.bytes_out)}"
@@ -166,7 +166,7 @@ def show_top(sample: TopSample) -> None:
         table = _table(name, "requests/s", "errors/s", "in/s", "out/s", "mean", "slowest")
         for label, row in rows[:ROWS_MAX]:
             table.add_row(
-                escape(plain(label or "-")),
+                escape(escape_unprintable(label or "-")),
                 f"{row.requests / seconds:,.1f}",
                 f"{row.errors / seconds:,.1f}",
                 size_text(row.bytes_in / seconds),
@@ -178,7 +178,7 @@ def show_top(sample: TopSample) -> None:
     table = _table("drive", "operations/s", "bytes/s", "mean")
     for drive in sorted(sample.drives, key=lambda one: -one.operations)[:ROWS_MAX]:
         table.add_row(
-            escape(plain(drive.drive)),
+            escape(escape_unprintable(drive.drive)),
             f"{drive.operations / seconds:,.1f}",
             size_text(drive.bytes / seconds),
             f"{1000 * drive.seconds / max(drive.operations, 1):,.1f} ms",

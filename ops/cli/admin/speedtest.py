@@ -33,7 +33,7 @@ SIZE_BYTES_MAX: Final = 256 << 20
 
 
 @dataclass(frozen=True, slots=True)
-class Level:
+class SpeedtestStep:
     """The throughput and latency of one operation with a given number of clients."""
 
     operation: str
@@ -51,12 +51,12 @@ class SpeedtestFailed(Exception):
 class S3Client:
     """An S3 client with one connection. Bodies are unsigned, so that hashing is not measured."""
 
-    def __init__(self, place: AdminAddress, endpoint: str, region: str) -> None:
+    def __init__(self, address: AdminAddress, endpoint: str, region: str) -> None:
         self._endpoint = endpoint.rstrip("/")
         parts = urlsplit(endpoint)
-        self._connection = connect(parts.netloc, parts.scheme, place.tls_cert, TIMEOUT_SECONDS)
+        self._connection = connect(parts.netloc, parts.scheme, address.tls_cert, TIMEOUT_SECONDS)
         self._host = parts.netloc
-        keys = place.credentials
+        keys = address.credentials
         self._credentials = SigningCredentials(keys.access_key, str(keys.secret_key), region)
 
     def request(self, method: str, path: str, body: bytes = b"") -> None:
@@ -68,14 +68,16 @@ class S3Client:
             self._connection.request(
                 method, target, body, {"Host": self._host, "User-Agent": USER_AGENT}
             )
-            answer = self._connection.getresponse()
-            content = answer.read()
+            response = self._connection.getresponse()
+            content = response.read()
         except (OSError, HTTPException) as error:
             raise SpeedtestFailed(f"{self._endpoint} cannot be reached: {error}") from error
-        if answer.status >= 300:
-            words = content[:300].decode(errors="replace")
-            said = words.partition("<Message>")[2].partition("</Message>")[0]
-            raise SpeedtestFailed(f"{method} failed with status {answer.status}: {said or words}")
+        if response.status >= 300:
+            text = content[:300].decode(errors="replace")
+            message = text.partition("<Message>")[2].partition("</Message>")[0]
+            raise SpeedtestFailed(
+                f"{method} failed with status {response.status}: {message or text}"
+            )
 
     def close(self) -> None:
         self._connection.close()
@@ -83,7 +85,7 @@ class S3Client:
 
 def measure(
     operation: str, clients: Sequence[S3Client], bucket: str, body: bytes, seconds: float
-) -> Level:
+) -> SpeedtestStep:
     """Run all clients for `seconds`. All have stopped on return, even after Ctrl-C.
 
     Raises SpeedtestFailed.
@@ -116,7 +118,7 @@ def measure(
     rate = len(taken) / (time.monotonic() - began)
     taken.sort()
     median, slowest = taken[len(taken) // 2], taken[-1]
-    return Level(
+    return SpeedtestStep(
         operation,
         len(clients),
         round(rate, 1),
@@ -128,7 +130,7 @@ def measure(
 
 def speedtest(
     make: Callable[[], S3Client], *, size_bytes: int, seconds: float, clients_max: int
-) -> list[Level]:
+) -> list[SpeedtestStep]:
     """Measure PUT and then GET, doubling the clients until the throughput stops rising.
 
     The test's bucket is deleted afterwards. Raises SpeedtestFailed.
@@ -136,7 +138,7 @@ def speedtest(
     randomness = SystemRandomness()
     bucket, body = f"speedtest-{randomness.token(6).hex()}", randomness.token(size_bytes)
     clients = [make()]
-    levels: list[Level] = []
+    levels: list[SpeedtestStep] = []
     clients[0].request("PUT", f"/{bucket}")
     try:
         for operation in ("PUT", "GET"):
@@ -194,14 +196,14 @@ def run_speedtest(
                 "and at most 60"
             )
         check_base_url("--endpoint", endpoint)
-        place = find_admin_port(options.url, options.directory)
+        address = find_admin_port(options.url, options.directory)
     except ConfigError as error:
         raise exit_with_error(error) from None
-    where = endpoint or place.s3_url or "http://127.0.0.1:9000"
-    signed_for = region or place.region
+    where = endpoint or address.s3_url or "http://127.0.0.1:9000"
+    signed_for = region or address.region
     try:
         levels = speedtest(
-            lambda: S3Client(place, where, signed_for),
+            lambda: S3Client(address, where, signed_for),
             size_bytes=size,
             seconds=seconds,
             clients_max=clients,

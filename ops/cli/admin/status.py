@@ -18,7 +18,7 @@ from ops.admin.status import DriveStatus, StatusResponse
 from ops.cli.admin.client import URL_DEFAULT
 from ops.cli.admin.cluster_status import local_cluster, read_status
 from ops.cli.admin.options import AdminOptions
-from ops.cli.admin.output import plain, print_json
+from ops.cli.admin.output import escape_unprintable, print_json
 from ops.config.environment import DIRECTORY
 from ops.health.problems import Code
 from ops.health.result import Health, Problem
@@ -116,24 +116,24 @@ def print_status(response: StatusResponse, now_seconds: float) -> None:
     console = Console(highlight=False, soft_wrap=True, emoji=False)
     health = response.known_health()
     headline = f"{headline_of(health)} {tolerance_text(health)}".rstrip()
-    console.print(f"[bold]{escape(plain(headline))}[/bold]")
+    console.print(f"[bold]{escape(escape_unprintable(headline))}[/bold]")
     for line in problem_lines(health):
-        console.print(escape(plain(line)))
+        console.print(escape(escape_unprintable(line)))
     if not response.drives:
         console.print(f"\nstate {response.state}")
         return
     if warning := shared_disk_warning(response):
-        console.print(escape(plain(warning)))
+        console.print(escape(escape_unprintable(warning)))
     console.print(
         f"\nstate {response.state}, tolerance {response.tolerance},"
         f" repairs pending {response.repairs_pending}, orphan shards {response.orphan_shards}"
     )
     for line in _job_lines(response, now_seconds):
-        console.print(escape(plain(line)))
+        console.print(escape(escape_unprintable(line)))
     console.print(_drive_table(response.drives, now_seconds))
     for drive in response.drives:
         for note in filter(None, (drive.reason, drive.mended)):
-            typer.echo(plain(f"{drive.path}: {note}"))
+            typer.echo(escape_unprintable(f"{drive.path}: {note}"))
 
 
 def _job_lines(response: StatusResponse, now_seconds: float) -> Iterator[str]:
@@ -177,7 +177,7 @@ def _drive_table(drives: Sequence[DriveStatus], now_seconds: float) -> Table:
         if drive.last_seen_seconds:
             last_seen = _ago(drive.last_seen_seconds, now_seconds)
         table.add_row(
-            escape(plain(drive.path)),
+            escape(escape_unprintable(drive.path)),
             state_text(drive),
             f"{size_text(drive.free_bytes)} of {size_text(drive.capacity_bytes)}",
             f"{drive.shards:,}",

@@ -5,7 +5,7 @@ from typing import Any, Final
 
 from fastapi import Request, Response
 
-from ops.admin.shared_disks import shared_disk_warning, space_of
+from ops.admin.shared_disks import free_and_total_bytes, shared_disk_warning
 from ops.admin.status import StatusResponse
 from ops.console.forms import form_value, read_form, redirect
 from ops.console.handlers import Renderer, Routes
@@ -47,7 +47,7 @@ class OperatorPages:
             store.admin_request("GET", "v1/status"), _fetch_history(store, span)
         )
         status = StatusResponse.from_json(document)
-        free, capacity = space_of(status)
+        free, capacity = free_and_total_bytes(status)
         summary = summarize_health(status)
         return self._render(
             request,

@@ -4,7 +4,7 @@ import shlex
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
-from ops.admin.shared_disks import space_of
+from ops.admin.shared_disks import free_and_total_bytes
 from ops.admin.status import StatusResponse
 from ops.health.problems import Code
 from ops.health.result import Health, Problem, Severity, State
@@ -69,7 +69,7 @@ def summarize_health(status: StatusResponse) -> HealthSummary:
         for problem in health.problems
         if problem.severity is not Severity.INFO
     ]
-    free, capacity = space_of(status)
+    free, capacity = free_and_total_bytes(status)
     if capacity and free / capacity < LOW_SPACE_FRACTION:
         text = translate("warnings.low_space", size=size_text(free))
         problems.append(ProblemView(text, "OstrakaCapacityLow"))

@@ -5,7 +5,7 @@ import os
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
-from ops.admin.drives.adoption import AdoptionRefused, DeadDrive, Owner, prepare
+from ops.admin.drives.adoption import AdoptionError, DeadDrive, Owner, prepare_successor
 from placement.errors import MetastoreUnavailable
 from placement.ids import DriveId
 from placement.membership.drive_paths import last_drive_at
@@ -30,10 +30,10 @@ def adopt_handler(
     async def adopt(dead: DriveId, *, no_mount: bool) -> None:
         drive_report = next((report for report in node.reports() if report.drive == dead), None)
         if drive_report is None:
-            raise AdoptionRefused("the node no longer has this drive", "drive_not_on_node")
+            raise AdoptionError("the node no longer has this drive", "drive_not_on_node")
         served = await last_drive_at(metastore, name, drive_report.path)
         if served is None or served.drive != dead:
-            raise AdoptionRefused(
+            raise AdoptionError(
                 f"the drive at {drive_report.path} has already been marked out. Restart the node to use "
                 "the new drive",
                 "drive_path_released",
@@ -46,13 +46,15 @@ def adopt_handler(
             cluster_id,
             Owner(os.geteuid(), os.getegid()),
         )
-        await asyncio.to_thread(prepare, Path(drive_report.path), dead_drive, no_mount=no_mount)
+        await asyncio.to_thread(
+            prepare_successor, Path(drive_report.path), dead_drive, no_mount=no_mount
+        )
 
     async def handle(request: Request) -> None:
         drive, no_mount = _read(request.header)
         try:
             await adopt(DriveId(drive), no_mount=no_mount)
-        except AdoptionRefused as error:
+        except AdoptionError as error:
             request.reply(wire.encode(str(error)), [wire.encode((error.code, error.values))])
         except MetastoreUnavailable as error:
             request.reply(wire.encode(str(error)))

@@ -32,7 +32,7 @@ from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
 from ops.keeper.gc.orphan_search import OrphanSearch
 from ops.keeper.gc.write_windows import WriteWindowManager
-from ops.keeper.jobs import Duties
+from ops.keeper.jobs import BackgroundJobs
 from placement.errors import OutcomeUnknown
 from placement.ids import BucketId
 from placement.metastore.interface import KeyValue, Put, Range, RangeResult, Txn
@@ -283,7 +283,7 @@ def first_commits_ignore_claims(world: World) -> None:
 @rule("garbage and sweep stay off until an operator confirms restored metadata", "power")
 def reclaiming_does_not_wait_for_an_operator(world: World) -> None:
     """What metadata of yesterday does not name is deleted."""
-    Duties._once_confirmed = lambda self, work: work
+    BackgroundJobs._once_confirmed = lambda self, work: work
 
 
 @rule("older metadata than was seen before deletes nothing", "power")

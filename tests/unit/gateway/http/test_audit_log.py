@@ -9,7 +9,7 @@ from gateway.http import audit_log
 from gateway.http.audit_log import AuditLog, WebhookSink
 from gateway.http_client.webhook import DeliveryFailed, Webhook
 from gateway.s3.message import ObjectAccess
-from ops.admin.api.audited_names import named_in, signer_of
+from ops.admin.api.audited_names import audited_identity, claimed_access_key
 from placement.runtime.clock import SystemClock
 from tests.support.doubles.http_doubles import finished_request
 from tests.support.waiting import eventually_async
@@ -70,13 +70,16 @@ def test_each_key_of_a_batch_has_its_line() -> None:
 
 def test_admin_entries_have_names_but_no_secrets() -> None:
     account = {"name": "ada", "secret_key": "s3cret", "access_key": "KEY2"}
-    assert named_in(json.dumps(account).encode()) == "name=ada"
+    assert audited_identity(json.dumps(account).encode()) == "name=ada"
     parameters = {"UserName": "bob", "SecretAccessKey": "s3cret", "PolicyDocument": "{}"}
     action = {"account": "ada", "action": "CreateUser", "parameters": parameters}
-    assert named_in(json.dumps(action).encode()) == "account=ada action=CreateUser UserName=bob"
+    assert (
+        audited_identity(json.dumps(action).encode())
+        == "account=ada action=CreateUser UserName=bob"
+    )
     for odd in (b"", b"[", b"[1]", b'{"name": 5, "parameters": 3}'):
-        assert named_in(odd) == ""
-    assert signer_of("AWS4-HMAC-SHA256 Credential=KEY1/2026/x, Signature=0123") == "KEY1"
+        assert audited_identity(odd) == ""
+    assert claimed_access_key("AWS4-HMAC-SHA256 Credential=KEY1/2026/x, Signature=0123") == "KEY1"
 
 
 def test_lines_are_delivered_to_the_webhook_or_counted_as_lost(monkeypatch: Any) -> None:

@@ -12,7 +12,7 @@ from gateway.metadata import keys
 from gateway.metadata.records import MapCurrent, encode
 from gateway.objects.topology import RETRY_SECONDS, Topology
 from ops.errors import OperationFailed
-from ops.keeper.jobs import Duties
+from ops.keeper.jobs import BackgroundJobs
 from ops.store.map_store import MapStore
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.errors import MetastoreUnavailable
@@ -168,7 +168,7 @@ def test_drive_rebuilding_its_index_takes_writes_and_is_not_repaired() -> None:
         await topology.start()
         assert topology.writable == {Slot(0)}
         duties = SimpleNamespace(_clients=SimpleNamespace(topology=topology), _waits=frozenset)
-        view = Duties.view(cast("Duties", duties))
+        view = BackgroundJobs.view(cast("BackgroundJobs", duties))
         assert not view.live
         assert view.awaited == {drive}
         await topology.close()

@@ -8,7 +8,7 @@ from gateway.metadata import keys
 from gateway.metadata.limit_changes import set_bucket_quota
 from gateway.metadata.limit_records import UsageRecord
 from gateway.metadata.records import encode
-from ops.admin.bucket_sizes import BUCKETS_MAX, BucketLook, bucket_sizes
+from ops.admin.bucket_sizes import BUCKETS_MAX, BucketFlags, bucket_sizes
 from ops.history.sizes import DAY_SECONDS, decode_samples
 from ops.keeper.buckets.size_samples import SizeSamples
 from placement.ids import DriveId
@@ -57,7 +57,7 @@ def test_the_largest_or_the_named_buckets_are_told() -> None:
         (named,) = (await told(rig, "b1", "unknown")).buckets
         assert (named.size_bytes, named.max_bytes, named.max_objects) == (1, 10, None)
         looks = (await told(rig, "b1", "unknown")).looks
-        assert looks == {"b1": BucketLook(versioning="", is_public=False)}
+        assert looks == {"b1": BucketFlags(versioning="", is_public=False)}
 
     asyncio.run(run())
 

@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from ops.admin import doctor
-from ops.admin.doctor import CHECKS, Disk, Facts, book_path, findings_of
-from ops.admin.doctor_inputs import certificate_days, clock_is_kept
+from ops.admin.doctor import CHECKS, Disk, DoctorInputs, run_checks, runbook_path
+from ops.admin.doctor_inputs import certificate_days, is_clock_synchronized
 from ops.config.process_settings import ProcessSettings
 from ops.health.inputs import Etcd, EtcdMember, LocalMetadata
 from tests.support.doubles.certificates import certificate_for_loopback
@@ -34,7 +34,7 @@ def disk(path: str, device: int, filesystem: str = "xfs", free_share: float = 0.
 
 def test_a_store_that_is_well_has_no_findings() -> None:
     disks = tuple(disk(f"/mnt/d{number}", number) for number in range(1, 7))
-    assert findings_of(Facts(status=drives(), disks=disks)) == []
+    assert run_checks(DoctorInputs(status=drives(), disks=disks)) == []
 
 
 @pytest.mark.parametrize(
@@ -66,10 +66,10 @@ def test_a_store_that_is_well_has_no_findings() -> None:
     ],
 )
 def test_each_trouble_is_found_alone(facts: dict[str, Any], check: str, said: str) -> None:
-    (finding,) = findings_of(Facts(**{"status": drives(), **facts}))
+    (finding,) = run_checks(DoctorInputs(**{"status": drives(), **facts}))
     assert finding.check == check
     assert said in finding.sentence
-    assert Path(book_path(finding.runbook)).is_file()
+    assert Path(runbook_path(finding.runbook)).is_file()
 
 
 def test_every_page_that_a_check_names_is_there() -> None:
@@ -77,7 +77,7 @@ def test_every_page_that_a_check_names_is_there() -> None:
     texts = [node.value for node in ast.walk(ast.parse(source)) if isinstance(node, ast.Constant)]
     named = {t for t in texts if isinstance(t, str) and re.fullmatch(r"Ostraka\w+|[\w-]+\.md", t)}
     assert len(named) > 5
-    assert [name for name in named if not Path(book_path(name)).is_file()] == []
+    assert [name for name in named if not Path(runbook_path(name)).is_file()] == []
     assert len(CHECKS) == 10
 
 
@@ -88,4 +88,4 @@ def test_certificates_are_read_where_they_are(tmp_path: Path) -> None:
     assert days > 20_000
     settings = msgspec.structs.replace(settings, tls_cert=str(tmp_path / "none.pem"))
     assert certificate_days(settings, 0.0) == {str(tmp_path / "none.pem"): -1.0}
-    assert clock_is_kept() in (True, False)
+    assert is_clock_synchronized() in (True, False)

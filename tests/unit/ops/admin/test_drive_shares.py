@@ -4,10 +4,10 @@ import pytest
 
 from ops.admin.drives.plans import plan_change
 from ops.admin.drives.shares import (
-    examples_of,
-    homes_of,
+    example_placements,
+    preferred_drives,
     shares_of,
-    unreadable_without,
+    unreadable_share_without,
     with_another_drive,
     with_another_machine,
 )
@@ -30,11 +30,13 @@ def hosts(count: int, drives: int = 3) -> ClusterMap:
 
 def test_shares_follow_the_size_of_drives_and_are_everything() -> None:
     now = hosts(4)
-    shares = shares_of(homes_of(Placement(now)))
+    shares = shares_of(preferred_drives(Placement(now)))
     assert sum(shares.values()) == pytest.approx(1)
     small, _, large = (shares[drive] for drive in ids(0, 1, 2))
     assert large > 2 * small
-    assert {len(set(example)) for example in examples_of(homes_of(Placement(now)))} == {6}
+    assert {
+        len(set(example)) for example in example_placements(preferred_drives(Placement(now)))
+    } == {6}
 
 
 def test_another_machine_takes_its_share_and_nothing_else_moves() -> None:
@@ -57,10 +59,10 @@ def test_another_drive_joins_the_only_machine() -> None:
 
 def test_what_could_not_be_read_without_some_drives() -> None:
     now = hosts(4)
-    homes = homes_of(Placement(now))
+    homes = preferred_drives(Placement(now))
     one, two = ids(0, 1, 2), ids(0, 1, 2, 3, 4, 5)
-    assert unreadable_without(homes, one, 2) == 0
-    assert unreadable_without(homes, two, 2) > 0.5
-    assert unreadable_without(homes, ids(*range(12)), 2) == 1
+    assert unreadable_share_without(homes, one, 2) == 0
+    assert unreadable_share_without(homes, two, 2) > 0.5
+    assert unreadable_share_without(homes, ids(*range(12)), 2) == 1
     rebuilt = plan_change(now, mark_out(now, one), [])
     assert rebuilt.moved_share == pytest.approx(1 / 4, abs=0.02)

@@ -14,7 +14,7 @@ from gateway.objects.errors import BlobUnavailable
 from gateway.objects.manifest import encode_parts
 from ops.admin import lost_objects
 from ops.admin.errors import AdminError
-from ops.admin.lost_objects import LostObject, LostObjects
+from ops.admin.lost_objects import LostObject, LostObjectFinder
 from ops.keeper.repair import shard_scan as inventory
 from placement.cluster_map import DriveState
 from placement.errors import PeerUnavailable
@@ -41,7 +41,7 @@ class Store:
             objects=self,
         )
         self.blobs: dict[bytes, bytes] = {}
-        self.lost = LostObjects(self.clients, self.reports)  # type: ignore[arg-type]
+        self.lost = LostObjectFinder(self.clients, self.reports)  # type: ignore[arg-type]
 
     async def read_bytes(self, ref: BlobRef) -> bytes:
         """Of manifests."""

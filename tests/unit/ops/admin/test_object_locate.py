@@ -13,7 +13,7 @@ from gateway.objects.errors import BlobUnavailable
 from gateway.objects.manifest import encode_parts
 from ops.admin import object_locate
 from ops.admin.errors import AdminError
-from ops.admin.object_locate import BlobPlaces, ObjectShards
+from ops.admin.object_locate import LocatedBlob, ShardLocator
 from placement.ids import BucketId
 from placement.metastore.interface import Put, Txn
 from storage_node.interface import DriveReport
@@ -39,7 +39,7 @@ class Store:
             topology=cluster,
             objects=self,
         )
-        self.shards = ObjectShards(clients, self.reports)
+        self.shards = ShardLocator(clients, self.reports)
         self.manifest, *self.parts = cluster.refs
         self.is_readable = True
 
@@ -61,9 +61,9 @@ class Store:
         )  # fmt: skip
         await self.cluster.metastore.txn(Txn((), (Put(PARTS, encode(record)),)))
 
-    async def all(self) -> tuple[list[BlobPlaces], int]:
+    async def all(self) -> tuple[list[LocatedBlob], int]:
         """Every page, put together, and how many they were."""
-        found: list[BlobPlaces] = []
+        found: list[LocatedBlob] = []
         after, pages = "", 0
         while after or not pages:
             page = await self.shards.page("jars", "parts", "", after)

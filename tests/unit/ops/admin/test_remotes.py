@@ -12,7 +12,7 @@ from gateway.metadata.settings.remotes import (
     RemoteInvalid,
     RemoteRecord,
 )
-from ops.admin.remotes import RemotesOfStore
+from ops.admin.remotes import RemoteService
 from placement.metastore.interface import Range
 from tests.support.doubles.metadata_doubles import Rig
 
@@ -103,7 +103,7 @@ def test_there_is_a_bound() -> None:
 
 def test_the_arn_that_operators_are_told_names_a_bucket_of_the_remote() -> None:
     async def run() -> None:
-        remotes = RemotesOfStore(Rig().metadata)
+        remotes = RemoteService(Rig().metadata)
         view = await remotes.create("other", URL, "AKIA", "secret", "us-east-1", replace=False)
         assert target_of(view.arn) == ReplicationTarget("other", "BUCKET")
 

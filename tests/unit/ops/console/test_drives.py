@@ -164,7 +164,7 @@ def test_what_the_store_says_of_drives_is_notice_text(tmp_path: Path) -> None:
             refusing()
         said.append(Notice(not_done.value.code, str(not_done.value), not_done.value.values))
     repairs = "; ".join([IDENTITY_REPAIRED, INDEX_REBUILT, INDEX_REBUILDING])
-    said += dataclasses.replace(seen[5], mended=repairs).to_info(0.0).repair_notices
+    said += dataclasses.replace(seen[5], repairs=repairs).to_info(0.0).repair_notices
     set_language("de", "")
     try:
         assert [each for each in said if notice_text(each) == each.message] == []

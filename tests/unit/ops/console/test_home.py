@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from ops.admin.shared_disks import shared_disk_warning, space_of
+from ops.admin.shared_disks import free_and_total_bytes, shared_disk_warning
 from ops.admin.status import StatusResponse, disk_of
 from ops.console.runbooks import RUNBOOK_DIRECTORY, render_markdown, runbook
 from ops.console.views.graphs import draw_graph, traffic_graphs
@@ -41,13 +41,15 @@ def test_folders_of_one_disk_are_no_safety() -> None:
     now = status("up", "up", "up", "up", "missing")
     assert (
         shared_disk_warning(StatusResponse.from_json(now)),
-        space_of(StatusResponse.from_json(now)),
+        free_and_total_bytes(StatusResponse.from_json(now)),
     ) == ("", (2006, 4000))
     now["drives"][0]["disk"] = now["drives"][1]["disk"] = ":8"
     assert shared_disk_warning(StatusResponse.from_json(now)).endswith(
         "would fail together: /mnt/d0, /mnt/d1."
     )
-    assert space_of(StatusResponse.from_json(now)) == (1506, 3000), "the missing drive has none"
+    assert free_and_total_bytes(StatusResponse.from_json(now)) == (1506, 3000), (
+        "the missing drive has none"
+    )
     assert "more drives than the store can lose" in shared_disk_warning(
         StatusResponse.from_json({**now, "tolerance": 1})
     )
@@ -58,7 +60,7 @@ def test_folders_of_one_disk_are_no_safety() -> None:
     for drive in now["drives"][:4]:
         drive["disk"] = ":8"
     assert "all data is lost" in shared_disk_warning(StatusResponse.from_json(now))
-    assert space_of(StatusResponse.from_json(now)) == (503, 1000)
+    assert free_and_total_bytes(StatusResponse.from_json(now)) == (503, 1000)
 
 
 def test_machines_have_disks_of_their_own() -> None:

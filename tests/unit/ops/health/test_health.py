@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from ops.admin.doctor import CHECKS, book_path
-from ops.admin.observations import FailedReads, etcd_of, last_seen_of
+from ops.admin.doctor import CHECKS, runbook_path
+from ops.admin.observations import FailedReads, last_seen_of, summarize_etcd
 from ops.admin.status import StatusResponse
 from ops.build import EARLIER_RELEASE
 from ops.canary.result import CanaryResult, StepResult
@@ -17,7 +17,7 @@ from ops.cli.admin.status import print_status, with_target
 from ops.console.views.overview import summarize_health
 from ops.health.assess import assess
 from ops.health.inputs import EmptyDirectory, Etcd, EtcdMember, LastSeen, LocalMetadata
-from ops.health.keeper_facts import KeeperFacts, keeper_facts_of
+from ops.health.keeper_findings import KeeperFindings, keeper_findings_of
 from ops.health.partitions import margins_of, worst_possible
 from ops.health.problems import KINDS, Code
 from ops.health.readiness import why_clock_is_unready
@@ -70,22 +70,22 @@ def test_each_fault_sets_the_state_and_is_not_called_well():
         (machine("", metadata=LocalMetadata(responds=False)), "unavailable", "storage_process_down"),
         (cluster("mmmuuuuuuuuu"), "unavailable", "too_many_drives_offline"),
         (machine("mmmuuuuuuuuu"), "unavailable", "too_many_drives_offline"),
-        (machine("uuuuuu", keeper=KeeperFacts(unreadable_blobs=40)), "unavailable", "objects_unreadable"),
-        (machine("uuuuuu", keeper=KeeperFacts(damaged_records=1)), "unavailable", "records_damaged"),
-        (machine("uuuuuu", keeper=KeeperFacts(counted_tolerance=0)), "degraded", "no_redundancy_left"),
-        (machine("uuuuuu", keeper=KeeperFacts(is_deletion_held=True)), "ok", "deletion_held"),
+        (machine("uuuuuu", keeper=KeeperFindings(unreadable_blobs=40)), "unavailable", "objects_unreadable"),
+        (machine("uuuuuu", keeper=KeeperFindings(damaged_records=1)), "unavailable", "records_damaged"),
+        (machine("uuuuuu", keeper=KeeperFindings(counted_tolerance=0)), "degraded", "no_redundancy_left"),
+        (machine("uuuuuu", keeper=KeeperFindings(is_deletion_held=True)), "ok", "deletion_held"),
         (machine("uuuuuu", canary=CanaryResult(write=failed)), "read-only", "canary_write_failed"),
         (machine("uuuuuu", canary=CanaryResult(read=failed)), "unavailable", "canary_read_failed"),
         (cluster("ff fu uu"), "degraded", "drives_full"),
         (cluster("ff ff uu"), "read-only", "out_of_space"),
         (cluster("uu uu uu dd", moving=True), "degraded", "drives_draining"),
         (machine("uuuuuur"), "degraded", "redundancy_reduced"),
-        (cluster(THREE, keeper=keeper_facts_of(JobStatuses())), "degraded", "no_keeper"),
-        (cluster(THREE, keeper=KeeperFacts(verified_slots=frozenset({0}))), "degraded", "repairing"),
+        (cluster(THREE, keeper=keeper_findings_of(JobStatuses())), "degraded", "no_keeper"),
+        (cluster(THREE, keeper=KeeperFindings(verified_slots=frozenset({0}))), "degraded", "repairing"),
         (cluster(THREE, clock_offsets={"m1": 0, "m2": -7200, "m3": 1}), "degraded", "clock_wrong"),
         (cluster(THREE, versions={"a": "1", "b": "2"}), "ok", "mixed_versions"),
-        (machine("uuuuuu", keeper=KeeperFacts(halted_orphans=31)), "degraded", "sweep_halted"),
-        (machine("uuuuuu", keeper=KeeperFacts(reclaimed_early_blobs=2)), "ok", "orphans_deleted_early"),
+        (machine("uuuuuu", keeper=KeeperFindings(halted_orphans=31)), "degraded", "sweep_halted"),
+        (machine("uuuuuu", keeper=KeeperFindings(reclaimed_early_blobs=2)), "ok", "orphans_deleted_early"),
         (machine("u", scheme=(1, 0)), "ok", "no_parity"),
     ]  # fmt: skip
     for inputs, state, code in cases:
@@ -159,8 +159,8 @@ def test_etcd_limits_how_many_machines_may_fail():
 def test_a_drive_that_is_out_counts_until_its_shards_are_rebuilt():
     before = cluster("uuuuuuuu").map
     moving = cluster("uuuouuuu", moving=True, earlier_maps=[before])
-    assert assess(replace(moving, keeper=KeeperFacts(scanned_epoch=1))).tolerance.drives == 1
-    assert assess(replace(moving, keeper=KeeperFacts(counted_tolerance=1))).tolerance.drives == 1
+    assert assess(replace(moving, keeper=KeeperFindings(scanned_epoch=1))).tolerance.drives == 1
+    assert assess(replace(moving, keeper=KeeperFindings(counted_tolerance=1))).tolerance.drives == 1
     assert assess(moving).tolerance.drives == 2
     assert commands(moving) == [], "it cannot be removed during the move"
 
@@ -174,7 +174,7 @@ def test_a_rebuilt_drive_can_be_removed():
 
 def test_serve_promises_no_loss_that_would_keep_it_from_starting():
     """Three failed drives were rebuilt on spares, so all objects are readable. The next start would be refused."""
-    keeper = KeeperFacts(written_off_slots=frozenset({0, 1, 2}), counted_tolerance=2)
+    keeper = KeeperFindings(written_off_slots=frozenset({0, 1, 2}), counted_tolerance=2)
     health = assess(machine("xxxuuuuuuuuu", keeper=keeper))
     assert (health.reads_work, health.tolerance.drives) == (True, 0)
     assert health.problems[0].code == "restart_blocked"
@@ -222,7 +222,7 @@ def test_recommended_commands_reach_the_cluster_that_was_asked():
     answer = with_target(response(cluster("uu uu uu o")), "http://m1:9001", Path("/srv/m1"))
     (problem,) = answer.known_health().problems
     assert problem.command[-4:] == ("--url", "http://m1:9001", "--dir", "/srv/m1")
-    held = response(cluster(THREE, keeper=KeeperFacts(is_deletion_held=True)))
+    held = response(cluster(THREE, keeper=KeeperFindings(is_deletion_held=True)))
     (problem,) = with_target(held, "http://m1:9001", Path("/srv/m1")).known_health().problems
     assert (
         " ".join(problem.command)
@@ -262,7 +262,9 @@ def test_member_statuses_are_summarized():
         return MemberStatus(id=number, name=f"m{number}", address="", **fields)
 
     def first(statuses, responds=True):
-        return assess(cluster(THREE, metadata=etcd_of(statuses, responds=responds))).problems[0]
+        return assess(
+            cluster(THREE, metadata=summarize_etcd(statuses, responds=responds))
+        ).problems[0]
 
     gone = {"reachable": False, "has_leader": False, "error": "refused"}
     assert first([member(1), member(2), member(3, has_leader=False)]).values["members"] == "m3"
@@ -274,7 +276,10 @@ def test_member_statuses_are_summarized():
     )
     assert first([member(1, alarms=(Alarm(AlarmKind.NOSPACE, 1),))]).code == "etcd_full"
     assert first([member(1, in_use_bytes=95, quota_bytes=100)]).code == "etcd_full"
-    assert etcd_of([member(1), member(2, learner=True, **gone)], responds=True).quorum_margin == 0
+    assert (
+        summarize_etcd([member(1), member(2, learner=True, **gone)], responds=True).quorum_margin
+        == 0
+    )
 
 
 def test_every_code_has_a_text_a_page_and_a_row_in_the_docs():
@@ -282,7 +287,7 @@ def test_every_code_has_a_text_a_page_and_a_row_in_the_docs():
     assert set(KINDS) == set(Code)
     for code, kind in KINDS.items():
         assert f"problems.{code}" in languages()["en"]
-        assert Path(book_path(kind.runbook)).is_file(), code
+        assert Path(runbook_path(kind.runbook)).is_file(), code
         assert kind.check in CHECKS
         assert f"`{code}`" in docs
 

@@ -7,7 +7,7 @@ import msgspec
 from ops.cli.admin.status import failure_line
 from ops.keeper import runner
 from ops.keeper.job_status import JobStatus, JobStatuses, ScrubStatus, read_job_statuses
-from ops.keeper.runner import Duty, Keeper
+from ops.keeper.runner import Job, Keeper
 from placement.membership.records import PROGRESS
 from placement.metastore.interface import Put, Txn
 from placement.metastore.memory import MemoryMetastore
@@ -47,7 +47,7 @@ def test_status_shows_a_jobs_failures_and_last_error(monkeypatch):
                 raise errors.pop()
             recovered.set()
 
-        task = asyncio.create_task(Keeper([Duty("scrub", work, 60)], SystemClock(), failures).run())
+        task = asyncio.create_task(Keeper([Job("scrub", work, 60)], SystemClock(), failures).run())
         await recovered.wait()
         task.cancel()
         await asyncio.wait([task])

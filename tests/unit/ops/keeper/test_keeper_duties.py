@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
-from ops.keeper.runner import Duty, Keeper
+from ops.keeper.runner import Job, Keeper
 from ops.keeper.target_workers import PAUSE_SECONDS, TargetWorkers
 from ops.processes import keeper_command
 from ops.processes.keeper_command import ClusterJobs
@@ -29,7 +29,7 @@ def test_a_duty_goes_on_after_something_that_it_waited_for_was_cancelled() -> No
             under_way.cancel()
             await under_way
 
-        keeper = asyncio.create_task(Keeper([Duty("some", work, 1.0)], TestClock()).run())
+        keeper = asyncio.create_task(Keeper([Job("some", work, 1.0)], TestClock()).run())
         await eventually_async(lambda: calls > 2)
         keeper.cancel()
         with pytest.raises(asyncio.CancelledError):
@@ -105,7 +105,7 @@ def test_who_leads_no_more_sends_nothing_more(monkeypatch: pytest.MonkeyPatch) -
         keeper = MagicMock(_leadership=leadership, _terms={"replication": 7}, _begin=AsyncMock())
         keeper._while_leading = lambda _, work: work()
         duty = ClusterJobs._require_leadership(
-            cast("ClusterJobs", keeper), Duty("replication", work, 1.0, drop=drop)
+            cast("ClusterJobs", keeper), Job("replication", work, 1.0, drop=drop)
         )
         leadership.term.return_value = 7
         assert await duty.work()

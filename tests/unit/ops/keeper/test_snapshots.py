@@ -26,7 +26,7 @@ from ops.errors import OperationFailed
 from ops.keeper import metadata_snapshots as duty
 from ops.keeper.blob_usage import BlobUsage, usage_of
 from ops.keeper.job_status import SnapshotStatus
-from ops.keeper.jobs import Duties
+from ops.keeper.jobs import BackgroundJobs
 from ops.keeper.metadata_snapshots import SnapshotWriter
 from ops.keeper.repair.shard_scan import scan_blobs
 from ops.rebuild.plan import candidate_plans
@@ -651,7 +651,7 @@ def test_the_status_line_says_how_old_and_whether_to_confirm(
 
 def test_garbage_and_sweep_wait_for_the_operator(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story(store: Store) -> None:
-        duties = object.__new__(Duties)
+        duties = object.__new__(BackgroundJobs)
         duties.guard = DeletionGuard(store.metastore)
         clients: Any = SimpleNamespace(metastore=store.metastore)
         duties._clients = clients

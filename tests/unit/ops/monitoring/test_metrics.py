@@ -11,7 +11,7 @@ from gateway.metrics import DriveReads, RequestCounts
 from ops.health.result import Health, State, Tolerance
 from ops.monitoring.drive_counts import CommitTotals
 from ops.monitoring.metrics import CommitCounts, DriveCounts, StoreCounts, render
-from ops.monitoring.process_counters import Growing, RequestTotals
+from ops.monitoring.process_counters import MonotonicCounters, RequestTotals
 from ops.runtime.process_metrics import CommitStats, MetadataStats, ProcessWatch
 from placement.ids import DriveId
 from storage_node.interface import DriveCondition, DriveReport
@@ -72,8 +72,8 @@ def test_every_count_of_a_worker_is_added_up() -> None:
 
 def test_workers_are_added_up() -> None:
     totals = RequestTotals()
-    totals.take(0, counts_of(b"a", 3, inflight=1))
-    totals.take(1, counts_of(b"b", 4, inflight=2))
+    totals.record(0, counts_of(b"a", 3, inflight=1))
+    totals.record(1, counts_of(b"b", 4, inflight=2))
     for _ in range(2):  # asking changes nothing
         total = totals.total()
         assert total.operations["GetObject"].codes == {"200": 7}
@@ -85,30 +85,30 @@ def test_workers_are_added_up() -> None:
 
 def test_what_a_replaced_worker_had_counted_is_kept() -> None:
     totals = RequestTotals()
-    totals.take(0, counts_of(b"a", 3, inflight=1))
-    totals.take(0, None)  # it does not answer: dead, or only busy
+    totals.record(0, counts_of(b"a", 3, inflight=1))
+    totals.record(0, None)  # it does not answer: dead, or only busy
     assert totals.total().operations["GetObject"].codes == {"200": 3}
     assert totals.total().inflight == 0
-    totals.take(0, counts_of(b"c", 2, inflight=1))
+    totals.record(0, counts_of(b"c", 2, inflight=1))
     assert totals.total().operations["GetObject"].codes == {"200": 5}
     assert totals.total().inflight == 1
-    totals.take(0, counts_of(b"c", 4))
+    totals.record(0, counts_of(b"c", 4))
     assert totals.total().operations["GetObject"].codes == {"200": 7}
 
 
 def test_counters_of_sources_that_restart_only_grow() -> None:
-    growing = Growing()
-    seen = [growing.take(value, "drive", "puts") for value in (5, 9, 2, 2, 3, 0, 1)]
+    growing = MonotonicCounters()
+    seen = [growing.record(value, "drive", "puts") for value in (5, 9, 2, 2, 3, 0, 1)]
     assert seen == [5, 9, 11, 11, 12, 12, 13]
-    assert growing.take(1, "other", "puts") == 1
+    assert growing.record(1, "other", "puts") == 1
 
 
 def test_commits_of_several_processes_are_added_up_and_only_grow() -> None:
     totals = CommitTotals()
-    totals.take("worker-0", {"metadata": CommitStats(2, 5, 0.5), "reads": CommitStats(1, 1, 0.1)})
-    totals.take("worker-1", {"metadata": CommitStats(10, 20, 1.0)})
+    totals.record("worker-0", {"metadata": CommitStats(2, 5, 0.5), "reads": CommitStats(1, 1, 0.1)})
+    totals.record("worker-1", {"metadata": CommitStats(10, 20, 1.0)})
     assert totals.total("metadata") == CommitCounts("metadata", 12, 25, 1.5)
-    totals.take("worker-0", {"metadata": CommitStats(1, 1, 0.25)})  # another took its place
+    totals.record("worker-0", {"metadata": CommitStats(1, 1, 0.25)})  # another took its place
     assert totals.total("metadata") == CommitCounts("metadata", 13, 26, 1.75)
     assert totals.total("reads") == CommitCounts("reads", 1, 1, 0.1)
 

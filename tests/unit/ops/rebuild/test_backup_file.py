@@ -11,7 +11,7 @@ from typer.testing import CliRunner
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, MapCurrent, encode
 from gateway.metadata.snapshots import PAGES, SnapshotPart, digest_of, encode_changes
-from ops.cli.admin.backup import write_tried
+from ops.cli.admin.backup import write_and_test_backup
 from ops.cli.admin.main import admin
 from ops.errors import OperationFailed
 from ops.machine.directory import MachineDirectory, MachineSettings
@@ -103,9 +103,9 @@ def test_a_backup_that_cannot_be_restored_does_not_stay(tmp_path: Path) -> None:
     backup.close()
     file = tmp_path / "new.tar"
     with pytest.raises(OperationFailed, match="cluster key is not the one"):
-        write_tried(file, about, parts, {KEY_NAME: b"o" * 32})
+        write_and_test_backup(file, about, parts, {KEY_NAME: b"o" * 32})
     assert not file.exists()
-    assert write_tried(file, about, parts, {KEY_NAME: KEY}) == 5
+    assert write_and_test_backup(file, about, parts, {KEY_NAME: KEY}) == 5
     assert file.exists()
 
 

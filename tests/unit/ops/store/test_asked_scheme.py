@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from ops.admin.drives.plans import plan_change
-from ops.admin.drives.stored_size import stored_bytes_of
+from ops.admin.drives.stored_size import counted_stored_bytes
 from ops.errors import OperationFailed
 from ops.keeper.job_status import JobStatuses
 from ops.store.map_store import MapStore
@@ -48,9 +48,11 @@ def test_others_files_on_the_drives_are_not_said_to_move() -> None:
     ]
     new = replace(now, now.drives[2].drive_id, record(9))
     counted = {"repair": {"stored": {"by_tolerance": {"2": {"blobs": 9, "bytes": 40 * 10**6}}}}}
-    stored = stored_bytes_of(now.scheme, msgspec.convert(counted, JobStatuses))
+    stored = counted_stored_bytes(now.scheme, msgspec.convert(counted, JobStatuses))
     assert stored == 60 * 10**6
     plan = plan_change(now, new, drives, stored)
     assert 9 * 10**6 < plan.moved_bytes < 11 * 10**6
     assert not plan.is_upper_bound
-    assert plan_change(now, new, drives, stored_bytes_of(now.scheme, JobStatuses())).is_upper_bound
+    assert plan_change(
+        now, new, drives, counted_stored_bytes(now.scheme, JobStatuses())
+    ).is_upper_bound

@@ -34,6 +34,9 @@ def test_a_running_store_whose_ports_are_not_known_is_not_called_stopped(
 ) -> None:
     address = client.AdminAddress("http://a:1", Credentials("a", Secret("b")), store=tmp_path)
     monkeypatch.setattr(client, "find_running_stores", list)
-    assert "is not running; start it" in client._why_refused(address)
+    assert "is not running; start it" in client._connection_refused_text(address)
     monkeypatch.setattr(client, "find_running_stores", lambda: [tmp_path])
-    assert f"ports.json in {address.store} is damaged or missing" in client._why_refused(address)
+    assert (
+        f"ports.json in {address.store} is damaged or missing"
+        in client._connection_refused_text(address)
+    )

@@ -55,12 +55,12 @@ def test_the_port_of_this_machine_is_asked_with_and_without_tls(
     )
     assert client.call(url_of(server), None, "GET", "/api/v1/status") == {"state": "ok"}
     other = url_of(server).replace("127.0.0.1", "localhost")
-    with pytest.raises(client.Refusal, match="cannot be reached"):
+    with pytest.raises(client.AdminRequestError, match="cannot be reached"):
         client.call(other, None, "GET", "/api/v1/status")
 
 
 def test_a_port_that_serves_pages_is_no_admin_port(
     server: http.server.ThreadingHTTPServer,
 ) -> None:
-    with pytest.raises(client.Refusal, match="--url names another port"):
+    with pytest.raises(client.AdminRequestError, match="--url names another port"):
         client.call(url_of(server), None, "GET", "/page")

@@ -5,7 +5,7 @@ import pytest
 
 from ops.cli.admin.iam import IamOptions
 from ops.cli.admin.output import print_items
-from ops.cli.admin.rebuild import _say
+from ops.cli.admin.rebuild import _print_object
 from ops.cli.admin.requests import TopSample, show_top
 
 
@@ -35,6 +35,6 @@ def test_texts_of_users_do_not_steer_the_terminal(capsys: pytest.CaptureFixture[
     odd = "a\x1b[2J\nb"
     IamOptions().print_entity({"Description": odd})
     found = {"created_ms": 0, "bucket": "b", "key": odd, "size_bytes": 1, "readable": True}
-    _say(found, as_json=False)
+    _print_object(found, as_json=False)
     lines = capsys.readouterr().out.splitlines()
     assert [r"a\x1b[2J\nb" in line for line in lines] == [True, True]

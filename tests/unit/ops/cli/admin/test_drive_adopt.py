@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from ops.admin.drives import adoption
-from ops.admin.drives.adoption import AdoptionRefused, DeadDrive, Owner, owner_of, refuse_unfit
-from ops.cli.admin.adopt import nodes_here
+from ops.admin.drives.adoption import AdoptionError, DeadDrive, Owner, owner_of, require_adoptable
+from ops.cli.admin.adopt import local_nodes
 from ops.runtime import mounts
 from placement.ids import DriveId, Slot
 from placement.membership.records import NodeRecord
@@ -29,11 +29,11 @@ def test_a_link_is_a_mount_where_it_leads_to_one(tmp_path, monkeypatch):
         mounts, "read_mounts", lambda: [mounts.Mount(str(mount), "/", 1, "xfs", ())]
     )
     link.symlink_to(below)
-    with pytest.raises(AdoptionRefused, match="nothing is mounted"):
-        refuse_unfit(link, gone(tmp_path), no_mount=False)
+    with pytest.raises(AdoptionError, match="nothing is mounted"):
+        require_adoptable(link, gone(tmp_path), no_mount=False)
     link.unlink()
     link.symlink_to(mount)
-    refuse_unfit(link, gone(tmp_path), no_mount=False)
+    require_adoptable(link, gone(tmp_path), no_mount=False)
 
 
 def test_an_identity_that_root_writes_belongs_to_the_stores_user_at_once(
@@ -49,7 +49,7 @@ def test_an_identity_that_root_writes_belongs_to_the_stores_user_at_once(
 
     monkeypatch.setattr(os, "geteuid", lambda: owner.st_uid + 1)
     monkeypatch.setattr(os, "fchown", fchown)
-    adoption._identify(tmp_path, gone(tmp_path))
+    adoption._write_identity(tmp_path, gone(tmp_path))
     assert given == [(owner.st_uid, owner.st_gid)]
 
 
@@ -60,7 +60,7 @@ def test_a_volume_of_root_that_the_store_may_write_to_is_taken(
     user = tmp_path.stat().st_uid + 1
     monkeypatch.setattr(os, "geteuid", lambda: user)
     dead = gone(tmp_path)._replace(owner=Owner(user, tmp_path.stat().st_gid))
-    identity = adoption.prepare(tmp_path, dead, no_mount=True)
+    identity = adoption.prepare_successor(tmp_path, dead, no_mount=True)
     assert (tmp_path / IDENTITY_NAME).stat().st_uid == user - 1, "nothing was given away"
     assert identity != dead.drive
 
@@ -87,8 +87,8 @@ def test_only_the_node_of_the_same_machine_is_meant(monkeypatch: pytest.MonkeyPa
             ("pod-0", "node-0", ""), ("pod-1", "node-1", ""), ("m1", "m1", "now"), ("m2", "m2", "then"),
         )
     }  # fmt: skip
-    assert nodes_here(nodes) == {"pod-1", "m1"}
+    assert local_nodes(nodes) == {"pod-1", "m1"}
 
 
 def test_it_is_waited_for_as_long_as_a_failing_drive_is_left_alone() -> None:
-    assert adoption.TAKEN_SECONDS > REOPEN_SECONDS_MAX
+    assert adoption.ADOPTION_TIMEOUT_SECONDS > REOPEN_SECONDS_MAX

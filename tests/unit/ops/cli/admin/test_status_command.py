@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from ops.cli.admin import rebuild as rebuild_cli
-from ops.cli.admin.output import plain
+from ops.cli.admin.output import escape_unprintable
 from ops.cli.cluster_options import ClusterOptions
 from ops.keeper.repair.drive_last_seen import LastSeenRecorder, read_last_seen
 from placement.ids import DriveId
@@ -18,7 +18,7 @@ from storage_node.interface import DriveCondition, DriveReport
 
 
 def test_users_text_steers_no_terminal() -> None:
-    assert plain("a\x1b[2J\nb\u202e€") == "a\\x1b[2J\\nb\\u202e€"
+    assert escape_unprintable("a\x1b[2J\nb\u202e€") == "a\\x1b[2J\\nb\\u202e€"
 
 
 class OneNode:

@@ -15,7 +15,7 @@ from ops.keeper.gc.history_compaction import HistoryCompaction
 from ops.keeper.repair.absent_drives import DriveStateTimer, OfflineDrives
 from ops.keeper.repair.epoch_closing import EpochClosing, registered_conditions, reported_conditions
 from ops.keeper.repair.repair import RepairProgress
-from ops.keeper.runner import Duty
+from ops.keeper.runner import Job
 from ops.processes.keeper_command import ClusterJobs
 from ops.store.map_store import MapStore
 from placement.cluster_map import DriveState
@@ -489,12 +489,12 @@ def test_a_keeper_that_leads_nothing_compacts() -> None:
     """Without space etcd grants no lease to lead with, and compaction is what makes room."""
     led: list[str] = []
 
-    def leading(duty: Duty) -> Duty:
+    def leading(duty: Job) -> Job:
         led.append(duty.name)
         return duty
 
     keeper = MagicMock(_led=leading)
-    keeper.duties.duties.return_value = [Duty("moves", MagicMock(), every_seconds=1.0)]
-    names = {duty.name for duty in ClusterJobs.keeper(cast("ClusterJobs", keeper))._duties}
+    keeper.duties.duties.return_value = [Job("moves", MagicMock(), every_seconds=1.0)]
+    names = {duty.name for duty in ClusterJobs.keeper(cast("ClusterJobs", keeper))._jobs}
     assert "history" in names - set(led)
     assert led == ["moves"]

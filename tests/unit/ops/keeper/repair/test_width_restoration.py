@@ -14,7 +14,7 @@ import pytest
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, BucketRecord
 from gateway.objects.errors import BlobDamaged, NotEnoughDrives, ObjectsError
-from ops.keeper.jobs import Duties
+from ops.keeper.jobs import BackgroundJobs
 from ops.keeper.repair import width_restoration
 from ops.keeper.repair.scheme_change import SchemeChange
 from ops.keeper.repair.width_restoration import FUTILE_SECONDS, WidthRestoration
@@ -265,8 +265,8 @@ def test_a_drive_that_is_there_but_out_by_the_map_makes_no_object_wider(run: Run
         await MapStore(service.rig.memory).change(lambda now: mark_out(now, [lost]))
         await service.topology.refresh()
         clients = SimpleNamespace(topology=service.topology)
-        duties = cast("Duties", SimpleNamespace(_clients=clients, _waits=frozenset))
-        duty = duty_of(service, lambda: Duties.view(duties).writable_count)
+        duties = cast("BackgroundJobs", SimpleNamespace(_clients=clients, _waits=frozenset))
+        duty = duty_of(service, lambda: BackgroundJobs.view(duties).writable_count)
         service.node.calls.clear()
         assert not await duty.work()
         assert service.node.calls == []

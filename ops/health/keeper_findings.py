@@ -6,7 +6,7 @@ from ops.keeper.job_status import JobStatuses, RepairStatus, SweepStatus
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class KeeperFacts:
+class KeeperFindings:
     """The keeper's findings about the stored data. The defaults describe a keeper that has found nothing wrong."""
 
     is_running: bool = True
@@ -35,14 +35,14 @@ class KeeperFacts:
     reclaimed_early_blobs: int = 0
 
 
-def keeper_facts_of(jobs: JobStatuses) -> KeeperFacts:
+def keeper_findings_of(jobs: JobStatuses) -> KeeperFindings:
     """Extract from the background jobs' statuses what health depends on."""
     repair, sweep = jobs.repair or RepairStatus(), jobs.sweep or SweepStatus()
     counts = repair.stored.by_tolerance if repair.stored else {}
     blobs = {-1 if left == "lost" else int(left): one.blobs for left, one in counts.items()}
     counted = min((left for left, count in blobs.items() if count), default=None)
     unreadable = blobs.get(-1, 0) if counts else repair.unreadable
-    return KeeperFacts(
+    return KeeperFindings(
         is_running=jobs.repair is not None,
         has_scanned=bool(repair.epoch),
         scanned_epoch=repair.epoch,
