@@ -313,7 +313,7 @@ def test_without_etcd_requests_are_refused_and_nobody_is_put_out(
     eventually(lambda: fetch(f"{cluster.admin_urls[0]}/health/ready")[0] == 503, 30)
     assert fetch(f"{cluster.admin_urls[0]}/health/live")[0] == 200
     at_the_port = ("--url", cluster.admin_urls[0], "--dir", str(cluster.directory))
-    with pytest.raises(ClusterFailed, match="ServiceUnavailable: etcd does not answer"):
+    with pytest.raises(ClusterFailed, match="ServiceUnavailable: etcd does not respond"):
         admin(cluster, "account", "list", *at_the_port)
     monkeypatch.setattr(clients_module, "COMMAND_TIMEOUT_SECONDS", 2.0)
     with pytest.raises(ClusterFailed, match="etcd does not respond at http"):
