@@ -28,11 +28,11 @@ from placement.runtime.clock import SystemClock, SystemRandomness
 
 _ETCD_TIMEOUT_SECONDS: Final = 60.0
 _ADVICE: Final = (
-    "run `ostraka up` here without --alone to rejoin the cluster. To continue without the other "
+    "to rejoin the cluster, run `ostraka up` without --alone. To continue without the other "
     "machines, stop `ostraka up` on them first"
 )
 _RESTORE_ADVICE: Final = (
-    "run `ostraka invite` there to let this machine rejoin. To restore without the other "
+    "to rejoin the cluster, run `ostraka invite` there. To restore without the other "
     "machines, stop `ostraka up` on them first"
 )
 Report = Callable[[str], None]

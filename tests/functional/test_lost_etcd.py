@@ -70,7 +70,10 @@ def test_a_cluster_comes_back_from_a_backup_or_its_key(
         refused = first.up("--restore", str(kept[file])).process
         assert refused is not None
         assert refused.wait(60) == 1
-        assert f"m2 ({second.address}:{PORT + 10}) still runs: `ostraka invite`" in first.output
+        assert (
+            f"m2 ({second.address}:{PORT + 10}) still runs: to rejoin the cluster, run `ostraka invite`"
+            in first.output
+        )
     second.kill()
     shutil.rmtree(second.state)
 
@@ -172,7 +175,7 @@ def test_who_goes_on_alone_asks_the_others_first_and_leaves_them_their_cluster(
         assert refused is not None
         assert refused.wait(60) == 1
         assert f"m1 ({machines[0].address}:{PORT + 10}), m3 (" in second.output
-        assert "still run: start this machine by a plain `ostraka up`" in second.output
+        assert "still run: to rejoin the cluster, run `ostraka up`" in second.output
 
         # They live, but cannot be asked. Later they can be reached again.
         folder.write_state(msgspec.structs.replace(folder.state(), others={}))
