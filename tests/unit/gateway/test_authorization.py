@@ -53,7 +53,7 @@ async def put(rig: Rig, key: str, **changes: Any) -> None:
     )
 
 
-def test_owners_root_skips_authorization_in_a_bucket_without_settings() -> None:
+def test_only_the_owners_root_in_a_plain_bucket_takes_the_fast_path() -> None:
     async def scenario(rig: Rig) -> None:
         await put(rig, "k")
         context = context_of(rig)

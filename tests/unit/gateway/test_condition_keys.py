@@ -45,7 +45,7 @@ def after(**time: float) -> str:
     return (NOW + timedelta(**time)).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
-def test_aws_service_keys_are_always_present() -> None:
+def test_aws_service_keys_are_false_when_present() -> None:
     assert request_keys().values("aws:principalisawsservice") == ("false",)
     assert request_keys().values("aws:viaawsservice") == ("false",)
     assert request_keys(principal=ANONYMOUS).values("aws:principalisawsservice") is None
@@ -100,7 +100,7 @@ def test_object_creation_key_is_false_for_multipart_preparation() -> None:
     assert request_keys(action="s3:GetObject").values(key) is None
 
 
-def test_signature_age_is_set_only_for_urls_and_forms() -> None:
+def test_signature_age_depends_on_the_authentication_type() -> None:
     key, signed_at = "s3:signatureage", (NOW - timedelta(minutes=1)).strftime("%Y%m%dT%H%M%SZ")
     in_header = request_keys(authorization="AWS4-HMAC-SHA256 x", x_amz_date=signed_at)
     assert in_header.values(key) is None

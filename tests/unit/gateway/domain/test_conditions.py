@@ -111,9 +111,9 @@ def test_write_conditions(
     ],
 )
 def test_deletes_name_the_condition_that_failed(conditions: DeleteConditions, header: str) -> None:
-    judgement = evaluate_delete(conditions, etag="aa", size_bytes=7, modified_ms=MODIFIED_MS)
-    assert judgement.header == header
-    assert (judgement.outcome is ConditionOutcome.PROCEED) == (header == "")
+    result = evaluate_delete(conditions, etag="aa", size_bytes=7, modified_ms=MODIFIED_MS)
+    assert result.header == header
+    assert (result.outcome is ConditionOutcome.PROCEED) == (header == "")
 
 
 def test_conditional_delete_of_missing_object_fails_only_with_if_match() -> None:

@@ -105,7 +105,9 @@ LATER, LATEST, PAST = NOW + 1, NOW + 2, NOW
         (ObjectLock((GOVERNANCE, LATER), legal_hold=True), True, True),
     ],
 )
-def test_locked_version_cannot_be_deleted(lock: ObjectLock, bypass: bool, locked: bool) -> None:
+def test_lock_state_depends_on_retention_legal_hold_and_bypass(
+    lock: ObjectLock, bypass: bool, locked: bool
+) -> None:
     assert is_locked(lock, now_ms=NOW, bypass=bypass) is locked
 
 

@@ -89,7 +89,7 @@ async def current(rig: Rig, key: str) -> ObjectRecord | None:
     return None if found is None else found.record
 
 
-def test_an_overwrite_queues_what_it_replaced_under_the_replaced_commit_id() -> None:
+def test_overwrite_queues_the_old_object_under_its_commit_id() -> None:
     rig = Rig()
 
     async def main() -> None:

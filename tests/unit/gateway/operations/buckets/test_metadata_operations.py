@@ -304,7 +304,7 @@ def test_names_are_url_encoded_on_request(store: Store) -> None:
     assert code_of(store, "ListObjects", encoding_type="gzip") == "InvalidArgument"
 
 
-def test_keys_with_line_breaks_are_listed_individually(store: Store) -> None:
+def test_keys_with_line_breaks_are_listed_intact(store: Store) -> None:
     store.put("a\nb", "c&d", "e")
     assert names(store.xml("ListObjects")) == (["a\nb", "c&d", "e"], [])
     encoded = store.xml("ListObjects", encoding_type="url")
