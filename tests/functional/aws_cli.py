@@ -1,4 +1,4 @@
-"""Runs the real aws CLI. It is loaded once: each command is forked from a process that has done so."""
+"""Runs the real AWS CLI, forking each command from a process that has already imported it."""
 
 import multiprocessing
 import os
@@ -14,7 +14,7 @@ _PROCESSES.set_forkserver_preload(["awscli.clidriver", "awscli.handlers", "boto3
 def run_aws(
     arguments: Sequence[str], environment: Mapping[str, str], timeout_seconds: float
 ) -> subprocess.CompletedProcess[str]:
-    """One command to its end. Raises subprocess.TimeoutExpired."""
+    """Run one command to completion. Raise subprocess.TimeoutExpired if it takes too long."""
     with (
         tempfile.NamedTemporaryFile("r", encoding="utf-8") as output,
         tempfile.NamedTemporaryFile("r", encoding="utf-8") as errors,
@@ -34,7 +34,7 @@ def run_aws(
 def _be_aws(arguments: list[str], environment: dict[str, str], output: str, errors: str) -> None:
     from awscli import clidriver
 
-    data = os.environ["AWS_DATA_PATH"]  # set as it was loaded
+    data = os.environ["AWS_DATA_PATH"]  # set when awscli was imported
     os.environ.clear()
     os.environ.update({**environment, "AWS_DATA_PATH": data})
     for number, path in ((1, output), (2, errors)):

@@ -1,7 +1,7 @@
-"""Real message brokers for tests: started on free ports of loopback where they are installed.
+"""Starts real message brokers, if they are installed, on free loopback ports.
 
-Redis, RabbitMQ and Mosquitto are looked for on the PATH and in /usr/sbin, NATS also in the variable
-NATS_SERVER. Kafka is the folder of jars in KAFKA_LIBS, run with java.
+Redis, RabbitMQ, Mosquitto and NATS are found on the PATH or in /usr/sbin. The variable NATS_SERVER
+can also name the NATS program. Kafka is run with java from the directory of jars in KAFKA_LIBS.
 """
 
 import asyncio
@@ -21,11 +21,11 @@ from tests.support.store_process import CLEAN_ENVIRONMENT
 
 START_SECONDS = 90.0
 PLACE = "events"
-"""The topic, subject, queue, list: everywhere the same name."""
+"""The name used for every broker's topic, subject, queue or list."""
 
 
 def program(name: str, variable: str = "") -> str:
-    """Its path; skips the test where it is not installed."""
+    """Return the path of a program, or skip the test if it is not installed."""
     path = os.environ.get(variable) or shutil.which(name, path=f"{os.environ['PATH']}:/usr/sbin")
     if path is None:
         pytest.skip(f"{name} is not installed")
@@ -33,7 +33,7 @@ def program(name: str, variable: str = "") -> str:
 
 
 class BrokerServer:
-    """One server, which keeps what it has over `stop` and `start`."""
+    """A broker process whose messages survive `stop` and `start`."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -42,30 +42,30 @@ class BrokerServer:
         self.prepare()
 
     def prepare(self) -> None:
-        """Before the first start."""
+        """Write the files that the broker needs before its first start."""
 
     def command(self) -> list[str]:
-        """How it is run."""
+        """Return the command line that starts the broker."""
         raise NotImplementedError
 
     def environment(self) -> dict[str, str]:
-        """Beside that of the tests."""
+        """Return additional environment variables for the broker."""
         return {}
 
     @property
     def url(self) -> str:
-        """As a destination."""
+        """The broker's URL as a notification destination."""
         raise NotImplementedError
 
     async def listen(self) -> None:
-        """Make the queue, or what stands for it: before the first event."""
+        """Create the queue or subscription. Call this before the first event is sent."""
 
     async def received(self) -> list[bytes]:
-        """All messages so far, in order."""
+        """Return all messages received so far, in order."""
         raise NotImplementedError
 
     async def start(self) -> None:
-        """Returns when it takes connections."""
+        """Start the broker and wait until it accepts connections."""
         process = self._launched()
         async with asyncio.timeout(START_SECONDS):
             while not self._is_open():
@@ -85,7 +85,7 @@ class BrokerServer:
         return self._process
 
     def stop(self) -> None:
-        """As its operator would."""
+        """Stop the broker with SIGTERM, and kill it if it does not exit."""
         if self._process is not None:
             os.killpg(self._process.pid, signal.SIGTERM)
             try:
@@ -101,7 +101,7 @@ class BrokerServer:
 
 
 async def until_ready(call: Callable[[], Awaitable[Any]], *failures: type[Exception]) -> Any:
-    """Its result, once the server is not only listening but serves."""
+    """Retry a call until the broker is ready to serve it, and return the result."""
     async with asyncio.timeout(START_SECONDS):
         while True:
             try:
@@ -187,7 +187,7 @@ class MosquittoServer(BrokerServer):
         return self._received
 
     def _session(self) -> Any:
-        """One that the server keeps for this client."""
+        """Connect a client with a persistent session."""
         from paho.mqtt.client import Client
         from paho.mqtt.enums import CallbackAPIVersion
 
@@ -215,7 +215,7 @@ class RabbitServer(BrokerServer):
 
     def stop(self) -> None:
         super().stop()
-        # Erlang's port mapper is a daemon, and would stay.
+        # Erlang's port mapper is a daemon and would keep running.
         mapper = str(self.more_ports[1])
         subprocess.run(
             [program("epmd"), "-port", mapper, "-kill"], capture_output=True, check=False
@@ -267,7 +267,7 @@ class RabbitServer(BrokerServer):
 class KafkaServer(BrokerServer):
     def prepare(self) -> None:
         if "KAFKA_LIBS" not in os.environ:
-            pytest.skip("KAFKA_LIBS names no folder with Kafka's jars")
+            pytest.skip("KAFKA_LIBS does not name a directory with Kafka's jars")
         controller = self.more_ports[0]
         settings = self.folder / "server.properties"
         settings.write_text(
@@ -316,7 +316,7 @@ group.initial.rebalance.delay.ms=0
         await until_ready(create, KafkaError)
 
     async def received(self) -> list[bytes]:
-        """In the order of each partition."""
+        """Return all messages so far. They are ordered only within each partition."""
         from aiokafka import AIOKafkaConsumer
 
         found: list[bytes] = []

@@ -1,4 +1,4 @@
-"""Drives a real Chromium by the WebDriver protocol, which its chromedriver speaks over HTTP."""
+"""Controls a real Chromium through chromedriver's WebDriver protocol."""
 
 import base64
 import os
@@ -62,18 +62,19 @@ const width = document.documentElement.scrollWidth;
 if (width > innerWidth) faults.push(`${width} pixels wide`);
 return faults;
 """
-"""What keeps people from using a page: faint texts, fields without a name, short words in two
-lines, empty space at the top of a box, a page that is too wide."""
+"""A script that lists accessibility and layout faults: low contrast, unlabeled fields, short words
+split across lines, empty space at the top of a box, and a page that is too wide.
+"""
 
 FIELDS = """
 const fields = document.querySelectorAll('input:not([type=hidden]), select, textarea, button');
 return [...fields].filter((field) => field.checkVisibility()).length;
 """
-"""How many can be seen."""
+"""A script that counts the visible form fields."""
 
 
 class Browser:
-    """One window. Elements are named by CSS selectors, or by their text."""
+    """A browser window. Elements are identified by CSS selector or by their text."""
 
     def __init__(self, profile: Path, *, dark: bool = False) -> None:
         assert CHROMIUM is not None
@@ -125,15 +126,14 @@ class Browser:
         return value
 
     def open(self, url: str) -> None:
-        """Go there."""
         self._ask("POST", "url", url=url)
 
     def run(self, script: str, *arguments: Any) -> Any:
-        """Run JavaScript in the page; its value."""
+        """Run JavaScript in the page and return its result."""
         return self._ask("POST", "execute/sync", script=script, args=list(arguments))
 
     def until(self, holds: Callable[[], Any], what: str = "it") -> Any:
-        """Wait for it, through pages that change."""
+        """Wait until a condition holds, ignoring errors caused by page changes."""
         end = time.monotonic() + WAIT_SECONDS
         while True:
             try:
@@ -141,7 +141,7 @@ class Browser:
                     return found
             except AssertionError:
                 pass
-            assert time.monotonic() < end, f"{what} did not happen; the page says:\n{self.text()}"
+            assert time.monotonic() < end, f"{what} did not happen; the page shows:\n{self.text()}"
             time.sleep(0.05)
 
     def sees(self, text: str) -> None:
@@ -149,11 +149,11 @@ class Browser:
         self.until(lambda: text in self.text(), f"{text!r}")
 
     def text(self) -> str:
-        """What the page shows."""
+        """Return the page's visible text."""
         return str(self.run("return document.body?.innerText ?? ''"))
 
     def _find(self, name: str) -> str:
-        """By a selector, or by what a button, link or summary says."""
+        """Find an element by the text of a button, link, summary or label, or by CSS selector."""
         script = """
             const name = arguments[0];
             const named = [...document.querySelectorAll('button, a, summary, label')]
@@ -164,11 +164,11 @@ class Browser:
         return str(found[_ELEMENT])
 
     def shows(self, name: str) -> None:
-        """Wait until there is such a link, button or element."""
+        """Wait until a link, button or element exists."""
         self._find(name)
 
     def click(self, name: str) -> None:
-        """On what is there by then."""
+        """Click an element, waiting for it to appear."""
         self.until(lambda: self._ask("POST", f"element/{self._find(name)}/click") is None, name)
 
     def fill(self, name: str, text: str) -> None:
@@ -179,7 +179,7 @@ class Browser:
         self._ask("POST", f"element/{element}/value", text=text)
 
     def drop(self, name: str, path: Path) -> None:
-        """Drag a file or folder from the desktop there."""
+        """Drag a file or directory from the desktop onto an element."""
         self.shows(name)
         place = "const at = document.querySelector(arguments[0]).getBoundingClientRect(); return [at.x + 5, at.y + 5]"
         x, y = self.run(place, name)
@@ -188,30 +188,32 @@ class Browser:
             self.command("Input.dispatchDragEvent", type=kind, x=x, y=y, data=data)
 
     def press(self, key: str) -> None:
-        """On the keyboard, whatever has the focus."""
+        """Press a key in the focused element."""
         strokes = [{"type": kind, "value": key} for kind in ("keyDown", "keyUp")]
         self._ask("POST", "actions", actions=[{"type": "key", "id": "keys", "actions": strokes}])
 
     def confirm(self) -> None:
-        """Say yes to the question that the page asks."""
+        """Accept the page's confirmation dialog."""
         self.until(lambda: self._ask("POST", "alert/accept") is None, "a question")
 
     def size(self, width: int, height: int) -> None:
-        """Of the page itself."""
+        """Set the size of the viewport."""
         told = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": width < 600}
         self.command("Emulation.setDeviceMetricsOverride", **told)
 
     def command(self, name: str, /, **parameters: Any) -> Any:
-        """Of Chromium's own protocol; its answer."""
+        """Send a Chrome DevTools Protocol command and return its result."""
         return self._ask("POST", "goog/cdp/execute", cmd=name, params=parameters)
 
     def shade(self, scheme: str) -> None:
-        """light or dark."""
+        """Emulate the "light" or "dark" color scheme."""
         feature = {"name": "prefers-color-scheme", "value": scheme}
         self.command("Emulation.setEmulatedMedia", features=[feature])
 
     def faults(self) -> dict[str, list[str]]:
-        """What keeps people from using the page, by scheme: light and wide, dark and narrow."""
+        """Return the page's accessibility and layout faults in a light, wide window and in a dark,
+        narrow one.
+        """
         found = {}
         fields = []
         self.run("for (const each of document.querySelectorAll('details')) each.open = true")
@@ -228,5 +230,5 @@ class Browser:
         return found
 
     def picture(self, path: Path) -> None:
-        """Of what is in the window."""
+        """Save a screenshot of the window."""
         path.write_bytes(base64.b64decode(self._ask("GET", "screenshot")))

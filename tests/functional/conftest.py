@@ -1,4 +1,4 @@
-"""Fixtures of the functional tests: one store for all of them, boto3 clients, fresh buckets."""
+"""Fixtures for the functional tests: a shared store, boto3 clients and fresh buckets."""
 
 import contextlib
 import itertools
@@ -22,7 +22,7 @@ _numbers = itertools.count(1)
 
 @pytest.fixture(scope="session")
 def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StoreProcess]:
-    """A running store of six drives. It believes a proxy at `PROXY`."""
+    """A running store with six drives that trusts a proxy at `PROXY`."""
     options = ("--trusted-proxy", PROXY)
     with served(tmp_path_factory.mktemp("store") / "data", options) as running:
         yield running
@@ -54,7 +54,7 @@ def bucket(s3: Any) -> Iterator[str]:
 
 
 def empty_and_delete(s3: Any, name: str) -> None:
-    """Remove a bucket with all that is in it."""
+    """Delete a bucket with all its versions and uploads."""
     with contextlib.suppress(s3.exceptions.NoSuchBucket):
         for page in s3.get_paginator("list_multipart_uploads").paginate(Bucket=name):
             for upload in page.get("Uploads", []):
@@ -88,7 +88,7 @@ def chromium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
 
 @pytest.fixture
 def window(store: StoreProcess, console: str, chromium: Browser) -> Browser:
-    """The browser at the console; root has just signed in."""
+    """A browser that is signed in to the console as root."""
     form = dict(zip(("access_key", "secret_key"), store.credentials, strict=True))
     signed_in = httpx.post(f"{console}/login", data=form, trust_env=False)
     chromium.command("Network.clearBrowserCookies")
@@ -112,7 +112,7 @@ def other_s3(store: StoreProcess, other_account: dict[str, str]) -> Any:
 
 @pytest.fixture(scope="module")
 def account(store: StoreProcess, request: pytest.FixtureRequest) -> dict[str, str]:
-    """An account of the test file's own."""
+    """A separate account for the current test file."""
     name = request.path.stem.removeprefix("test_").replace("_", "-")
     made: dict[str, str] = store.admin("account", "create", name)
     return made
@@ -120,7 +120,7 @@ def account(store: StoreProcess, request: pytest.FixtureRequest) -> dict[str, st
 
 @pytest.fixture(scope="module")
 def iam(store: StoreProcess, account: dict[str, str]) -> Any:
-    """The IAM client of that account's root."""
+    """The IAM client of the root user of `account`."""
     return let_changes_arrive(client_of(store, "iam", account["access_key"], account["secret_key"]))
 
 
@@ -131,7 +131,7 @@ def root_iam(store: StoreProcess) -> Any:
 
 
 def error_of(call: Any, **arguments: Any) -> tuple[str, int]:
-    """S3 error code and HTTP status that a boto3 call is refused with."""
+    """Return the S3 error code and HTTP status of a boto3 call that must fail."""
     with pytest.raises(ClientError) as raised:
         call(**arguments)
     response = raised.value.response
@@ -140,5 +140,5 @@ def error_of(call: Any, **arguments: Any) -> tuple[str, int]:
 
 @pytest.fixture
 def directory(tmp_path: Path) -> Path:
-    """Where a test may put a store of its own."""
+    """A path at which a test can create its own store."""
     return tmp_path / "data"

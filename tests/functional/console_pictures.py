@@ -1,4 +1,6 @@
-"""Remakes the pictures of ops/docs/console.md: `python -m tests.functional.console_pictures`."""
+"""Regenerates the screenshots in ops/docs/console.md: `python -m
+tests.functional.console_pictures`.
+"""
 
 import asyncio
 import base64
@@ -26,7 +28,7 @@ HOUR = SPANS["hour"]
 
 
 def furnish(store: StoreProcess) -> None:
-    """Some buckets, files and users to show."""
+    """Create sample buckets, objects and users."""
     s3 = store.client()
     for name in ("backups", "holiday-pictures", "invoices", "website"):
         s3.create_bucket(Bucket=name)
@@ -51,7 +53,7 @@ def furnish(store: StoreProcess) -> None:
 
 
 async def write_history(store: StoreProcess) -> None:
-    """An hour of requests and a month of growth that nobody need wait for."""
+    """Write an hour of synthetic request history and a month of size history."""
     now = int(time.time())
     puts = []
     for number in range(now // HOUR.slot_seconds - HOUR.slots, now // HOUR.slot_seconds + 1):
@@ -78,14 +80,13 @@ async def write_history(store: StoreProcess) -> None:
 
 
 def take(browser: Browser, name: str) -> None:
-    """Keep what the window shows."""
+    """Save a screenshot under the given name."""
     told = {"format": "webp", "quality": 80}
     shown = browser.command("Page.captureScreenshot", **told)
     (FOLDER / f"console-{name}.webp").write_bytes(base64.b64decode(shown["data"]))
 
 
 def sign_in(browser: Browser, address: str, credentials: tuple[str, str]) -> None:
-    """As root."""
     browser.size(1000, 640)
     browser.open(f"{address}/login")
     browser.fill("[name=access_key]", credentials[0])
@@ -95,7 +96,7 @@ def sign_in(browser: Browser, address: str, credentials: tuple[str, str]) -> Non
 
 
 def of_one_machine(browser: Browser, address: str) -> None:
-    """What most people see."""
+    """Take the screenshots of a single-machine store."""
     browser.open(address)
     browser.sees("Private")
     take(browser, "buckets")
@@ -115,7 +116,7 @@ def of_one_machine(browser: Browser, address: str) -> None:
 
 
 def main() -> None:
-    """All of them."""
+    """Take all screenshots."""
     with tempfile.TemporaryDirectory() as folder:
         store = StoreProcess(Path(folder) / "data", ("--workers", "1"))
         cluster = LocalCluster(

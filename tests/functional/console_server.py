@@ -13,17 +13,17 @@ from ops.processes.console_command import KEY_SIZE_BYTES, serve_console
 from tests.support.store_process import StoreProcess
 
 Provider = Callable[[str], SignInSettings]
-"""Makes the settings of a provider for the console at that address."""
+"""A function that returns the sign-in settings for a console, given the console's URL."""
 
 
 def console_of(store: StoreProcess, sign_in: Provider | None = None) -> AbstractContextManager[str]:
-    """Its address."""
+    """Run a console for a `serve` process and yield the console's URL."""
     return console_at(StoreEndpoints(store.endpoint, store.admin_url, "us-east-1"), sign_in)
 
 
 @contextlib.contextmanager
 def console_at(place: StoreEndpoints, sign_in: Provider | None = None) -> Iterator[str]:
-    """The same for a store that runs anywhere."""
+    """Run a console for the store at the given endpoints and yield the console's URL."""
     listener = socket.create_server(("127.0.0.1", 0))
     port = listener.getsockname()[1]
     address = f"http://127.0.0.1:{port}"

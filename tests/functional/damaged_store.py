@@ -1,4 +1,4 @@
-"""A store that is damaged one file at a time, and looked at from outside."""
+"""Damages one file of a store at a time and checks the result as a client and an operator."""
 
 import contextlib
 import io
@@ -30,7 +30,7 @@ SOON = {
     "ops.keeper.gc.orphan_rules.RETENTION_HOURS": 0.0,
 }
 AT_ONCE = {"ops.keeper.repair.scrub_plan.REST_SECONDS_MAX": 0.0}
-"""The scrub does not wait for clients."""
+"""Constants that keep the scrub from throttling itself for clients."""
 SCRUBBED = {"OSTRAKA_SCRUB_PASS_SECONDS": "2"}
 GREETING = re.compile(r"ready |admin |no web console|use it with|  export |  aws s3|$")
 WHOLE_SECONDS = 60.0
@@ -42,7 +42,7 @@ RUNNING, STOPPED, KILLED = "running", "stopped", "killed"
 
 @dataclass(frozen=True)
 class Outcome:
-    """What became of a damage. `failure` is empty where all held."""
+    """The result of damaging one file. `failure` is empty if all checks passed."""
 
     told: str
     seconds: float
@@ -50,10 +50,10 @@ class Outcome:
 
 
 def status_of(store: StoreProcess) -> dict[str, Any]:
-    """Once it answers: it does not while the metadata is opened again."""
+    """Return the store's status, retrying while the metadata is being reopened."""
     end = time.monotonic() + 60
     while True:
-        store.read(0)  # or it would wait for who reads what it prints
+        store.read(0)  # drain the output pipe, or the store would block on it
         done = store.run_admin("status", "--json")
         if done.exit_code == 0:
             told: dict[str, Any] = json.loads(done.stdout)
@@ -63,12 +63,12 @@ def status_of(store: StoreProcess) -> dict[str, Any]:
 
 
 class Told(NamedTuple):
-    """What status says of damage that the processes that run have repaired."""
+    """The repairs that status reports for the currently running processes."""
 
     rebuilt_shards: float = 0.0
     damaged_shards: float = 0.0
     mended: frozenset[tuple[str, str]] = frozenset()
-    """Drives and what is said of them."""
+    """Pairs of a drive's path and the repair reported for that drive."""
 
 
 def told_by(status: dict[str, Any]) -> Told:
@@ -81,14 +81,13 @@ def told_by(status: dict[str, Any]) -> Told:
 
 
 class HaltedBody(io.BytesIO):
-    """Of an upload. `strike` is called once, when half of it is sent."""
+    """An upload body that calls `strike` once, after half of the body has been sent."""
 
     def __init__(self, data: bytes, strike: Callable[[], None]) -> None:
         super().__init__(data)
         self.strike: Callable[[], None] | None = strike
 
     def read(self, size: int | None = -1, /) -> bytes:
-        """See io.BytesIO."""
         strike = self.strike
         if strike is not None and self.tell() > len(self.getbuffer()) // 2:
             self.strike = None
@@ -97,7 +96,7 @@ class HaltedBody(io.BytesIO):
 
 
 class KnownStore(StoreProcess):
-    """Clients know root's keys, whatever becomes of the file that the store keeps them in."""
+    """A store that remembers root's credentials even if credentials.json is damaged."""
 
     known: tuple[str, str] = ("", "")
 
@@ -111,8 +110,9 @@ class KnownStore(StoreProcess):
 
 
 class DamagedStore:
-    """Six drives that were really used. `older` holds the folder as it was earlier, `pristine` as it was
-    before any damage."""
+    """A six-drive store with real data. `_older` holds an earlier state of its directory, and
+    `_pristine` holds the state just before any damage.
+    """
 
     def __init__(self, folder: Path, *options: str) -> None:
         self.store = KnownStore(
@@ -125,7 +125,7 @@ class DamagedStore:
         self._before = Told()
 
     def make(self) -> None:
-        """Use it, and keep earlier states of it."""
+        """Fill the store and save the earlier states of its directory."""
         s3 = self.store.start().client()
         s3.create_bucket(Bucket="first")
         for number in range(5):
@@ -139,20 +139,21 @@ class DamagedStore:
         self.store.start()
 
     def use(self) -> None:
-        """Write everything that a store can keep."""
+        """Start the store and write every kind of data that it can hold."""
         fill(self.store.start())
         self.expected = contents(self.store)
 
     def begin_again(self) -> None:
-        """As it was before any damage."""
+        """Restore the store to its undamaged state."""
         self.store.kill()
         shutil.rmtree(self.directory)
         shutil.copytree(self._pristine, self.directory)
         self.store.start()
 
     def struck(self, kind: Kind, when: str, done: Collection[str]) -> tuple[str, Outcome] | None:
-        """Do the next damage to a file of that kind that is not done yet, and look at what becomes of it; None
-        when there is none, or no such file."""
+        """Apply the next damage that is not in `done` to a file of this kind. Return its name and
+        outcome, or None if no damage is left or there is no such file.
+        """
         match when:
             case "running":
                 pass
@@ -164,7 +165,7 @@ class DamagedStore:
         began = time.monotonic()
         if when == KILLED and kind.left is not None and kind not in files_of(self.directory):
             kind.left(self.directory)
-        # The largest has most in it that can be wrong; all drives are alike.
+        # All drives are alike, so pick the largest file, which has the most to damage.
         paths = sorted(files_of(self.directory).get(kind, []), key=lambda path: path.stat().st_size)
         found = damages(kind, paths[-1], self.directory, self._older) if paths else {}
         self._before = told_by(status_of(self.store)) if when == RUNNING else Told()
@@ -181,9 +182,11 @@ class DamagedStore:
             was_shown = self._judge(kind, when, paths[-1], kept)
             must_tell = kind.told if when == RUNNING else f"{kind.told}|{kind.told_at_start}"
             if re.fullmatch(must_tell, name) and not was_shown:
-                # It may be a part of an open upload, of which `tolerances` does not know.
-                # Damage to pages that are cached shows only in the next check of all rows, once a minute.
-                eventually(lambda: self._is_shown(struck_at), 90, "status tells nothing of it")
+                # The damage may be in a part of an open upload, which `tolerances` does not see.
+                # Damage to cached pages is found only by the check of all rows, once a minute.
+                eventually(
+                    lambda: self._is_shown(struck_at), 90, "status does not report the damage"
+                )
         except (AssertionError, ClientError, BotoCoreError) as error:
             failure = str(error) or repr(error)
         told = self._told()
@@ -192,7 +195,9 @@ class DamagedStore:
         return name, Outcome(told, time.monotonic() - began, failure)
 
     def strike_upload(self, damage: str) -> None:
-        """Upload an object, and damage one of its unfinished shards half way. Raises what a client meets."""
+        """Upload an object and damage one of its unfinished shards halfway through. Client errors
+        propagate.
+        """
 
         def strike() -> None:
             eventually(lambda: any(path.stat().st_size for path in self._unfinished()), 20)
@@ -205,22 +210,24 @@ class DamagedStore:
         with contextlib.suppress(ClientError):
             s3.create_bucket(Bucket=bucket)
         s3.put_object(Bucket=bucket, Key=key, Body=body)
-        assert body.strike is None, "the body was not read half way"
+        assert body.strike is None, "less than half of the body was read"
         found = s3.get_object(Bucket=bucket, Key=key)["Body"].read()
-        assert found == body.getvalue(), "read otherwise"
+        assert found == body.getvalue(), "the object has the wrong content"
 
     def _unfinished(self) -> list[Path]:
         return sorted(self.directory.glob("drive*/tmp/*"))
 
     def _judge(self, kind: Kind, when: str, path: Path, kept: bytes) -> bool:
-        """Whether a process that has ended since told of it. Raises AssertionError, and what a client meets."""
+        """Check that the store recovers from the damage, and raise AssertionError or a client error
+        if it does not. Return whether status reported the damage before a restart.
+        """
         was_shown = False
         if when != RUNNING:
             try:
                 self.store.start()
             except AssertionError as refused:
                 words = str(refused)
-                # In one sentence that names the file, which the operator puts back.
+                # The error must name the file, which the operator then restores.
                 named = kind.refusal and re.search(kind.refusal, words)
                 if not named or "Traceback" in words:
                     raise
@@ -234,14 +241,14 @@ class DamagedStore:
                 raise
             eventually(self._is_served, 30)
             wrong = self.wrong()
-        assert not wrong, f"read otherwise: {wrong[:3]}"
-        if kind.refusal and not kind.restarts and not _holds(path, kept):  # what nobody repairs
+        assert not wrong, f"wrong contents: {wrong[:3]}"
+        if kind.refusal and not kind.restarts and not _holds(path, kept):  # needs a manual restore
             self.store.stop()
             path.write_bytes(kept)
             self.store.start()
         elif when == RUNNING and (kind.regions is fields_of or kind.told_at_start):
             was_shown = self._is_shown(time.time())
-            self.store.stop()  # read, and written anew, at the next start
+            self.store.stop()  # the next start reads and rewrites the file
             self.store.start()
             self._before = Told()
         if self.store.metrics()["ostraka_rebuild_unconfirmed"]:
@@ -250,7 +257,7 @@ class DamagedStore:
         return was_shown
 
     def _is_shown(self, since_seconds: float) -> bool:
-        """Whether `ostraka admin status` tells of damage that was found and repaired."""
+        """Return whether `ostraka admin status` reports damage that was found and repaired."""
         status = status_of(self.store)
         now, before = told_by(status), self._before
         former = status["duties"]["repair"].get("former_metadata", {})
@@ -262,7 +269,7 @@ class DamagedStore:
         )
 
     def _is_served(self) -> bool:
-        """Whether clients get answers again."""
+        """Return whether client requests succeed again."""
         try:
             self.wrong()
         except (ClientError, BotoCoreError):
@@ -270,19 +277,19 @@ class DamagedStore:
         return True
 
     def _told(self) -> str:
-        """The first thing that the store said of it."""
+        """Return the first line of the store's output that is not part of its startup banner."""
         self.store.read(0)
         said = [line for line in self.store.output.splitlines() if not GREETING.match(line)]
         return said[0] if said else ""
 
-    # -- looking at it ----------------------------------------------------------------------------
+    # -- checks -----------------------------------------------------------------------------------
 
     def wrong(self) -> list[str]:
-        """What clients read otherwise than before."""
+        """Return the differences between the expected contents and what clients read."""
         return differences(self.expected, contents(self.store))
 
     def tolerances(self) -> dict[str, int]:
-        """Of every version: how many drives may be lost, by reading each shard."""
+        """Read every shard and return how many drives each object version can lose."""
         s3 = self.store.client()
         found = {}
         for bucket in (each["Name"] for each in s3.list_buckets()["Buckets"]):
@@ -295,7 +302,9 @@ class DamagedStore:
         return found
 
     def wait_whole(self, seconds: float = WHOLE_SECONDS) -> None:
-        """Until every drive is up, nothing is to be repaired, and every object has its full tolerance."""
+        """Wait until every drive is up, no repairs are pending and every object has full
+        tolerance.
+        """
         end = time.monotonic() + seconds
         while True:
             status = status_of(self.store)
@@ -303,17 +312,17 @@ class DamagedStore:
             if (status["state"], status["repairs_pending"]) == ("ok", 0):
                 try:
                     low = {name: t for name, t in self.tolerances().items() if t < TOLERANCE}
-                except (AssertionError, ClientError) as error:  # the metadata is opened again
+                except (AssertionError, ClientError) as error:  # the metadata is being reopened
                     low = {str(error): 0}
                 if not low:
                     check_health(self.store)
                     return
-                reason = f"less than tolerated: {low}"
-            assert time.monotonic() < end, f"not whole: {reason}; {json.dumps(status)[:1500]}"
+                reason = f"tolerance too low: {low}"
+            assert time.monotonic() < end, f"not healthy: {reason}; {json.dumps(status)[:1500]}"
             time.sleep(0.3)
 
     def confirm(self) -> None:
-        """As an operator does who has looked at it, where metadata came back from the drives."""
+        """Confirm a metadata rebuild, as an operator would."""
         done = CliRunner().invoke(admin, ["rebuild", "confirm", "--dir", str(self.directory)])
         assert done.exit_code == 0, done.output
 

@@ -1,6 +1,6 @@
-"""Runs commands of `ostraka` with a few lines of a test's own, which let them die at a chosen point.
+"""Runs `ostraka` commands with injected code that kills them at a chosen point.
 
-They are forked from one process that has everything loaded: this file, run as a program.
+Commands are forked from a process that runs this module and has already imported everything.
 """
 
 import atexit
@@ -26,7 +26,7 @@ def _parent() -> subprocess.Popen[str]:
         [sys.executable, "-P", "-c", f"import {__name__} as own; own.main()"],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
-        # numpy's: a process that forks has no threads.
+        # Keep numpy from starting threads, which a forking process must not have.
         env={
             **CLEAN_ENVIRONMENT,
             "PYTHONPATH": str(Path(__file__).parents[2]),
@@ -41,7 +41,9 @@ def _parent() -> subprocess.Popen[str]:
 def run(
     program: str, words: Sequence[str], environment: dict[str, str]
 ) -> subprocess.CompletedProcess[str]:
-    """That Python program, called as `ostraka WORDS`, until it and all that it started have ended."""
+    """Run a Python program as `ostraka` with the given arguments, and wait for it and all its
+    descendants to exit.
+    """
     parent = _parent()
     assert parent.stdin is not None
     assert parent.stdout is not None
@@ -57,7 +59,7 @@ def run(
 
 
 def main() -> None:
-    """Run what each line of the standard input says, and answer with its exit status."""
+    """Run the command on each line of standard input and print its exit status."""
     from tests.support.warm_start import _load
 
     _load()

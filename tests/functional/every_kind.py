@@ -10,16 +10,16 @@ SEALED_SIZE = 20_000
 
 
 PERIOD = 4093
-"""A prime, so that no two fragments are alike, though all of it can be compressed."""
+"""A prime period, so that fragments differ from each other but the data still compresses well."""
 
 
 def bytes_of(name: str, size: int) -> bytes:
-    """The bytes of an object by that name."""
+    """Return deterministic contents for the object with this name."""
     return (random.Random(name).randbytes(min(size, PERIOD)) * (size // PERIOD + 1))[:size]
 
 
 def fill(s3: Any) -> Callable[[Any], None]:
-    """Objects of every kind; what checks that they are there."""
+    """Write objects of every kind and return a function that checks them."""
     s3.create_bucket(Bucket="plain")
     for size in SIZES:
         key = f"size/{size}"

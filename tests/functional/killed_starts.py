@@ -1,7 +1,7 @@
-"""Starts `ostraka serve` and kills all of its processes at a chosen step: before the nth change that any of
-them makes to files and to the metadata.
+"""Starts `ostraka serve` and kills all its processes just before the nth change that any of them
+makes to a file or to the metadata.
 
-`StepKiller` runs this file as a program, which has everything loaded and forks for each start.
+`StepKiller` runs this module as a program that imports everything once and forks for each start.
 """
 
 import contextlib
@@ -28,7 +28,7 @@ PR_SET_CHILD_SUBREAPER = 36
 
 
 class StepKiller:
-    """Each start forks from one process; close it."""
+    """A context manager that runs the process from which each start is forked."""
 
     def __enter__(self) -> Self:
         self._program = subprocess.Popen(
@@ -46,7 +46,9 @@ class StepKiller:
         self._program.communicate()
 
     def start(self, directory: Path, step: int | None = None) -> int:
-        """Serve that folder up to that step, or until it is ready; how many steps were begun."""
+        """Serve a directory until the given step, or until it is ready. Return the number of steps
+        begun.
+        """
         assert self._program.stdin is not None
         assert self._program.stdout is not None
         self._program.stdin.write(f"{step or 0} {directory}\n")
@@ -55,7 +57,7 @@ class StepKiller:
 
 
 def main() -> None:
-    """Start what each line of the standard input names, and answer with a count."""
+    """Start the store named on each line of standard input and print its step count."""
     from tests.support.warm_start import _load
 
     _load()
@@ -69,7 +71,7 @@ def main() -> None:
         with contextlib.suppress(ChildProcessError):
             while (
                 os.wait()
-            ):  # also for what it started: that may outlive it by a moment, and hold the folder
+            ):  # also wait for descendants, which may briefly outlive the child and hold the lock
                 pass
         print(int.from_bytes(counter[:8], "little"), flush=True)
 
@@ -90,14 +92,14 @@ def _serve(directory: str, last: int, counter: mmap.mmap) -> None:
     import ops.processes.serve
     from ops.cli.main import main as run
 
-    vars(ops.processes.serve)["notify"] = lambda _: die()  # it is ready
+    vars(ops.processes.serve)["notify"] = lambda _: die()  # the store is ready
     sys.argv = ["ostraka", "serve", directory, "--port", "0", "--admin-port", "0"]
     run()
     os._exit(1)
 
 
 def die() -> None:
-    """Everybody, at once."""
+    """Kill every process in the group at once."""
     os.killpg(0, signal.SIGKILL)
 
 
@@ -116,7 +118,7 @@ def _count(step: Callable[[], None]) -> None:
 
     def connected(*arguments: Any, **options: Any) -> sqlite3.Connection:
         connection: sqlite3.Connection = connect(*arguments, **options)
-        if "metadata.sqlite" in str(arguments[0]):  # drives can make their indexes anew
+        if "metadata.sqlite" in str(arguments[0]):  # drives can rebuild their indexes
             connection.set_trace_callback(lambda sql: None if sql.startswith(READS) else step())
         return connection
 

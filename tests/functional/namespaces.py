@@ -1,4 +1,6 @@
-"""Machines for tests: network namespaces, each with a host name and an address of its own, on one bridge."""
+"""Simulates machines as network namespaces on one bridge, each with its own host name and
+address.
+"""
 
 import os
 import shutil
@@ -10,7 +12,7 @@ NETWORK = "10.77.0"
 
 
 def are_possible() -> bool:
-    """Needs root, and iproute2."""
+    """Return whether namespaces can be created, which requires root and iproute2."""
     return os.geteuid() == 0 and shutil.which("ip") is not None
 
 
@@ -19,7 +21,7 @@ def _ip(*words: str) -> None:
 
 
 class Namespaces:
-    """Made at once; `close` removes them. Traffic stays among them."""
+    """An isolated network of namespaces, created by the constructor and removed by `close`."""
 
     def __init__(self, count: int) -> None:
         self._hub = f"ostraka-{os.getpid()}"
@@ -43,7 +45,9 @@ class Namespaces:
         _ip("-n", name, *words)
 
     def start(self, number: int, command: Sequence[str], log: Path) -> "subprocess.Popen[bytes]":
-        """Run it on a machine; 0 is one beside them. Killing it kills what it started."""
+        """Run a command on a machine, or on the bridge's host if `number` is 0. Killing the process
+        also kills its children.
+        """
         name = self._names[number - 1] if number else self._hub
         with log.open("ab") as output:
             return subprocess.Popen(
@@ -55,6 +59,6 @@ class Namespaces:
             )  # fmt: skip
 
     def close(self) -> None:
-        """Remove them; what runs there must have ended."""
+        """Remove the namespaces. Their processes must have exited."""
         for name in (*self._names, self._hub):
             subprocess.run(["ip", "netns", "del", name], check=False, capture_output=True)

@@ -1,4 +1,4 @@
-"""A small OpenID Connect provider on loopback: people choose on its page whether they are let in."""
+"""A minimal OpenID Connect provider on loopback, with a page to grant or deny the sign-in."""
 
 import contextlib
 import html
@@ -18,7 +18,9 @@ SECRET = "the+client's secret"
 
 
 class OpenIdProvider:
-    """`claims` are those of whoever signs in; `expected_redirect` is what was registered."""
+    """The provider's state. `claims` describe the user who signs in, and `expected_redirect` is the
+    registered redirect URI.
+    """
 
     def __init__(self, url: str) -> None:
         self.url = url
@@ -39,7 +41,7 @@ class OpenIdProvider:
         }
 
     def page(self, asked: dict[str, str]) -> str:
-        """Where people say yes or no."""
+        """Return the consent page for an authorization request."""
         assert asked["redirect_uri"] == self.expected_redirect
         assert (asked["response_type"], asked["code_challenge_method"]) == ("code", "S256")
         code = f"code-{len(self.codes)}"
@@ -52,7 +54,7 @@ class OpenIdProvider:
         )
 
     def token(self, form: dict[str, str], authorization: str) -> dict[str, str]:
-        """A code is good once, for who has the secret and the verifier."""
+        """Exchange a single-use code for a token, given the client secret and the PKCE verifier."""
         asked = self.codes.pop(form["code"], None)
         header = b64decode(authorization.removeprefix("Basic ")).decode()
         expected = {  # like Okta, accept the client's credentials in one place only
@@ -114,12 +116,12 @@ class _Handler(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
     def log_message(self, *_: Any) -> None:
-        """Quiet."""
+        """Suppress the request log."""
 
 
 @contextlib.contextmanager
 def openid_provider(host: str = "127.0.0.1") -> Iterator[OpenIdProvider]:
-    """While it runs."""
+    """Run a provider for the duration of the context."""
     server = ThreadingHTTPServer(("127.0.0.1", 0), _Handler)
     _, port = cast("tuple[str, int]", server.server_address)
     _Handler.provider = provider = OpenIdProvider(f"http://{host}:{port}/idp")

@@ -1,7 +1,8 @@
-"""Generates mistakes that an operator can make with DIR and the drives of `serve`, and judges what the store does.
+"""Generates operator mistakes with DIR and the drives of `serve`, and checks how the store reacts.
 
-A case ends in correct service, or in a refusal that changed nothing and whose advice is then followed as printed. The
-judgement uses only which snapshot each directory came from, and what clients were told in that snapshot.
+In each case the store either serves correctly, or fails to start without changing anything and
+prints advice, which the test then follows literally. The checks use only the snapshot that each
+directory came from and the writes acknowledged in that snapshot.
 """
 
 import random
@@ -45,7 +46,7 @@ REFUSALS_MAX = 4
 
 @dataclass(frozen=True)
 class Mistake:
-    """`kind` is the name of a method of `Scene`, which gets the other fields."""
+    """An operator mistake. `kind` names the `Scene` method that applies it."""
 
     kind: str
     parts: tuple[str, ...] = ()
@@ -54,13 +55,15 @@ class Mistake:
 
 @dataclass(frozen=True)
 class Case:
-    """`condition` is "stopped", "killed" or "running". `choice` picks among the commands that a refusal offers."""
+    """A test case. `condition` is "stopped", "killed" or "running". `choice` selects one of the
+    commands that a startup error offers.
+    """
 
     condition: str
     mistakes: tuple[Mistake, ...]
     choice: int = 0
     unnoticed_seconds: float = 0.0
-    """How long the store runs on after the mistakes. It looks at its drives every second."""
+    """How long the store keeps running after the mistakes. It checks its drives every second."""
 
 
 def generate(seed):
@@ -91,7 +94,7 @@ def _mistake(kind, chance):
 
 
 def play(states, case):
-    """Run one case, and return the commands or steps that its refusals led to."""
+    """Run one case and return the recovery steps that it required."""
     scene = Scene(states, case)
     try:
         scene.run()
@@ -103,7 +106,9 @@ def play(states, case):
 
 
 class Scene:
-    """One case under way. `paths` tells where each part is, and `sources` which snapshot it came from."""
+    """Runs one case. `paths` holds each directory's location, and `sources` the snapshot it came
+    from.
+    """
 
     def __init__(self, states, case):
         self.states, self.case = states, case
@@ -183,7 +188,7 @@ class Scene:
             self.copies[self.copies.index(self.paths[part])] = place
         self.paths[part] = place
 
-    # -- the course of a case -------------------------------------------------------------------
+    # -- running a case ---------------------------------------------------------------------------
 
     def run(self):
         if self.case.condition == "running":
@@ -213,7 +218,9 @@ class Scene:
             getattr(self, mistake.kind)(mistake)
 
     def _err_while_running(self):
-        """The store may fail requests from then on, but must not give wrong answers."""
+        """Apply the mistakes to a running store, which may then fail requests but must not return
+        wrong data.
+        """
         base = self.sources[DIR]
         self.store.constants = {}
         objects = change(self.store.start(), base.objects, "running")
@@ -271,7 +278,7 @@ class Scene:
         assert done.returncode == 0, f"`{command}` fails: {done.stderr}"
 
     def _await_sweep(self):
-        """One pass sets orphans aside, and the next one deletes them."""
+        """Wait for two sweeps: the first quarantines orphans, and the second deletes them."""
 
         def passes():
             return self.store.admin("status")["duties"]["sweep"]["passes"]
@@ -279,7 +286,7 @@ class Scene:
         goal = passes() + 2
         eventually(lambda: passes() >= goal, 60, "the sweep does not run")
 
-    # -- the judgement --------------------------------------------------------------------------
+    # -- checks -----------------------------------------------------------------------------------
 
     def _states(self):
         return {state for state in self.sources.values() if state is not None}
@@ -288,7 +295,7 @@ class Scene:
         return [part for part in DRIVES if self.sources[part] is state]
 
     def _clear_winner(self):
-        """Return the state that the store must serve without asking, if there is one."""
+        """Return the state that the store must serve without an operator's decision, if any."""
         own = self.sources[DIR]
         for state in self._states():
             ahead = [
@@ -370,7 +377,7 @@ def _read(s3, keys):
 
 
 def _try_start(store):
-    """Return whether the store started. If not, it must have refused in order."""
+    """Return whether the store started. Otherwise it must have exited cleanly with status 1."""
     try:
         store.start()
     except AssertionError:

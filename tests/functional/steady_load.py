@@ -1,7 +1,8 @@
-"""A program that puts and gets objects until a file appears, then reads all of them again.
+"""A program that writes and reads objects until a file appears, then reads them all again.
 
-`python -m tests.functional.steady_load STOP_FILE ACCESS_KEY_FILE URL…` prints a JSON document. A request whose
-connection fails is sent again to another gateway, as load balancers and clients do; what fails there has failed.
+`python -m tests.functional.steady_load STOP_FILE ACCESS_KEY_FILE URL…` prints a JSON summary. Like
+a load balancer, it retries a request on another gateway after a connection error. Any other error
+counts as a failure.
 """
 
 import hashlib
@@ -55,7 +56,7 @@ def main(stop: Path, credentials: Path, urls: list[str]) -> dict[str, Any]:
             try:
                 answer = getattr(client, operation)(Bucket=BUCKET, **parameters)
                 body = answer["Body"].read() if "Body" in answer else b""
-            except BotoCoreError as error:  # no answer: connection refused, or cut
+            except BotoCoreError as error:  # no response: the connection was refused or reset
                 repeated += 1
                 if attempt == len(order):
                     failures.append(f"{time.strftime('%T')} {operation}: {error}")

@@ -1,4 +1,4 @@
-"""Fills a store with all that it can keep, and reads everything back as one comparable value."""
+"""Fills a store with every kind of data, and reads it all back as one comparable value."""
 
 import hashlib
 import json
@@ -14,7 +14,7 @@ from tests.support.store_process import StoreProcess
 
 CUSTOMER_PREFIX = "customer/"
 CUSTOMER_KEY = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": "k" * 32}
-"""Of objects whose key begins so."""
+"""The SSE-C key of the objects under `CUSTOMER_PREFIX`."""
 SETTINGS = (
     "accelerate_configuration", "acl", "cors", "encryption", "lifecycle_configuration", "location",
     "logging", "notification_configuration", "ownership_controls", "policy", "replication",
@@ -25,8 +25,9 @@ UNTIL = "2099-01-01T00:00:00Z"
 
 
 def fill(store: StoreProcess) -> tuple[str, str]:
-    """Objects of every kind, locks, customers' keys, open uploads, settings of buckets, and identities. The
-    access key of a user who may do everything."""
+    """Write objects of every kind, locks, SSE-C objects, open uploads, bucket settings and IAM
+    entities. Return the access key of a user with full S3 access.
+    """
     s3 = store.client()
     every_kind.fill(s3)
     s3.put_object(
@@ -102,7 +103,9 @@ def _fill_identities(iam: Any) -> tuple[str, str]:
 
 
 def contents(store: StoreProcess) -> dict[str, Any]:
-    """All that clients can read of a store: answers by bucket, key and version; JSON."""
+    """Return everything that clients can read from a store, as JSON keyed by bucket, key and
+    version.
+    """
     s3 = store.client()
     told: dict[str, Any] = {}
     for bucket in (each["Name"] for each in s3.list_buckets()["Buckets"]):
@@ -118,7 +121,9 @@ def contents(store: StoreProcess) -> dict[str, Any]:
 
 
 def differences(expected: Any, found: Any, path: str = "") -> list[str]:
-    """Where the second does not say what the first does. It may say more: answers grow."""
+    """List where `found` differs from `expected`. Extra fields are allowed, because newer versions
+    add fields to responses.
+    """
     if isinstance(expected, dict) and isinstance(found, dict):
         return [
             each
@@ -129,7 +134,7 @@ def differences(expected: Any, found: Any, path: str = "") -> list[str]:
 
 
 def _answer(call: Callable[..., Any], **arguments: Any) -> dict[str, Any]:
-    """What a client is told, an error's code among it, but for the time and the request's id."""
+    """Return a call's response or error code, without timestamps and the request ID."""
     try:
         answer = call(**arguments)
     except ClientError as error:

@@ -1,6 +1,6 @@
-"""The kinds of files that `serve` keeps, and what may befall one of them.
+"""The kinds of files that `serve` keeps, and the ways to damage them.
 
-Whoever lets the store keep a new kind of file gives it a row in `KINDS`: what has none fails the tests.
+Every new kind of file needs a row in `KINDS`: a file without one fails the tests.
 """
 
 import contextlib
@@ -24,11 +24,11 @@ from storage_node.interface import SNAPSHOT_ID_SUFFIX
 from storage_node.io.files import RealFiles
 
 Regions = Callable[[Path], Iterator[tuple[str, int, int]]]
-"""Of a file's parts: name, start and end."""
+"""A function that yields the name, start and end of each region of a file."""
 
 
 def fields_of(path: Path) -> Iterator[tuple[str, int, int]]:
-    """Names and values of JSON."""
+    """Yield the regions of a JSON file's field names and values."""
     data = path.read_bytes()
     for name in json.loads(data):
         start = data.index(b'"%s"' % name.encode())
@@ -44,7 +44,7 @@ def _ends(data: bytes, start: int) -> Iterator[int]:
 
 
 def parts_of(path: Path) -> Iterator[tuple[str, int, int]]:
-    """The head, the end, and what lies between in four; not the zeros that nobody has written to yet."""
+    """Yield a file's head, its end and the four quarters in between, ignoring trailing zeros."""
     size = len(path.read_bytes().rstrip(b"\0"))
     if size:
         head, end = min(64, size), max(size - 300, 0)
@@ -56,19 +56,22 @@ def parts_of(path: Path) -> Iterator[tuple[str, int, int]]:
 
 
 def database_parts_of(path: Path) -> Iterator[tuple[str, int, int]]:
-    """SQLite checks its signature, but not each field of the head behind it."""
+    """Yield a database's regions. The signature is separate because SQLite checks it, but not every
+    other header field.
+    """
     yield "signature", 0, 16
     yield from parts_of(path)
 
 
 def all_of(path: Path) -> Iterator[tuple[str, int, int]]:
-    """Of a file that is of no use any more, whatever it says."""
+    """Yield the whole file as one region, for files whose content no longer matters."""
     yield "all", 0, path.stat().st_size
 
 
 def records_of(path: Path) -> Iterator[tuple[str, int, int]]:
-    """The header of a segment, and the parts of some record with a shard of an object: one that is in use, and
-    not of a copy of the metadata, which the next one replaces."""
+    """Yield a segment's header and the regions of one live shard record. Shards of metadata
+    snapshots are skipped, because the next snapshot replaces them.
+    """
     yield "header", 0, 64
     used = _places_used(path.parent.parent / INDEX_NAME)
     with path.open("rb") as file:
@@ -93,9 +96,11 @@ def records_of(path: Path) -> Iterator[tuple[str, int, int]]:
 
 
 def _places_used(index: Path) -> set[tuple[int, int]]:
-    """Segments and offsets that a drive's index names; none if it is damaged."""
+    """Return the segments and offsets in a drive's index, or an empty set if the index is
+    damaged.
+    """
     in_use = index.with_name(f"{INDEX_NAME}-wal").exists()
-    # Otherwise reading it would leave a log there.
+    # Without `immutable`, reading the index would create a write-ahead log.
     name = f"{index.as_uri()}?{'mode=ro' if in_use else 'immutable=1'}"
     with (
         contextlib.suppress(sqlite3.Error, IndexDamaged),
@@ -107,8 +112,9 @@ def _places_used(index: Path) -> set[tuple[int, int]]:
 
 
 def _left_aside(directory: Path) -> None:
-    """The shard was found damaged, and the index does not know it yet. The largest is an object's; others may
-    be garbage, which nobody rebuilds."""
+    """Quarantine a shard without updating the index. The largest shard belongs to an object; others
+    may be garbage, which is not rebuilt.
+    """
     path = max(directory.glob("drive1/files/*/*"), key=lambda path: path.stat().st_size)
     path.rename(directory / "drive1" / "quarantine" / path.name)
 
@@ -128,7 +134,7 @@ def _left_small(directory: Path) -> None:
 
 
 def _left_keys(directory: Path) -> None:
-    """By a start with --key-on-drives, which this one is without."""
+    """Leave the key file that an earlier start with --key-on-drives would have written."""
     shutil.copy(directory / "credentials.json", directory / "drive1/ostraka.key")
 
 
@@ -142,12 +148,16 @@ def _left_unshown(directory: Path) -> None:
 
 @dataclass(frozen=True)
 class Kind:
-    """A kind of file. `pattern` is of its path below DIR. `refusal`: a pattern of the sentence
-    with which a start may be refused until the file is restored, where DIR holds the only copy. `restarts`:
-    a running store that finds it damaged answers 503 until it has opened it again. `told`: a pattern of
-    the damages that `ostraka admin status` must tell of afterwards; others may hit what nobody reads.
-    `told_at_start`: the same for a store that did not run; one that runs has the file's pages in memory, and
-    may write over the damage. `left` makes a file as a killed store may leave one, where there is mostly none."""
+    """A kind of file in a store.
+
+    `pattern` matches the file's path relative to DIR. `refusal` matches the error with which the
+    store may fail to start until the file is restored, if DIR holds the only copy. `restarts` means
+    that a running store returns 503 until it has reopened the damaged file. `told` matches the
+    names of the damages that `ostraka admin status` must report; other damages may hit unused
+    bytes. `told_at_start` matches further damages that must be reported if the store was not
+    running; a running store caches the file's pages and may overwrite the damage. `left` creates a
+    file that usually exists only after the store was killed.
+    """
 
     name: str
     pattern: str
@@ -212,14 +222,16 @@ KINDS = (
 
 
 def kind_of(path: str) -> Kind:
-    """Of a path below DIR; AssertionError for one that no row describes."""
+    """Return the kind of a path relative to DIR. Raise AssertionError unless exactly one row
+    matches.
+    """
     found = [kind for kind in KINDS if re.fullmatch(kind.pattern, path)]
     assert len(found) == 1, f"{path} needs a row of its own in stored_files.KINDS, has {found}"
     return found[0]
 
 
 def files_of(directory: Path) -> dict[Kind, list[Path]]:
-    """Every file of a store, by its kind."""
+    """Return all files of a store, grouped by kind."""
     files: dict[Kind, list[Path]] = {}
     for path in sorted(directory.rglob("*")):
         if path.is_file():
@@ -231,7 +243,9 @@ Damage = Callable[[Path], None]
 
 
 def flipped(start: int, end: int, chance: random.Random) -> Damage:
-    """One bit somewhere between two offsets, in place: the store may have the file open."""
+    """Return a damage that flips one bit between two offsets, in place because the file may be
+    open.
+    """
 
     def flip(path: Path) -> None:
         at, bit = chance.randrange(start, end), 1 << chance.randrange(8)
@@ -245,12 +259,12 @@ def flipped(start: int, end: int, chance: random.Random) -> Damage:
 
 
 def cut(path: Path) -> None:
-    """Its last third is gone."""
+    """Remove the last third of a file."""
     os.truncate(path, path.stat().st_size * 2 // 3)
 
 
 def zeroed(path: Path) -> None:
-    """As long as before."""
+    """Overwrite a file with zeros, keeping its size."""
     with path.open("r+b") as file:
         file.write(bytes(path.stat().st_size))
 
@@ -264,7 +278,9 @@ def gone(path: Path) -> None:
 
 
 def swapped_stripes(path: Path) -> Damage | None:
-    """The first two stripes of a shard's file change places; None for one that has no two whole ones."""
+    """Return a damage that swaps the first two stripes of a shard file, or None if the file has
+    fewer than two full stripes.
+    """
     data = path.read_bytes()
     footer = decode_footer(data, len(data))
     if footer is None:
@@ -282,7 +298,7 @@ def swapped_stripes(path: Path) -> Damage | None:
 
 
 def overwritten_by(other: Path) -> Damage:
-    """With another file's bytes, in place."""
+    """Return a damage that overwrites a file in place with the content of `other`."""
 
     def overwrite(path: Path) -> None:
         with path.open("r+b") as file, other.open("rb") as source:
@@ -293,7 +309,9 @@ def overwritten_by(other: Path) -> Damage:
 
 
 def damages(kind: Kind, path: Path, directory: Path, older: Path) -> dict[str, Damage]:
-    """All that may befall this file, by name. `older` is an earlier state of DIR."""
+    """Return every damage that applies to this file, by name. `older` is an earlier state of
+    DIR.
+    """
     found: dict[str, Damage] = {}
     if path.stat().st_size:
         for name, start, end in kind.regions(path):

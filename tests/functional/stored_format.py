@@ -1,10 +1,11 @@
-"""Stores that earlier versions wrote, packed into `stores/VERSION.tar.xz`. To pack one:
+"""Archives of stores written by earlier versions, in `stores/VERSION.tar.xz`. To create one:
 
     git worktree add ../old COMMIT
     python -m tests.functional.stored_format ../old VERSION
 
-Each archive holds a store that was stopped in order and one that was killed, with all that clients could read
-of them. Their keys were made for this, and open nothing else.
+Each archive holds a store that was stopped cleanly and one that was killed, each with a record of
+everything that clients could read. Their keys were generated for the archive and are used nowhere
+else.
 """
 
 import json
@@ -22,7 +23,7 @@ TOLD = "told.json"
 
 
 def pack(source: Path, version: str) -> None:
-    """Have the program in that folder write both."""
+    """Write both stores with the version checked out in `source`, and archive them."""
     with tempfile.TemporaryDirectory() as folder:
         for ending in ENDINGS:
             store = StoreProcess(
@@ -46,7 +47,7 @@ def pack(source: Path, version: str) -> None:
 
 
 def unpack(archive: Path, folder: Path) -> None:
-    """Both stores, below that folder."""
+    """Extract both stores into a directory."""
     with tarfile.open(archive) as packed:
         if hasattr(tarfile, "data_filter"):  # from Python 3.11.4 on; 3.12 warns without
             packed.extraction_filter = tarfile.data_filter

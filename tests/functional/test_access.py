@@ -21,7 +21,7 @@ ALL_USERS = "http://acs.amazonaws.com/groups/global/AllUsers"
 
 @pytest.fixture(scope="module")
 def nobody(store: StoreProcess) -> Any:
-    """A client that signs nothing."""
+    """An anonymous client."""
     return SESSION.client(
         "s3",
         endpoint_url=store.endpoint,
@@ -133,7 +133,7 @@ def test_a_deny_holds_for_the_owner_but_not_over_the_policy(s3: Any, bucket: str
 def test_another_account_cannot_change_a_policy_whatever_it_grants(
     s3: Any, other_s3: Any, bucket: str
 ) -> None:
-    """405, as S3 documents for callers who are let and are not of the owner's account."""
+    """S3 documents 405 for callers who have permission but are not in the owner's account."""
     text = allow(bucket, ["s3:GetBucketPolicy", "s3:PutBucketPolicy", "s3:DeleteBucketPolicy"], "")
     assert error_of(other_s3.get_bucket_policy, Bucket=bucket) == DENIED
     s3.put_bucket_policy(Bucket=bucket, Policy=text)
@@ -151,7 +151,7 @@ def test_a_policy_that_breaks_a_rule_is_refused(s3: Any, bucket: str) -> None:
 
 
 def test_a_policy_says_only_what_can_apply(s3: Any, bucket: str) -> None:
-    """Actions go with resources, and conditions with actions, or S3 refuses the whole in its words."""
+    """Actions must match resources, and conditions must match actions. The messages are S3's."""
     prefix: dict[str, Any] = {"Condition": {"StringLike": {"s3:prefix": "a*"}}}
     for text, message in (
         (
@@ -280,22 +280,22 @@ def test_what_nobody_in_particular_uploaded_is_the_bucket_owners(
         assert s3.get_object(Bucket=bucket, Key=key)["Body"].read() == b"x"
         grants = s3.get_object_acl(Bucket=bucket, Key=key)["Grants"]
         assert [each["Grantee"].get("ID") for each in grants if "ID" in each["Grantee"]] == [mine]
-        if key != "up/listed":  # its list is public
+        if key != "up/listed":  # this object has a public ACL
             assert error_of(nobody.get_object, Bucket=bucket, Key=key) == DENIED
             assert error_of(other_s3.get_object, Bucket=bucket, Key=key) == DENIED
-    # And the policy of the bucket speaks for it.
+    # The bucket policy applies to these objects.
     s3.put_bucket_policy(Bucket=bucket, Policy=allow(bucket, ["s3:GetObject", "s3:DeleteObject"]))
     for key in keys:
         assert nobody.get_object(Bucket=bucket, Key=key)["Body"].read() == b"x"
         assert other_s3.get_object(Bucket=bucket, Key=key)["Body"].read() == b"x"
-    # By a list the same.
+    # The same holds for uploads that an ACL allows.
     s3.delete_bucket_policy(Bucket=bucket)
     s3.put_bucket_acl(Bucket=bucket, ACL="public-read-write")
     nobody.put_object(Bucket=bucket, Key="up/put", Body=b"y")
     assert s3.get_object(Bucket=bucket, Key="up/put")["Body"].read() == b"y"
     assert error_of(nobody.get_object, Bucket=bucket, Key="up/put") == DENIED
     assert error_of(nobody.delete_object, Bucket=bucket, Key="up/put") == DENIED
-    # Somebody's objects stay their own.
+    # Objects uploaded by another account belong to that account.
     other_s3.put_object(Bucket=bucket, Key="up/theirs", Body=b"z")
     assert error_of(s3.get_object, Bucket=bucket, Key="up/theirs") == DENIED
 
@@ -376,7 +376,7 @@ def test_nobody_may_not_shape_answers(s3: Any, nobody: Any, bucket: str) -> None
 def test_bodies_that_nobody_signed_are_read_as_they_are_sent(
     store: StoreProcess, s3: Any, bucket: str
 ) -> None:
-    """The JavaScript SDK sends streams in chunks also without credentials."""
+    """The JavaScript SDK uses aws-chunked encoding for streams even without credentials."""
     s3.put_bucket_ownership_controls(
         Bucket=bucket, OwnershipControls={"Rules": [{"ObjectOwnership": "BucketOwnerEnforced"}]}
     )

@@ -61,7 +61,7 @@ def test_drives_to_be_added_are_named_or_all() -> None:
 
 
 def test_a_store_of_this_machine_is_asked_where_it_listens(store: StoreProcess) -> None:
-    """Its admin port is another one than 9001."""
+    """The store's admin port is not the default, 9001."""
     done = CliRunner().invoke(admin, ["status", "--dir", str(store.directory), "--json"])
     assert done.exit_code == 0, done.output
     assert len(json.loads(done.stdout)["drives"]) == 6

@@ -1,4 +1,4 @@
-"""apt takes a Debian repository from a public bucket, and from its website."""
+"""apt downloads a Debian repository from a public bucket and from the bucket's website."""
 
 import hashlib
 import json
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.skipif(
 )
 
 BUCKET = "localhost"
-"""Also a host's name, as the port for websites wants it."""
+"""The bucket's name is also a host name, which the website port requires."""
 PACKAGE = "pool/amphora_1.0+dfsg~rc1_all.deb"
 INDEX = "dists/stable/main/binary-all/Packages"
 CONTROL = """Package: amphora
@@ -34,7 +34,7 @@ Description: a jar
 
 @pytest.fixture(scope="module")
 def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StoreProcess]:
-    """A store whose only bucket is a Debian repository that all may read."""
+    """A store whose only bucket is a public Debian repository."""
     directory = tmp_path_factory.mktemp("apt")
     with served(directory / "data", ("--website-port", "0", "--workers", "1")) as running:
         s3 = running.client()
@@ -56,7 +56,7 @@ def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StoreProcess]:
 
 
 def repository(directory: Path) -> dict[str, bytes]:
-    """Files by their keys: one package, its index, and what vouches for that."""
+    """Return the repository's files by key: one package, its index and the Release file."""
     (directory / "DEBIAN").mkdir(parents=True)
     (directory / "DEBIAN" / "control").write_text(CONTROL)
     (directory / "noise").write_bytes(os.urandom(100_000))
@@ -76,7 +76,7 @@ def repository(directory: Path) -> dict[str, bytes]:
 
 
 class Apt:
-    """An apt-get that neither reads nor writes anything of this machine's."""
+    """Runs apt-get in an isolated root directory."""
 
     def __init__(self, root: Path, source: str) -> None:
         self.settings = root / "apt.conf"
@@ -91,7 +91,7 @@ class Apt:
         )
 
     def __call__(self, *arguments: str) -> str:
-        """What apt-get says, with the heads of requests and answers."""
+        """Run apt-get and return its output, including the HTTP request and response headers."""
         environment = {
             name: value
             for name, value in CLEAN_ENVIRONMENT.items()
@@ -111,7 +111,7 @@ class Apt:
 
 @pytest.fixture(params=["S3", "website"])
 def apt(request: pytest.FixtureRequest, store: StoreProcess, tmp_path: Path) -> Apt:
-    """apt-get with the repository's lists."""
+    """An apt-get that has downloaded the repository's package lists."""
     source = f"{store.endpoint}/{BUCKET}"
     if request.param == "website":
         port = re.search(r"^websites http://.+:(\d+)$", store.output, re.MULTILINE)

@@ -21,7 +21,7 @@ Aws = Callable[..., str]
 
 @pytest.fixture
 def aws(store: StoreProcess, tmp_path: Path) -> Aws:
-    """Run one aws command; its output. It must succeed."""
+    """A function that runs an aws command, requires it to succeed and returns its output."""
     access_key, secret_key = store.credentials
     environment = {
         **CLEAN_ENVIRONMENT,
@@ -43,7 +43,7 @@ def aws(store: StoreProcess, tmp_path: Path) -> Aws:
 
 
 def differences(compared: "filecmp.dircmp[str]") -> list[str]:
-    """Everything in which two trees differ."""
+    """Return the files that differ between two directory trees."""
     found = [*compared.left_only, *compared.right_only, *compared.diff_files]
     for sub in compared.subdirs.values():
         found += differences(sub)
@@ -51,17 +51,17 @@ def differences(compared: "filecmp.dircmp[str]") -> list[str]:
 
 
 def source_tree(root: Path, files: int) -> Path:
-    """A folder of real files: part of the standard library, empty ones among them."""
+    """Create a directory with part of the standard library and some empty files."""
     library = Path(sysconfig.get_path("stdlib"))
     chosen = sorted(library.glob("*/*.py"))[:files]
     for file in chosen:
         target = root / file.relative_to(library)
         target.parent.mkdir(parents=True, exist_ok=True)
         target.write_bytes(file.read_bytes())
-    # Clients keep connections, and an answer to an empty upload must not spoil the next one.
+    # Clients reuse connections, so the response to an empty upload must not corrupt the next one.
     for number in range(20):
         (root / f"empty-{number}").write_bytes(b"")
-    # S3 tells whole seconds: what was written in the second of its upload would look newer than that.
+    # S3 reports whole seconds, so a file written in the same second as its upload would look newer.
     for file in root.rglob("*"):
         os.utime(file, (1e9, 1e9))
     return root
@@ -81,7 +81,7 @@ def test_a_day_with_the_aws_cli(aws: Aws, tmp_path: Path) -> None:
     listed = aws("s3", "ls", "--recursive", "s3://cli-bucket/tree/").splitlines()
     assert len(listed) == sum(1 for p in tree.rglob("*") if p.is_file())
     back = tmp_path / "back"
-    # In pages, as a folder of more than a thousand files is listed.
+    # Use pagination, as a directory of more than a thousand files would.
     aws("s3", "sync", "s3://cli-bucket/tree", str(back), "--no-progress", "--page-size", "50")
     assert differences(filecmp.dircmp(tree, back)) == []
     assert aws("s3", "sync", str(tree), "s3://cli-bucket/tree", "--no-progress") == ""
@@ -98,7 +98,7 @@ def test_low_level_commands(aws: Aws, tmp_path: Path) -> None:
     body = tmp_path / "body"
     body.write_bytes(b"hello")
     aws("s3api", "create-bucket", "--bucket", "cli-api")
-    # Of the algorithms one that Python computes and one that the CLI's C library does.
+    # Python computes one of these algorithms, and the CLI's C library computes the other.
     for algorithm in ("SHA256", "CRC64NVME"):
         put = aws(
             "s3api", "put-object", "--bucket", "cli-api", "--key", algorithm,
@@ -125,7 +125,7 @@ def test_storage_classes(store: StoreProcess, s3: Any, aws: Aws, tmp_path: Path)
         try:
             s3.put_object(Bucket="cli-classes", Key="k", Body=b"x", StorageClass="ONEZONE_IA")
         except s3.exceptions.ClientError:
-            return False  # a worker has not followed yet
+            return False  # a worker has not seen the new class yet
         return True
 
     eventually(lambda: all(offered() for _ in range(10)), 30)

@@ -1,4 +1,4 @@
-"""Bodies as other SDKs send them: aws-chunked inside chunked coding, without a length."""
+"""Request bodies as other SDKs send them: aws-chunked inside chunked encoding, with no length."""
 
 import base64
 import http.client
@@ -15,7 +15,7 @@ from tests.support.store_process import StoreProcess
 
 
 def put(store: StoreProcess, path: str, data: bytes, checksum: str) -> tuple[int, bytes]:
-    """PUT with trailing CRC32; status and body."""
+    """Send a chunked PUT with a CRC32 trailer, and return the response's status and body."""
     pieces = [data[start : start + 65_536] for start in range(0, len(data), 65_536)]
 
     def body() -> Iterator[bytes]:

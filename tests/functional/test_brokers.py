@@ -25,7 +25,7 @@ CREDENTIALS = {RedisServer: "olive", NatsServer: "ann:olive", RabbitServer: "gue
 
 
 async def events_of(server: BrokerServer, count: int) -> list[dict[str, Any]]:
-    """What the broker has, once it is so many different ones."""
+    """Wait until the broker has `count` distinct events, and return all its event records."""
     async with asyncio.timeout(120):
         while True:
             messages = [json.loads(each) for each in await server.received()]
@@ -36,7 +36,7 @@ async def events_of(server: BrokerServer, count: int) -> list[dict[str, Any]]:
 
 
 def assert_in_order(records: list[dict[str, Any]]) -> None:
-    """Of each object, apart from those that came again."""
+    """Assert that each object's events are in order, ignoring duplicates."""
     newest: dict[str, str] = {}
     seen = set()
     for record in records:

@@ -21,7 +21,7 @@ def enable(s3: Any, bucket: str, target: str, prefix: str = "", **more: Any) -> 
 
 
 def log_of(s3: Any, target: str, prefix: str) -> list[list[str]]:
-    """The fields of each line, in the order of their times and requests' ids."""
+    """Return the fields of each log line under a prefix."""
     lines: list[list[str]] = []
     for found in s3.list_objects_v2(Bucket=target, Prefix=prefix).get("Contents", []):
         text = s3.get_object(Bucket=target, Key=found["Key"])["Body"].read().decode()
@@ -31,7 +31,7 @@ def log_of(s3: Any, target: str, prefix: str) -> list[list[str]]:
 
 @pytest.fixture
 def store(tmp_path: Path) -> Iterator[StoreProcess]:
-    """One that may be stopped: then the logs are delivered."""
+    """A store that the test can stop, which flushes its access logs."""
     running = StoreProcess(tmp_path / "data", options=("--workers", "2", "--drives", "3"))
     try:
         yield running.start()
@@ -117,7 +117,7 @@ def test_the_configuration_is_kept_and_logs_stay_within_an_account(store: StoreP
         "Condition": {"ArnLike": {"aws:SourceArn": "arn:aws:s3:::source"}},
     }
     policy = json.dumps({"Version": "2012-10-17", "Statement": [allowed]})
-    s3.put_bucket_policy(Bucket="logs", Policy=policy)  # as AWS needs it
+    s3.put_bucket_policy(Bucket="logs", Policy=policy)  # AWS requires this policy
     by_event = {"PartitionedPrefix": {"PartitionDateSource": "EventTime"}}
     enable(s3, "source", "logs", "p/", TargetObjectKeyFormat=by_event)
     expected = {"TargetBucket": "logs", "TargetPrefix": "p/", "TargetObjectKeyFormat": by_event}

@@ -185,7 +185,7 @@ def test_a_bucket_is_made_with_tags(s3: Any) -> None:
 def test_clients_learn_a_buckets_region_from_refusals(
     store: StoreProcess, s3: Any, other_s3: Any, bucket: str
 ) -> None:
-    """SDKs ask without permission, or in the name of another region, and go by a header."""
+    """SDKs send a request without permission or for another region, and read a response header."""
 
     def told(call: Any, name: str) -> str | None:
         with pytest.raises(ClientError) as refused:

@@ -1,4 +1,4 @@
-"""Tests the canary against a real store: what it notices, and that nobody else notices it."""
+"""Tests what the canary detects in a real store, and that clients cannot see it."""
 
 import asyncio
 import contextlib
@@ -97,7 +97,7 @@ def test_clients_logs_and_metrics_never_see_the_canary(tmp_path):
 
     with served(tmp_path / "data", options, {INTERVAL: "0.1"}) as store:
         changed = asyncio.run(watch())
-        # Progress of duties and the cluster map may change. Garbage, events and usage may not.
+        # Background job progress and the cluster map may change. Garbage, events and usage may not.
         assert {key[:2] for key in changed} <= {keys.CANARY, b"h/", b"m/"}
         assert store.metrics()['ostraka_canary_success{step="read"}'] == 1
         assert not [name for name in store.metrics() if name.startswith("ostraka_requests_total")]

@@ -53,7 +53,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    """One etcd, four nodes of two drives, a gateway, a keeper."""
+    """A cluster with one etcd member, four nodes with two drives each, a gateway and a keeper."""
     running = LocalCluster(
         tmp_path_factory.mktemp("cluster"),
         etcd_members=1,
@@ -62,7 +62,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
         gateways=1,
         scheme="4+2",
         etcd_options=("--unsafe-no-fsync",),
-        # As if each were a machine of its own.
+        # Behave as if each node were on a separate machine.
         node_options=("--wire-only",),
     )
     try:
@@ -73,14 +73,14 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
 
 @pytest.fixture(scope="module")
 def s3(cluster: LocalCluster) -> Any:
-    """Root's client, and a bucket."""
+    """Root's client, after creating the test bucket."""
     client = client_of(cluster)
     client.create_bucket(Bucket=BUCKET)
     return client
 
 
 def client_of(cluster: LocalCluster) -> Any:
-    """Root's client, without retries."""
+    """Return root's S3 client, without retries."""
     access_key, secret_key = cluster.credentials
     return SESSION.client(
         "s3",
@@ -98,8 +98,9 @@ def client_of(cluster: LocalCluster) -> Any:
 
 
 def admin(cluster: LocalCluster, *arguments: str) -> Any:
-    """`ostraka admin … --json` in this process: to start one takes longer than the command. Raises
-    ClusterFailed."""
+    """Run `ostraka admin … --json` in this process, to avoid the startup time. Raise ClusterFailed
+    if the command fails.
+    """
     environment = cluster._environment_of("admin") | cluster._root()
     done = CliRunner().invoke(admin_commands, [*arguments, "--json"], env=environment)
     if done.exit_code:
@@ -108,7 +109,7 @@ def admin(cluster: LocalCluster, *arguments: str) -> Any:
 
 
 class Clients:
-    """Writers and readers that go on while things happen, and remember what was acknowledged."""
+    """Background threads that write and read objects, and record the acknowledged writes."""
 
     def __init__(self, s3: Any, prefix: str, threads: int = 3) -> None:
         self._s3 = s3
@@ -130,7 +131,7 @@ class Clients:
             thread.join()
 
     def go_on(self) -> None:
-        """Until ten more objects are acknowledged, or something went wrong."""
+        """Wait until ten more objects are acknowledged or a request fails."""
         wanted = len(self.acknowledged) + 10
         eventually(lambda: bool(self.errors) or len(self.acknowledged) >= wanted, 60)
 
@@ -138,7 +139,7 @@ class Clients:
         chance = random.Random(seed)
         while not self._stop.is_set():
             key = f"{self._prefix}/{next(self._numbers)}"
-            # Mostly small ones: what is written here has to be moved, drained and read again.
+            # Prefer small objects, because everything written here is later moved and read again.
             body = chance.randbytes(chance.choice((*SIZES[:-1], *SIZES[:-1], *SIZES)))
             time.sleep(0.1)
             try:
@@ -151,7 +152,7 @@ class Clients:
 
 
 def check(s3: Any, key: str, digest: str) -> None:
-    """The object is what was stored."""
+    """Assert that an object has the expected SHA-256 digest."""
     body = s3.get_object(Bucket=BUCKET, Key=key)["Body"].read()
     assert hashlib.sha256(body).hexdigest() == digest, key
 
@@ -186,7 +187,7 @@ def test_objects_of_all_sizes_go_through_nodes_and_etcd(cluster: LocalCluster, s
     places = admin(cluster, "object", "locate", BUCKET, f"size/{3 << 20}")
     assert [place["tolerance"] for place in places] == [2]
     assert {shard["health"] for shard in places[0]["shards"]} == {"whole"}
-    # Two shards at most on one host of four: losing a host loses no more than m.
+    # With at most two shards per host, losing a host loses no more than m shards.
     hosts = [shard["host"] for shard in places[0]["shards"]]
     assert max(map(hosts.count, hosts)) <= 2
 
@@ -230,11 +231,11 @@ def test_nodes_tell_their_health_and_what_their_drives_did(cluster: LocalCluster
             path = cluster.directory / f"node{number}" / f"drive{drive}"
             assert f':{path}",operation="flush"' in page
         assert 'ostraka_process_open_files{process="node"}' in page
-        assert "ostraka_drive_capacity_bytes" not in page  # gateways tell it: twice is wrong
+        assert "ostraka_drive_capacity_bytes" not in page  # only gateways export this metric
 
 
 def test_a_node_is_alive_but_not_ready_before_the_cluster_answers(tmp_path: Path) -> None:
-    """Kubernetes must not restart what waits for etcd, nor count on it."""
+    """Kubernetes must neither restart a node that waits for etcd nor treat it as ready."""
     key = tmp_path / "key"
     key.write_bytes(bytes(32))
     key.chmod(0o600)
@@ -348,7 +349,7 @@ def test_a_gateway_keeps_nothing_and_drains(cluster: LocalCluster, s3: Any) -> N
 
     def slowly() -> Iterator[bytes]:
         for number in range(24):
-            if number == 12:  # more than waits in buffers
+            if number == 12:  # more than the socket buffers can hold
                 under_way.set()
             time.sleep(0.1)
             yield bytes(1 << 20)
@@ -371,7 +372,7 @@ def test_a_gateway_keeps_nothing_and_drains(cluster: LocalCluster, s3: Any) -> N
     writer = threading.Thread(target=put)
     writer.start()
     assert under_way.wait(60)
-    gateway.stop()  # SIGTERM: what is under way is finished first
+    gateway.stop()  # SIGTERM lets requests in progress finish
     writer.join()
     assert done == [200]
     gateway.start()
@@ -412,14 +413,14 @@ def test_strangers_are_refused_in_one_sentence(cluster: LocalCluster, tmp_path: 
 
 
 async def inside(cluster: LocalCluster, work: Callable[[ClusterClients], Awaitable[T]]) -> T:
-    """Do something as a member that keeps no shards."""
+    """Run `work` as a cluster member that stores no shards."""
     settings = cluster_settings(cluster.etcd_urls, None, None, None, cluster.key_file)
     async with cluster_session(settings) as clients:
         return await work(clients)
 
 
 def look(cluster: LocalCluster) -> tuple[ClusterMap, list[DriveView]]:
-    """The newest map and all drives, without the start of a process."""
+    """Return the latest cluster map and all drives, without starting a process."""
 
     async def work(clients: ClusterClients) -> tuple[ClusterMap, list[DriveView]]:
         return clients.topology.map, await cluster_drives(clients)
@@ -437,7 +438,7 @@ def test_a_storage_class_and_a_bucket_have_schemes_of_their_own(
         try:
             s3.put_object(Bucket=BUCKET, Key=key, Body=body, **options)
         except ClientError:
-            return False  # the gateway has not followed yet
+            return False  # the gateway has not seen the change yet
         return shown(key) == (scheme, int(scheme[-1]), {"whole"})
 
     def shown(key: str) -> tuple[str, int, set[str]]:
@@ -466,11 +467,11 @@ def test_what_nodes_that_are_away_make_unreadable_is_listed_with_their_drives(
     cluster: LocalCluster, s3: Any
 ) -> None:
     root = ("--url", cluster.admin_urls[0], "--dir", str(cluster.directory))
-    bucket = "away"  # of the default scheme, whatever others set
+    bucket = "away"  # a new bucket, so that it has the default scheme
     s3.create_bucket(Bucket=bucket)
     s3.put_object(Bucket=bucket, Key="kept/1", Body=bytes(300_000))
     nodes = [cluster.members[f"node{number}"] for number in (1, 2, 3)]
-    for node in nodes:  # two might have two shards only
+    for node in nodes:  # two nodes might hold only two of the shards
         node.stop()
     hosts = {d.drive.hex(): d.host for d in look(cluster)[1] if d.host != "host4"}
 
@@ -490,13 +491,13 @@ def test_what_nodes_that_are_away_make_unreadable_is_listed_with_their_drives(
 
 
 def requests_on(page: str) -> int:
-    """In how many slots of the first graph there were any."""
+    """Return the number of time slots with requests in the page's first graph."""
     values = re.findall(r'data-values="([^"]*)"', page)[0].split("|")
     return sum(value != "0/s" for value in values)
 
 
 def test_root_empties_and_replaces_drives_in_the_console(cluster: LocalCluster, s3: Any) -> None:
-    """The last test here: it changes the map."""
+    """This test must run last, because it changes the cluster map."""
     place = StoreEndpoints(cluster.endpoints[0], cluster.admin_urls[0], "us-east-1")
     form = dict(zip(("access_key", "secret_key"), cluster.credentials, strict=True))
 
@@ -508,10 +509,10 @@ def test_root_empties_and_replaces_drives_in_the_console(cluster: LocalCluster, 
         httpx.Client(base_url=address, follow_redirects=True, trust_env=False) as browser,
     ):
         assert browser.post("/login", data=form).status_code == 200
-        # Other tests stop nodes; what they missed is rebuilt first.
+        # Other tests stop nodes. Wait until the shards that those nodes missed are rebuilt.
         eventually(lambda: "All is well: 8 drives" in browser.get("/drives").text, 60)
         s3.put_object(Bucket=BUCKET, Key="console/kept", Body=bytes(500_000))
-        # The gateways note their requests every half minute.
+        # Gateways record their request counts every 30 seconds.
         eventually(lambda: requests_on(browser.get("/store?span=day").text) > 0, 60)
         leaving = drive("node1/drive1")
         asked = {"change": "drain", "drive": leaving.drive.hex()}
@@ -526,7 +527,8 @@ def test_root_empties_and_replaces_drives_in_the_console(cluster: LocalCluster, 
         assert drive("node1/drive1").state == "new"
 
         dead = drive("node2/drive1")
-        Path(dead.path).rename(f"{dead.path}.dead")  # at once: its node still writes there
+        # rename atomically, because the node still writes there
+        Path(dead.path).rename(f"{dead.path}.dead")
         Path(dead.path).mkdir()
         eventually(lambda: drive("node2/drive1").condition in ("missing", "failed"), 30)
         asked = {"change": "adopt", "drive": dead.drive.hex()}

@@ -39,7 +39,7 @@ REQUEST = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
         (1, [0, 1], 0),
         (2, [2, 3, 1], 2),
         (7, [7, 7], None),
-        (17, [17, 16], None),  # not worth the way
+        (17, [17, 16], None),  # the difference is too small for a handoff
         (19, [19, 16], 1),
     ],
 )
@@ -53,7 +53,7 @@ def test_who_has_fewer_connections_takes_the_next(
 async def workers(
     folder: Path, tls: tuple[Path, Path] | None = None
 ) -> AsyncIterator[tuple[Server, Server]]:
-    """Two of one port, as far as they know; each answers with its number."""
+    """Run two workers that share a connection balancer. Each responds with its own number."""
     counts = create_shared_counts(2)
 
     def neighbours(number: int) -> ConnectionBalancer:
@@ -76,7 +76,7 @@ async def workers(
 async def served_by(
     server: Server, connections: int, context: ssl.SSLContext | None = None
 ) -> Counter[str]:
-    """Which worker answered, for connections that are all open at once."""
+    """Open several connections at once and count how many each worker serves."""
     streams = [await server.connect(context) for _ in range(connections)]
     answers: Counter[str] = Counter()
     for reader, writer in streams:
@@ -92,7 +92,7 @@ def test_connections_that_all_meet_one_worker_are_shared_out(tmp_path: Path) -> 
     async def scene() -> None:
         async with workers(tmp_path) as (one, other):
             assert await served_by(one, 4) == {"0": 2, "1": 2}
-            await asyncio.sleep(0.1)  # until their ends are known
+            await asyncio.sleep(0.1)  # let the workers notice the closed connections
             assert await served_by(other, 9) in ({"0": 4, "1": 5}, {"0": 5, "1": 4})
 
     asyncio.run(scene())
@@ -146,7 +146,7 @@ def test_what_waits_for_a_worker_that_is_away_is_accepted_by_another(tmp_path: P
             assert not await answered()
             mark_offline(counts, 1)
             assert b"200" in await answered()
-            os.pwrite(counts, bytes(4), 4)  # it is back
+            os.pwrite(counts, bytes(4), 4)  # mark the worker as online again
             await asyncio.sleep(2 * WORKER_CHECK_SECONDS)
             assert not await answered()
         waits.close()

@@ -1,4 +1,4 @@
-"""The web console as a browser uses it."""
+"""Tests the web console over HTTP, without a real browser."""
 
 import contextlib
 import html
@@ -48,7 +48,7 @@ def sign_in(browser: httpx.Client, access_key: str, secret_key: str) -> httpx.Re
 
 @pytest.fixture(scope="module")
 def browser(store: StoreProcess) -> Iterator[httpx.Client]:
-    """Root has signed in, and has a bucket with versions."""
+    """An HTTP client signed in as root, after creating a versioned bucket."""
     with visitor(store) as client:
         assert sign_in(client, *store.credentials).status_code == 200
         made = client.post("/buckets", data={"name": "pictures", "versioned": "on"})
@@ -57,7 +57,7 @@ def browser(store: StoreProcess) -> Iterator[httpx.Client]:
 
 
 def versions_on(page: str) -> int:
-    """How many are listed."""
+    """Return the number of versions listed on an object's page."""
     return page.partition("<h2>Versions</h2>")[2].count("<time data-seconds>")
 
 
@@ -109,7 +109,7 @@ def test_forms_of_other_sites_are_refused(browser: httpx.Client) -> None:
     page = browser.get("/")
     assert "pictures" in page.text
     assert "frame-ancestors 'none'" in page.headers["content-security-policy"]
-    # Where browsers say no more than the origin, and a proxy has changed the host.
+    # Some browsers send only the origin, and a proxy may have changed the host.
     behind = {"origin": "https://console.example", "x-forwarded-host": "console.example"}
     assert browser.post("/link", data=form, headers=behind).status_code == 400
     assert page.headers["referrer-policy"] == "same-origin"
@@ -149,7 +149,7 @@ def test_files_go_up_are_shown_and_come_down(browser: httpx.Client, s3: Any) -> 
 
 
 def test_nothing_is_replaced_unasked(browser: httpx.Client, s3: Any) -> None:
-    """The page sends a file on condition first, and asks before it sends it without."""
+    """The page first uploads with If-None-Match, and asks for confirmation before it overwrites."""
     asked = {"bucket": "pictures", "key": "same"}
     only_new = {"if-none-match": "*"}
     assert browser.put("/objects", params=asked, content=b"1", headers=only_new).status_code == 204
@@ -253,7 +253,7 @@ def test_a_bucket_is_made_as_it_was_asked_for(browser: httpx.Client, s3: Any) ->
 
 
 def test_a_bucket_that_is_there_is_not_made_again(browser: httpx.Client, s3: Any) -> None:
-    """Else the form would change its settings."""
+    """Otherwise the form would change the existing bucket's settings."""
     s3.create_bucket(Bucket="there")
     page = browser.post("/buckets", data={"name": "there", "versioned": "on", "encrypted": "on"})
     assert (page.status_code, "You already have a bucket with this name" in page.text) == (
@@ -376,7 +376,9 @@ def test_tags_and_locks_are_set(browser: httpx.Client, s3: Any) -> None:
     "key", ["a\nb", "a\r\nb", "\x01", "?q#h&amp;", "//lead//", "a/../b", "é😀", "x" * 1024, " + "]
 )
 def test_any_key_can_be_used(browser: httpx.Client, s3: Any, key: str) -> None:
-    """Forms carry keys encoded: browsers change line breaks and controls in a field's value."""
+    """Forms percent-encode keys, because browsers alter line breaks and control characters in
+    values.
+    """
     asked = {"bucket": "odd-keys", "key": key}
     with contextlib.suppress(s3.exceptions.BucketAlreadyOwnedByYou):
         s3.create_bucket(Bucket="odd-keys")
@@ -435,7 +437,7 @@ def test_settings_are_filled_in_as_forms(browser: httpx.Client, s3: Any) -> None
 
 
 def test_a_request_without_a_name_is_none_for_what_holds_it(browser: httpx.Client, s3: Any) -> None:
-    """To S3, an object without a key is its bucket, and a bucket without a name the account."""
+    """In S3, an empty key addresses the bucket, and an empty bucket name addresses the account."""
     s3.create_bucket(Bucket="still-empty")
     form = {"bucket": "still-empty", "key": "", "name": "cors", "text": ""}
     for page in ("/objects/delete", "/link"):
@@ -509,7 +511,7 @@ def test_a_user_sees_what_his_policies_allow(store: StoreProcess, browser: httpx
 def test_parts_that_are_forbidden_are_left_out(
     store: StoreProcess, browser: httpx.Client, s3: Any
 ) -> None:
-    """And temporary credentials are as good as lasting ones."""
+    """Temporary credentials also work like permanent ones."""
     iam = let_changes_arrive(client_of(store, "iam", *store.credentials))
     user = User(store, iam, "partial")
     allowed = policy("Allow", ["s3:GetObject", "s3:GetBucketCORS"], "*")
@@ -550,7 +552,9 @@ def test_a_store_with_a_certificate_of_its_own(tmp_path: Path) -> None:
 
 
 def test_a_console_of_its_own_serves_any_store(store: StoreProcess, tmp_path: Path) -> None:
-    """Two of them, which take each other's sessions; and what is wrong is said in a sentence."""
+    """Two consoles with one key accept each other's sessions. A bad key file gives a one-line
+    error.
+    """
     key = tmp_path / "key"
     key.write_bytes(bytes(32))
     command = [

@@ -32,7 +32,7 @@ def test_a_new_drive_takes_the_place_of_a_dead_one_by_click(tmp_path: Path) -> N
         drive.mkdir()
     options = [word for drive in drives for word in ("--drive", str(drive))]
     options += ["--workers", "1"]
-    often = {"OSTRAKA_SNAPSHOT_SECONDS": "20"}  # a drive goes when the metadata is copied
+    often = {"OSTRAKA_SNAPSHOT_SECONDS": "20"}  # removing a drive waits for a metadata snapshot
     with served(tmp_path / "data", tuple(options), often) as store, console_of(store) as at:
         store.client().create_bucket(Bucket="bucket")
         store.client().put_object(Bucket="bucket", Key="kept", Body=bytes(100_000))
@@ -71,7 +71,9 @@ def test_a_new_drive_takes_the_place_of_a_dead_one_by_click(tmp_path: Path) -> N
             refused = root.get("/drives/plan", params=more)
             assert refused.status_code == 409
             assert "is not a directory" in refused.text
-            assert f'value="{more["drive"]}"' in refused.text, "it stays in its field"
+            assert f'value="{more["drive"]}"' in refused.text, (
+                "the form must keep the entered value"
+            )
             (tmp_path / "d5").mkdir()
             assert f"Add {more['drive']}" in root.get("/drives/plan", params=more).text
             assert "Drive added." in root.post("/drives/change", data=more).text

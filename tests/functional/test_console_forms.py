@@ -1,4 +1,4 @@
-"""What happens to forms of the web console that are sent twice, wrongly, or too late."""
+"""Console forms that are submitted twice, with invalid input or after the session has expired."""
 
 from typing import Any
 
@@ -11,7 +11,7 @@ PICTURE = b'<svg xmlns="http://www.w3.org/2000/svg" width="7" height="7"/>'
 
 @pytest.fixture
 def far_away(chromium: Browser) -> Any:
-    """Answers take half a second to the browser."""
+    """Add 500 ms of network latency to the browser."""
     chromium.command("Network.enable")
     line = {"offline": False, "downloadThroughput": -1, "uploadThroughput": -1}
     chromium.command("Network.emulateNetworkConditions", latency=500, **line)

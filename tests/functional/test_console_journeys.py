@@ -1,4 +1,4 @@
-"""What people do in the web console, in a real Chromium."""
+"""Common tasks in the web console, in a real Chromium."""
 
 import asyncio
 import re
@@ -40,7 +40,7 @@ def test_a_folder_goes_up_is_deleted_and_comes_back(
     window.click("Download")
     (saved,) = window.until(
         lambda: [file for file in window.downloads.glob("*.zip") if zipfile.is_zipfile(file)],
-        "the download",  # Chromium makes an empty file of that name first
+        "the download",  # Chromium first creates an empty file with this name
     )
     assert sorted(zipfile.ZipFile(saved).namelist()) == [
         f"trip/{TAG}.txt",
@@ -103,7 +103,7 @@ def test_uploads_go_on_after_faults_and_can_be_retried_and_cancelled(
     window.click("Cancel")
     window.shows("week/")
     ended.append(True)
-    assert parts == ["1", "2", "2", "3"], "what had arrived is not sent again"
+    assert parts == ["1", "2", "2", "3"], "uploaded parts must not be sent again"
     assert s3.get_object(Bucket=bucket, Key="week/film")["Body"].read() == body
 
 
@@ -132,7 +132,7 @@ def test_versions_names_and_previews(window: Browser, console: str, s3: Any, buc
 
 
 def test_the_graphs_tell_their_values(window: Browser, console: str, s3: Any, bucket: str) -> None:
-    """With the pointer and with the keyboard; they are renewed."""
+    """Values can be selected with the keyboard, and the graphs refresh."""
     s3.put_object(Bucket=bucket, Key="key", Body=bytes(1000))
     window.open(f"{console}/store")
     window.click("Last month")
@@ -177,16 +177,18 @@ def test_the_ring_explains_where_files_lie(window: Browser, console: str) -> Non
     window.click("Show another example")
     assert window.run(shown) == 1
     window.click("Preview adding a drive")
-    window.sees("14.")  # a seventh
+    window.sees("14.")  # one seventh of the shards
     window.click("Back")
     window.click("tbody tr:nth-child(2) summary")
     window.click("Preview failure")
     window.sees("All objects would remain readable.")
-    assert not window.run("return document.querySelector('button.main')"), "that cannot be done"
+    assert not window.run("return document.querySelector('button.main')"), (
+        "a simulated failure cannot be applied"
+    )
 
 
 def test_sizes_appear_once_buckets_are_counted(window: Browser, console: str, bucket: str) -> None:
-    """The keeper is still counting when it is asked first."""
+    """The first response arrives while the keeper is still counting."""
     window.open(f"{console}/?prefix={bucket}")
     script = """
         const answers = [{}, {[arguments[0]]: arguments[1]}];
@@ -208,7 +210,7 @@ def test_sizes_appear_once_buckets_are_counted(window: Browser, console: str, bu
 def test_files_are_sorted_and_found_however_many_there_are(
     window: Browser, console: str, s3: Any, bucket: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The page looks at one name, and its script goes on."""
+    """The page scans one name per request, and its script continues the scan."""
     monkeypatch.setattr(search, "SCAN_PAGE_SIZE", 1)
     monkeypatch.setattr(search, "SCAN_SECONDS", 0)
     for key, size in (("a", 20), ("plans/Report", 30), ("x" * 300, 10), ("y", 40)):

@@ -1,4 +1,4 @@
-"""What people try first in the web console, without documents: in as few clicks as it takes today."""
+"""A new user's first tasks in the web console need no documentation and few clicks."""
 
 import re
 from typing import Any
@@ -46,7 +46,7 @@ def test_a_colleague_reads_one_folder_for_a_week(
     window.click("Grant access")
     window.press("\ue00c")  # escape
     assert not window.run("return document.querySelector('.menu[open]')")
-    window.press("\ue007")  # enter, where the menu was
+    window.press("\ue007")  # enter, with the focus back on the menu
     window.fill("[name=name]", "ben")
     assert window.faults() == {}
     window.click(".menu[open] button")
@@ -68,7 +68,7 @@ def test_a_colleague_reads_one_folder_for_a_week(
     window.click("Buckets")
     window.sees("Open the URL that you were given")
     assert "Create bucket" not in window.text()
-    window.shows(f"{bucket}/reports/")  # opened before
+    window.shows(f"{bucket}/reports/")  # recently opened
     window.click("Open by name")
     window.fill("[name=bucket]", bucket)
     window.fill(".menu [name=folder]", "reports")

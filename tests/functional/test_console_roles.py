@@ -50,7 +50,7 @@ def test_a_role_is_made_changed_and_deleted(window: Browser, console: str, root_
     window.click("[name=MaxSessionDuration] ~ button, .bar:has([name=MaxSessionDuration]) button")
     window.sees("Maximum session duration updated.")
     assert root_iam.get_role(RoleName="auditors")["Role"]["MaxSessionDuration"] == 7200
-    window.click("Attach")  # nothing is chosen yet, and nothing happens
+    window.click("Attach")  # nothing is selected, so nothing happens
     assert root_iam.list_attached_role_policies(RoleName="auditors")["AttachedPolicies"] == []
     window.run("document.querySelector('[name=PolicyArn]').selectedIndex = 1")
     window.click("Attach")

@@ -22,7 +22,7 @@ TAG = "<img src=x onerror=document.title='run'>"
 
 @pytest.fixture(scope="module")
 def provider() -> Iterator[OpenIdProvider]:
-    """To browsers it is another site than the console."""
+    """A provider that browsers treat as a different site from the console."""
     with openid_provider("localhost") as running:
         yield running
 
@@ -34,7 +34,7 @@ def doorway(
     provider: OpenIdProvider,
     tmp_path_factory: pytest.TempPathFactory,
 ) -> Iterator[str]:
-    """A console that people sign in to with the provider: those of the group storage."""
+    """A console where members of the provider's "storage" group can sign in."""
     secret = tmp_path_factory.mktemp("sign-in") / "secret"
     secret.write_text(f"{SECRET}\n")
     made = root_iam.create_open_id_connect_provider(Url=provider.url, ClientIDList=["console"])
@@ -140,7 +140,7 @@ def test_what_is_wrong_is_said_in_a_sentence(
 def test_a_session_that_is_over_leads_back(
     store: StoreProcess, console: str, root_iam: Any
 ) -> None:
-    """To the page that was wanted, with a sentence that says what happened."""
+    """The sign-in page explains what happened and leads back to the requested page."""
     root_iam.create_user(UserName="leaver")
     key = root_iam.create_access_key(UserName="leaver")["AccessKey"]
     with httpx.Client(base_url=console, follow_redirects=True, trust_env=False) as browser:

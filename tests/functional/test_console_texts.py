@@ -1,4 +1,4 @@
-"""The web console speaks the reader's language, in a real Chromium."""
+"""Translations of the web console, in a real Chromium."""
 
 from typing import Any
 from urllib.parse import quote
@@ -26,7 +26,7 @@ PAGES = (
 )
 TAG = "<img src=x onerror=document.title='run'>"
 BEGIN, END = "\u2063", "\u2064"
-"""Marks around texts, which nobody sees."""
+"""Invisible marks placed around translated texts."""
 NAMES = {
     *("Ostraka", "Deutsch", "Effect", "Action", "Resource", "Condition", "root"),
     *("etag", "ms", "index.html"),
@@ -46,7 +46,7 @@ for (const element of document.querySelectorAll('body :not(script, code, pre, te
 }
 return found;
 """
-"""Words and sentences outside the marks."""
+"""A script that returns the words and sentences outside the marks."""
 
 
 def marked(text: Text) -> Text:
@@ -56,7 +56,7 @@ def marked(text: Text) -> Text:
 
 
 def names_in(store: StoreProcess, s3: Any, iam: Any) -> set[str]:
-    """What other tests made in the store, and pages show."""
+    """Return the names of the entities that other tests created, which pages may show."""
     found = {account["name"] for account in store.admin("account", "list")}
     found |= {bucket["Name"] for bucket in s3.list_buckets()["Buckets"]}
     for kind in ("User", "Group", "Role"):
@@ -77,8 +77,9 @@ def test_every_page_is_translated_and_can_be_used(
     bucket: str,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """In German, whose words are long; light and dark, wide and narrow. Each text of the files bears marks:
-    what has none is from elsewhere."""
+    """Check each page in German, which has long words, in light, dark, wide and narrow windows.
+    Texts from the language files are marked, so any unmarked text is untranslated.
+    """
     s3.put_object(Bucket=bucket, Key=TAG, Body=TAG.encode(), Tagging="b=c")
     root_iam.create_user(UserName="somebody")
     names = NAMES | names_in(store, s3, root_iam)

@@ -35,7 +35,7 @@ def change(browser: httpx.Client, action: str, **fields: str) -> str:
 def test_a_colleague_gets_access_to_a_folder(
     console: str, store: StoreProcess, account: dict[str, str], s3: Any
 ) -> None:
-    """By one who runs the account, and without writing a policy."""
+    """The account's root user grants access without writing a policy."""
     with signed_in(console, account["access_key"], account["secret_key"]) as browser:
         root = store.client(account["access_key"], account["secret_key"])
         root.create_bucket(Bucket="shared-files")
@@ -68,9 +68,11 @@ def test_a_colleague_gets_access_to_a_folder(
         folder = browser.get("/objects?bucket=shared-files&folder=week")
         assert folder.url.params["prefix"] == "week/"
         assert ">ann</a>" in folder.text
-        assert "deleted=on" not in folder.text, "she may not see what was deleted"
+        assert "deleted=on" not in folder.text, "ann cannot view deleted objects"
         assert folder.status_code == 200
-        assert 'href="/objects?bucket=shared-files"' not in folder.text, "that is not for ann"
+        assert 'href="/objects?bucket=shared-files"' not in folder.text, (
+            "ann cannot list the bucket"
+        )
         came_from = {"referer": str(folder.url)}
         shut = browser.get("/objects?bucket=shared-files&prefix=other/", headers=came_from)
         assert shut.status_code == 403
@@ -82,7 +84,7 @@ def test_a_colleague_gets_access_to_a_folder(
 def test_access_to_one_folder_leaves_that_to_others(
     console: str, store: StoreProcess, account: dict[str, str], iam: Any
 ) -> None:
-    """Also what earlier versions gave, whose policies could share a name."""
+    """This includes grants from earlier releases, whose policy names could collide."""
     root = store.client(account["access_key"], account["secret_key"])
     root.create_bucket(Bucket="many-folders")
     given = Grant("many-folders", "a b/", "read")
@@ -120,7 +122,7 @@ def test_access_to_one_folder_leaves_that_to_others(
         browser.post("/identity/document", data={**changed, "text": text})
         for _ in range(2):
             browser.post("/identity/grant", data={**form, "folder": "a-b"})
-        assert has() == {*others, None}, "what somebody wrote stays, too"
+        assert has() == {*others, None}, "a manually edited policy must be kept"
 
 
 def test_who_may_only_store_gets_a_place_for_it(
@@ -176,7 +178,7 @@ def test_groups_and_policies(console: str, store: StoreProcess, account: dict[st
         text = '{"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Action": "s3:Get*", "Resource": "*"}]}'
         saved = browser.post("/identity/policy", data={"name": "rules", "text": text})
         arn = saved.url.params["arn"]
-        for number in range(5):  # more versions than a policy has
+        for number in range(5):  # more versions than a policy can keep
             form = {"arn": arn, "text": text.replace("Get", f"Get{number}")}
             saved = browser.post("/identity/policy", data=form)
         assert "s3:Get4*" in saved.text

@@ -24,7 +24,7 @@ RULES = [
 
 @pytest.fixture
 def shared(s3: Any, bucket: str) -> str:
-    """A bucket with the rules."""
+    """A bucket with the CORS rules in `RULES`."""
     s3.put_bucket_cors(Bucket=bucket, CORSConfiguration={"CORSRules": RULES})
     return bucket
 

@@ -1,7 +1,7 @@
-"""One thing is wrong in one file of a store: every object reads back equal, and repair makes it whole.
+"""After damage to one file of a store, every object stays readable and the damage is repaired.
 
-`make soak TESTS=tests/functional/test_damaged_files.py` tries every damage to every kind of file that a
-store keeps, while it runs and while it does not, and prints what became of each.
+`make soak TESTS=tests/functional/test_damaged_files.py` applies every damage to every kind of file,
+in a running and in a stopped store, and prints the outcome of each.
 """
 
 import contextlib
@@ -46,22 +46,24 @@ def test_damaged_keys_are_written_anew_where_drives_hold_copies(tmp_path: Path) 
 
 
 def strike_all(damaged: DamagedStore, kind: Kind, *times: str) -> None:
-    """Every damage to such a file, at these times; AssertionError with what did not hold."""
+    """Apply every damage to a kind of file in each store state, and assert that none caused a
+    failure.
+    """
     failures: list[str] = []
     tried = 0
     for when in times:
         done: list[str] = []
         while (struck := damaged.struck(kind, when, done)) is not None:
             name, outcome = struck
-            assert len(done) < 99, f"the same again, under another name: {done}"
+            assert len(done) < 99, f"the same damage keeps appearing under new names: {done}"
             done.append(name)
             tried += 1
-            words = outcome.failure or outcome.told or "nothing to say"
+            words = outcome.failure or outcome.told or "no output"
             print(f"{kind.name}, {name}, {when}: {outcome.seconds:.1f} s, {words[:160]}")
             if outcome.failure:
                 failures.append(f"{name}, {when}: {outcome.failure}")
         if done and when == STOPPED:
-            break  # what an orderly stop leaves is no different after a crash
+            break  # files that survive a clean stop are no different after a crash
     assert not failures, "\n".join(failures)
     assert tried, "there was no such file"
 
@@ -77,7 +79,7 @@ def test_no_damage_to_an_unfinished_shard_costs_its_object(damaged: DamagedStore
 
 
 def test_damaged_files_on_two_drives_cost_nothing(tmp_path: Path) -> None:
-    """A sample of the above, and a row for each kind of file there is."""
+    """Apply a sample of the damages, and check that every file has a row in `KINDS`."""
     damaged = DamagedStore(tmp_path)
     directory = damaged.directory
     struck: set[str] = set()
@@ -88,7 +90,7 @@ def test_damaged_files_on_two_drives_cost_nothing(tmp_path: Path) -> None:
                 if name.startswith(f"{kind.name}: "):
                     for path in paths:
                         if drive in path.relative_to(directory).parts and name not in struck:
-                            # Repair may take files away meanwhile.
+                            # The keeper may remove files while it repairs them.
                             with contextlib.suppress(FileNotFoundError, KeyError):
                                 found = damages(kind, path, directory, tmp_path)
                                 found[name.partition(": ")[2]](path)

@@ -1,7 +1,8 @@
-"""Damages one file in the directory of one of three machines, which must heal or refuse with a remedy that works.
+"""Damages one file of a machine in a three-machine cluster. The machine must repair the file, or
+exit with advice that works.
 
-`make soak TESTS=tests/functional/test_damaged_machine.py` applies every damage to every kind of file, while the
-machine runs and after it was killed, and prints the outcome of each.
+`make soak TESTS=tests/functional/test_damaged_machine.py` applies every damage to every kind of
+file, while the machine runs and after it was killed, and prints the outcome of each.
 """
 
 import shutil

@@ -16,7 +16,7 @@ pytestmark = [
     pytest.mark.timeout(900),
     pytest.mark.skipif(
         shutil.which("dpkg-deb") is None or not Path("/usr/bin/python3").exists(),
-        reason="this is no Debian",
+        reason="needs Debian",
     ),
 ]
 

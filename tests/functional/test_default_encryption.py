@@ -1,4 +1,4 @@
-"""Default encryption of the whole store answers as AWS's own default does."""
+"""Store-wide default encryption behaves like AWS's default encryption."""
 
 import io
 from collections.abc import Iterator
@@ -22,14 +22,14 @@ RULE = {
 
 @pytest.fixture(scope="module")
 def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StoreProcess]:
-    """A store whose setting is turned on while it runs."""
+    """A store whose default encryption is enabled while it runs."""
     with served(tmp_path_factory.mktemp("encrypted") / "data", ("--workers", "1")) as running:
         yield running
 
 
 @pytest.fixture(scope="module")
 def s3(store: StoreProcess) -> Any:
-    """Root's boto3 client; a bucket with a plain object, then the setting."""
+    """Root's client, after writing an unencrypted object and then enabling default encryption."""
     client = store.client()
     client.create_bucket(Bucket="data")
     assert SSE not in client.put_object(Bucket="data", Key="before", Body=b"plain")
@@ -40,7 +40,7 @@ def s3(store: StoreProcess) -> Any:
 
 
 def set_to(store: StoreProcess, s3: Any, algorithm: str) -> None:
-    """Change the setting and wait until the worker has heard of it."""
+    """Change the default encryption and wait until the worker applies it."""
     answer = store.admin("settings", "set", "--default-encryption", algorithm)
     assert answer["default_encryption"] == algorithm
     probe = {"Bucket": "data", "Key": "probe", "Body": b""}
@@ -48,7 +48,7 @@ def set_to(store: StoreProcess, s3: Any, algorithm: str) -> None:
 
 
 def rule_of(s3: Any, bucket: str) -> Any:
-    """The bucket's one rule, as it is answered."""
+    """Return the bucket's only encryption rule."""
     found = s3.get_bucket_encryption(Bucket=bucket)["ServerSideEncryptionConfiguration"]
     (rule,) = found["Rules"]
     return rule
@@ -74,15 +74,15 @@ def test_every_way_to_write_encrypts_and_says_so(store: StoreProcess, s3: Any) -
         assert s3.head_object(Bucket="data", Key=key)[SSE] == "AES256"
         got = s3.get_object(Bucket="data", Key=key)
         assert (got[SSE], got["Body"].read()) == ("AES256", expected)
-    # What was written before stays as it was, until it is copied to itself.
+    # An existing object stays unencrypted until it is copied onto itself.
     assert SSE not in s3.head_object(Bucket="data", Key="before")
     s3.put_object(Bucket="data", Key="again", Body=b"again")
     assert s3.copy_object(Bucket="data", Key="again", CopySource="data/again")[SSE] == "AES256"
-    # No drive holds the bytes in the clear.
+    # No drive holds the plaintext.
     segments = [p for p in store.directory.glob("drive*/**/*") if p.is_file()]
     assert segments
     assert not any(body in path.read_bytes() for path in segments)
-    assert any(b"plain" in path.read_bytes() for path in segments), "and this would find them"
+    assert any(b"plain" in path.read_bytes() for path in segments), "the search must find plaintext"
 
 
 def test_buckets_show_the_default_and_may_have_a_rule_of_their_own(

@@ -17,13 +17,13 @@ from tests.support.store_process import StoreProcess
 from tests.support.waiting import eventually
 
 PAIRS = [(1, 2), (2, 6)]
-"""One drive goes again after it came back."""
+"""Drive 2 is lost again after it has been replaced."""
 EVERY_PAIR = list(itertools.combinations(range(1, 7), 2))
 SIZES = (0, 1, 5_000, 16_384, 16_385, 200_000, 1_048_577, 6_000_000)
 
 
 def fill_singly(s3: Any, bucket: str, seed: int) -> dict[str, str]:
-    """Objects of all sizes, each put at once; their digests."""
+    """Write objects of all sizes with single PUTs, and return their digests."""
     chance = random.Random(seed)
     digests = {}
     for number, size in enumerate(SIZES):
@@ -34,7 +34,7 @@ def fill_singly(s3: Any, bucket: str, seed: int) -> dict[str, str]:
 
 
 def fill(s3: Any, bucket: str, seed: int) -> dict[str, str]:
-    """The same, and one in parts."""
+    """Write objects of all sizes and one multipart object, and return their digests."""
     digests = fill_singly(s3, bucket, seed)
     chance = random.Random(-seed)
     parts = [chance.randbytes(5 << 20), chance.randbytes(70_000)]
@@ -56,14 +56,14 @@ def fill(s3: Any, bucket: str, seed: int) -> dict[str, str]:
 
 
 def check(s3: Any, bucket: str, digests: dict[str, str]) -> None:
-    """Every object reads back equal."""
+    """Assert that every object has the expected digest."""
     for key, digest in digests.items():
         body = s3.get_object(Bucket=bucket, Key=key)["Body"].read()
         assert hashlib.sha256(body).hexdigest() == digest, key
 
 
 def not_up(store: StoreProcess) -> list[str]:
-    """The drives that are away."""
+    """Return the paths of the drives that are offline."""
     return [drive["path"] for drive in store.admin("status")["drives"] if drive["state"] != "up"]
 
 
@@ -100,13 +100,13 @@ def test_pairs_of_drives_may_go_and_come_back_empty(
         digests |= more
         for number in pair:
             (store.directory / f"drive{number}").mkdir()
-        # What repair made of it is read once the next pair is away.
+        # The rebuilt shards are read once the next pair of drives is lost.
         wait_whole(store)
     check(store.client(), "pairs", digests)
 
 
 def take_away(drive: Path) -> None:
-    """At once: the store still writes there."""
+    """Remove a drive's directory atomically, because the store still writes there."""
     gone = drive.rename(drive.with_suffix(".gone"))
     shutil.rmtree(gone, ignore_errors=True)
 
@@ -123,7 +123,7 @@ def test_two_drives_vanish_under_load_and_no_request_fails(own_store: StoreProce
     def work(number: int) -> None:
         s3 = store.client()
         chance = random.Random(number)
-        while not stop.wait(0.05):  # as long as a drive is not known to be away, too
+        while not stop.wait(0.05):  # also before the store notices a lost drive
             turns[number] = turn = turns[number] + 1
             try:
                 body = chance.randbytes(chance.choice(SIZES[:-1]))
@@ -184,7 +184,7 @@ def test_flipped_bytes_cost_no_request_and_are_rebuilt(own_store: StoreProcess) 
     assert damaged
     for _ in range(2):
         check(s3, "flip", digests)
-    # What a read finds is told to the keeper soon, not before its answer.
+    # A read reports damage to the keeper shortly after it has responded.
     eventually(lambda: store.metrics()["ostraka_repairs_total"] > 0, 60, "nothing was rebuilt")
     wait_whole(store)
     check(s3, "flip", digests)

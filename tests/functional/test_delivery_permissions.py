@@ -15,7 +15,7 @@ _numbers = itertools.count(1)
 
 @pytest.fixture(scope="module")
 def owner(store: StoreProcess, account: dict[str, str]) -> Any:
-    """The S3 client of its root."""
+    """The S3 client of the account's root user."""
     return store.client(account["access_key"], account["secret_key"])
 
 

@@ -1,4 +1,6 @@
-"""A drive of one machine is emptied, removed and replaced by another while the store serves, and is killed."""
+"""A drive of a single machine is drained, removed and replaced while the store serves requests and
+is repeatedly killed.
+"""
 
 import contextlib
 import os
@@ -19,7 +21,7 @@ SIZES = (1_000, 40_000, 700_000)
 
 
 def open_files(folder: str) -> list[str]:
-    """Below that folder, of any process."""
+    """Return the files under a directory that any process has open."""
     found = []
     for descriptor in Path("/proc").glob("[0-9]*/fd/*"):
         with contextlib.suppress(OSError):
@@ -36,7 +38,7 @@ def has_fewer(store: StoreProcess, drive: str, before: int) -> bool:
 
 
 def drain(store: StoreProcess, drive: str, stored: dict[str, bytes], kills: int) -> None:
-    """It gets emptier after each kill, and is removed in the end."""
+    """Drain and remove a drive, checking that the drain makes progress between kills."""
     held = shards_on(store, drive)
     store.admin("drive", "drain", drive)
     for number in range(kills):
@@ -51,15 +53,15 @@ def drain(store: StoreProcess, drive: str, stored: dict[str, bytes], kills: int)
     settle(store)
     eventually(lambda: store.run_admin("drive", "remove", drive).exit_code == 0, 60)
     assert drive not in {one["path"] for one in store.admin("status")["drives"]}
-    eventually(lambda: not open_files(drive), 20)  # it can be unmounted
+    eventually(lambda: not open_files(drive), 20)  # so the drive can be unmounted
 
 
 def use_the_place_again(store: StoreProcess, drive: Path, stored: dict[str, bytes]) -> None:
-    """A new drive is mounted where the removed one was."""
+    """Add a new drive at the path of the removed drive."""
     store.kill()
     shutil.rmtree(drive)
     drive.mkdir()
-    store.start()  # its --drive is still among the options
+    store.start()  # the options still include this --drive
     assert f"{drive} was removed from this store" in store.output
     assert not any(drive.iterdir())
     assert contents(store.client()) == stored
@@ -69,7 +71,9 @@ def use_the_place_again(store: StoreProcess, drive: Path, stored: dict[str, byte
 
 
 def lose_a_drive_and_forget_it(store: StoreProcess, dead: str) -> None:
-    """The store is killed when only its folder's list of drives has changed."""
+    """Simulate a crash during a drive's removal, when only the drive list in DIR has been
+    updated.
+    """
     shutil.rmtree(dead)
     eventually(lambda: store.run_admin("drive", "out", dead).exit_code == 0, 30)
     settle(store)
@@ -80,7 +84,7 @@ def lose_a_drive_and_forget_it(store: StoreProcess, dead: str) -> None:
 
 
 def lose_the_folder(store: StoreProcess) -> None:
-    """All of it but the cluster key."""
+    """Delete everything in DIR except the cluster key."""
     cluster_key = (store.directory / "cluster.key").read_bytes()
     shutil.rmtree(store.directory)
     store.directory.mkdir()
@@ -98,7 +102,7 @@ def test_a_drive_is_emptied_through_kills_and_removed(tmp_path: Path, kills: int
         named = [mount for number, mount in enumerate(mounts[:7], 1) if number not in left_out]
         return ("--workers", "1", *(word for mount in named for word in ("--drive", str(mount))))
 
-    # Changes of the metadata are copied to the drives every two seconds.
+    # Metadata changes are copied to the drives every two seconds.
     store = StoreProcess(tmp_path / "data", options(7), {"OSTRAKA_SNAPSHOT_SECONDS": "20"})
     leaving = str(mounts[2])
     try:

@@ -26,7 +26,7 @@ S3 = {"ServerSideEncryption": "AES256"}
 
 
 def customer(seed: str = "key") -> dict[str, str]:
-    """boto3's SSE-C arguments."""
+    """Return boto3's SSE-C arguments."""
     return {
         "SSECustomerAlgorithm": "AES256",
         "SSECustomerKey": hashlib.sha256(seed.encode()).hexdigest()[:32],
@@ -34,7 +34,7 @@ def customer(seed: str = "key") -> dict[str, str]:
 
 
 def encoded(arguments: dict[str, str]) -> dict[str, str]:
-    """SSE-C arguments for the calls of which boto3 does not encode them."""
+    """Encode SSE-C arguments for the calls in which boto3 does not encode them itself."""
     if not arguments:
         return {}
     key = arguments["SSECustomerKey"].encode()
@@ -46,12 +46,12 @@ def encoded(arguments: dict[str, str]) -> dict[str, str]:
 
 
 def source(seed: str = "key") -> dict[str, str]:
-    """The same for a copy's source."""
+    """Return boto3's SSE-C arguments for the source of a copy."""
     return {f"CopySource{name}": value for name, value in customer(seed).items()}
 
 
 def raw_customer(key: bytes = b"k" * 32) -> dict[str, str]:
-    """SSE-C as headers."""
+    """Return the SSE-C request headers for a key."""
     prefix = "x-amz-server-side-encryption-customer-"
     return {
         f"{prefix}algorithm": "AES256",
@@ -68,7 +68,7 @@ def keys(store: StoreProcess) -> None:
 
 
 def told(answer: dict[str, Any]) -> tuple[Any, ...]:
-    """What an answer says of encryption."""
+    """Return the encryption fields of a response."""
     names = ("ServerSideEncryption", "SSEKMSKeyId", "SSECustomerAlgorithm")
     return tuple(answer.get(name) for name in names)
 
@@ -165,7 +165,7 @@ def test_a_read_needs_the_customers_key(s3: Any, bucket: str) -> None:
 
 
 def sent(s3: Any, operation: str, headers: dict[str, str], **arguments: Any) -> tuple[str, int]:
-    """The refusal of a call with these headers added."""
+    """Make a call with extra headers, and return its error code and status."""
 
     def add(params: Any, **_: Any) -> None:
         params["headers"].update(headers)
@@ -415,7 +415,7 @@ def test_a_store_may_encrypt_everything_at_rest_and_lose_drives(directory: Path)
             shutil.rmtree(directory / f"drive{number}")
         store.options = ()
         s3 = store.start().client()
-        for key in ("a", "b"):  # the keys outlive the processes and the option
+        for key in ("a", "b"):  # the keys survive a restart without the option
             got = s3.get_object(Bucket="rest", Key=key)
             assert (told(got), got["Body"].read()) == ((None, None, None), mark)
         assert told(s3.head_object(Bucket="rest", Key="asked"))[0] == "AES256"

@@ -29,7 +29,7 @@ def update(s3: Any, bucket: str, key: str, arn: str = NEW, **more: Any) -> None:
 
 
 def all_but_encryption(answer: dict[str, Any]) -> dict[str, Any]:
-    """What must not change."""
+    """Return the response fields that must not change."""
     names = ("ETag", "LastModified", "ContentLength", "ChecksumCRC64NVME", "Metadata", "VersionId")
     return {name: answer.get(name) for name in names}
 

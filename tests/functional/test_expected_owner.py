@@ -62,11 +62,11 @@ DOCUMENTS: dict[str, dict[str, Any]] = {
     "UploadPart": {"PartNumber": 1},
     "UploadPartCopy": {"PartNumber": 1},
 }
-"""What a call needs beside names, where the required members alone are no valid request."""
+"""Extra arguments for operations whose required members alone do not make a valid request."""
 
 
 def takes(name: str, member: str) -> bool:
-    """Whether the service model gives the operation that parameter."""
+    """Return whether an operation has this parameter in the service model."""
     if name not in MODEL.operation_names:
         return False
     shape = MODEL.operation_model(name).input_shape
@@ -74,13 +74,13 @@ def takes(name: str, member: str) -> bool:
 
 
 def method_of(s3: Any, name: str) -> Any:
-    """boto3's method of an operation."""
+    """Return the boto3 method for an operation."""
     (found,) = (method for method, api in s3.meta.method_to_api_mapping.items() if api == name)
     return getattr(s3, found)
 
 
 def arguments_of(name: str, bucket: str) -> dict[str, Any]:
-    """A valid call, as far as the model and the table tell."""
+    """Build valid arguments for an operation from the service model and `DOCUMENTS`."""
     shape = MODEL.operation_model(name).input_shape
     made: dict[str, Any] = dict(DOCUMENTS.get(name, {}))
     named = {"Bucket": bucket, "Key": "k", "UploadId": "0" * 32, "CopySource": f"{bucket}/k"}
@@ -91,7 +91,7 @@ def arguments_of(name: str, bucket: str) -> dict[str, Any]:
 
 
 def value_of(shape: Any) -> Any:
-    """The least value of a shape."""
+    """Return a minimal value for a service model shape."""
     match shape.type_name:
         case "structure":
             return {each: value_of(shape.members[each]) for each in shape.required_members}
@@ -112,19 +112,19 @@ COPYING = [name for name in OFFERED if takes(name, "ExpectedSourceBucketOwner")]
 
 @pytest.fixture(scope="module")
 def target(s3: Any) -> Any:
-    """A bucket with an object that every call finds."""
+    """A bucket with the object that every call refers to."""
     s3.create_bucket(Bucket="owned-by-root", ObjectLockEnabledForBucket=True)
     s3.put_object(Bucket="owned-by-root", Key="k", Body=b"body")
     return "owned-by-root"
 
 
 def code_of(call: Any, arguments: dict[str, Any]) -> str:
-    """The error code of a call; "" when it succeeds."""
+    """Return the error code of a call, or "" if it succeeds."""
     try:
         call(**arguments)
     except ClientError as error:
         code = str(error.response["Error"]["Code"])
-        # HEAD has no document: its status tells.
+        # HEAD responses have no body, so map the status to a code.
         return {"403": "AccessDenied", "400": "BadRequest"}.get(code, code)
     return ""
 
@@ -171,7 +171,7 @@ def test_what_is_no_account_is_named_as_such(store: StoreProcess, target: str, s
 
 
 def presigned(store: StoreProcess, path: str, arguments: dict[str, str]) -> str:
-    """A URL with headers in its query, as some SDKs presign."""
+    """Return a presigned URL with headers in its query string, as some SDKs create it."""
     request = AWSRequest("GET", f"{store.endpoint}{path}", params=arguments)
     credentials = Credentials(*store.credentials)
     S3SigV4QueryAuth(credentials, "s3", "us-east-1", expires=60).add_auth(request)

@@ -1,4 +1,4 @@
-"""Bucket settings with one possible value answer as clients expect."""
+"""Bucket settings that are unset or have only one possible value respond as clients expect."""
 
 import json
 from typing import Any

@@ -1,9 +1,9 @@
-"""Bits flip in the files of a running store while clients write, read and delete, and it repairs itself.
+"""Flips bits in the files of a running store while clients write, read and delete objects.
 
     FLIPS=1000 SEED=1 make soak TESTS=tests/functional/test_flips_under_load.py
 
-`FLIPS` says how many, `SEED` which; with `SECONDS` it ends after that time at the latest. After every
-`FLIPS_AT_ONCE`, all on one drive or all in the metadata, it waits until the store has repaired itself.
+`FLIPS` is the number of flips, `SEED` the random seed and `SECONDS` a time limit. Each batch of
+`FLIPS_AT_ONCE` flips hits one drive or the metadata, and then the test waits for the repair.
 """
 
 import itertools
@@ -30,23 +30,25 @@ FLIPS_AT_ONCE = int(os.environ.get("FLIPS_AT_ONCE", "20"))
 REPAIRED_SECONDS = 600.0
 CLIENTS = 3
 KEYS = 20
-"""So many of a client stay as they are, and as many change all the time."""
+"""The number of unchanging keys per client, and also the number of constantly changing keys."""
 SMALL_KEYS = 200
-"""So many more stay, whose records lie in the metadata's file: those of a few are always in its log."""
+"""Additional unchanging keys per client. Enough are needed for their records to reach the
+metadata's database file instead of staying in its write-ahead log.
+"""
 SMALL_SIZE_BYTES = 900
 OFTEN = {
     "storage_node.drive.supervisor.IDENTITY_CHECK_SECONDS": 5.0,
     "ops.keeper.repair.scrub_plan.BATCH_PARTITIONS_MAX": 1 << 16,
 }
-"""A pass of the scrub asks each drive once, however busy the machine is."""
+"""Make each scrub pass send only one request per drive, however busy the machine is."""
 SIZES = (0, 1, 900, 16_385, 60_000, 1_100_000, 3_000_000)
 PLACES = (*(f"drive{number}" for number in range(1, 7)), "metadata")
 UNAVAILABLE = "refused: An error occurred (ServiceUnavailable)"
-"""What clients may be told for a moment, while damaged metadata is read from the drives."""
+"""The error that clients may briefly receive while damaged metadata is rebuilt from the drives."""
 
 
 class Client(threading.Thread):
-    """Writes, reads and deletes keys of its own, and knows what each must be."""
+    """A thread that writes, reads and deletes its own keys and tracks their expected contents."""
 
     def __init__(self, store: StoreProcess, number: int) -> None:
         super().__init__(daemon=True)
@@ -54,12 +56,14 @@ class Client(threading.Thread):
         self._number = number
         self._random = random.Random(f"{SEED} {number}")
         self.expected: dict[str, set[bytes | None]] = {}
-        """What may be there: several where a write was not answered."""
+        """The possible contents of each key. There are several after a write with an unknown
+        outcome.
+        """
         self.stop = threading.Event()
         self.wrong: list[str] = []
         self.counts: Counter[str] = Counter()
         self.ready = threading.Event()
-        """Once all is there that stays as it is."""
+        """Set once all unchanging objects have been written."""
 
     def run(self) -> None:
         kept = [f"{self._number}/kept/{key}" for key in range(KEYS)]
@@ -79,7 +83,7 @@ class Client(threading.Thread):
             time.sleep(0.02)
 
     def _does(self, act: Callable[[str], None], key: str) -> bool:
-        """Whether it was answered."""
+        """Run an operation and return whether it succeeded."""
         try:
             act(key)
         except (BotoCoreError, ClientError) as error:
@@ -106,7 +110,7 @@ class Client(threading.Thread):
         self.expected[key] = {None}
 
     def read(self, key: str) -> None:
-        """One object, and note what is wrong with it."""
+        """Read an object and record an error if its content is unexpected."""
         found: bytes | None
         try:
             found = self._s3.get_object(Bucket="load", Key=key)["Body"].read()
@@ -118,8 +122,9 @@ class Client(threading.Thread):
 
 
 def files_in(directory: Path, place: str) -> dict[Kind, list[Path]]:
-    """What a drive or the metadata's folder holds now. A bit of the index of its log flips in memory that
-    processes share, not on a disk."""
+    """Return the current files of a drive or of the metadata directory. The metadata's -shm file is
+    skipped, because it is shared memory and not data on disk.
+    """
     found = {
         kind: [path for path in paths if place in path.relative_to(directory).parts]
         for kind, paths in files_of(directory).items()
@@ -129,14 +134,14 @@ def files_in(directory: Path, place: str) -> dict[Kind, list[Path]]:
 
 
 def flip(files: dict[Kind, list[Path]], chance: random.Random) -> str:
-    """One bit in some of these files; the kind of file."""
+    """Flip one bit in a randomly chosen file and return the file's kind."""
     while True:
         kind = chance.choice(list(files))
         path = chance.choice(files[kind])
         try:
             size = len(path.read_bytes().rstrip(b"\0"))
             flipped(0, max(size, 1), chance)(path)
-        except (FileNotFoundError, IndexError):  # deleted meanwhile, or empty
+        except (FileNotFoundError, IndexError):  # just deleted, or empty
             continue
         return kind.name
 
@@ -146,7 +151,7 @@ def flip(files: dict[Kind, list[Path]], chance: random.Random) -> str:
 def test_flipped_bits_cost_no_object_while_clients_are_served(tmp_path: Path) -> None:
     store = StoreProcess(tmp_path / "data", environment=SCRUBBED, constants=AT_ONCE | OFTEN)
     chance = random.Random(SEED)
-    # Each has its turn.
+    # Visit every location once per round.
     places = (place for _ in itertools.count() for place in chance.sample(PLACES, len(PLACES)))
     struck: Counter[str] = Counter()
     began = time.monotonic()
@@ -184,13 +189,13 @@ def test_flipped_bits_cost_no_object_while_clients_are_served(tmp_path: Path) ->
         assert not [wrong for client in clients for wrong in client.wrong]
         refused = [name for name in counts if name.startswith("refused")]
         assert not [name for name in refused if not name.startswith(UNAVAILABLE)]
-        # Some files are read at a start alone.
+        # Some files are read only at startup.
         assert store.stop(timeout_seconds=300) == 0
         store.start(timeout_seconds=300)
         _read_all(clients)
         assert not [wrong for client in clients for wrong in client.wrong]
     except BaseException:
-        print(f"\nit stood at {struck.total()} flips: {dict(struck)}; it said:\n{store.output}")
+        print(f"\nfailed after {struck.total()} flips: {dict(struck)}; output:\n{store.output}")
         raise
     finally:
         store.kill()

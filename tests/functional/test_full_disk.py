@@ -19,7 +19,7 @@ BUCKET = "full-disk"
 
 @pytest.fixture(params=[pytest.param("ext4", marks=pytest.mark.soak), "tmpfs"])
 def disk(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Path]:
-    """A small filesystem of its own; only root may mount one."""
+    """A small dedicated filesystem. Mounting it requires root."""
     mount = tmp_path / "disk"
     mount.mkdir()
     if request.param == "tmpfs":
@@ -57,7 +57,7 @@ def test_a_store_on_a_disk_without_a_free_byte_starts_reads_and_deletes(disk: Pa
         s3.close()
         store.stop()
         others = fill(disk)
-        for ending in (store.stop, store.kill):  # in good order, and by SIGKILL
+        for ending in (store.stop, store.kill):  # a clean stop, then SIGKILL
             store.start()
             s3 = store.client()
             assert s3.get_object(Bucket=BUCKET, Key="small1")["Body"].read() == small
@@ -78,7 +78,7 @@ def test_a_store_on_a_disk_without_a_free_byte_starts_reads_and_deletes(disk: Pa
             s3.delete_object(Bucket=BUCKET, Key=f"large{number}")
         left = [entry["Key"] for entry in s3.list_objects_v2(Bucket=BUCKET)["Contents"]]
         assert len([key for key in left if key.startswith("large")]) == 2
-        # The keeper gives the space of what was deleted back by itself.
+        # The keeper reclaims the space of deleted objects automatically.
         eventually(lambda: os.statvfs(disk).f_bavail > before, 90)
         others.unlink()
 

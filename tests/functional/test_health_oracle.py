@@ -1,4 +1,6 @@
-"""Takes status at its word: removes the drives that may fail, and runs the commands it recommends."""
+"""Verifies what status claims, by removing as many drives as it says can fail and by running the
+commands that it recommends.
+"""
 
 import random
 import shutil

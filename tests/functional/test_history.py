@@ -1,4 +1,4 @@
-"""What a store was like over time, which it remembers by itself."""
+"""The request and size history that a store records."""
 
 from pathlib import Path
 from typing import Any
@@ -6,7 +6,7 @@ from typing import Any
 from tests.support.store_process import StoreProcess
 
 SLOT_UNDER_WAY = {"ops.history.traffic.WRITTEN_WITHIN_SECONDS": -30.0}
-"""Shown at once."""
+"""A constant that makes the current time slot visible immediately."""
 
 
 def asked(store: StoreProcess, span: str) -> Any:
@@ -23,7 +23,7 @@ def test_the_history_of_requests_outlives_a_restart(tmp_path: Path) -> None:
         s3.create_bucket(Bucket="bucket")
         for _ in range(9):
             s3.put_object(Bucket="bucket", Key="k", Body=bytes(1000))
-        store.metrics()  # asks the workers, which end first
+        store.metrics()  # collects the workers' counts, since the workers exit first
         assert store.stop() == 0
         store.start()
         for span in ("hour", "day", "month"):

@@ -46,7 +46,7 @@ def run(scenario: Coroutine[Any, Any, None]) -> None:
 
 
 class Server:
-    """A running server: its port, and how to stop it."""
+    """A running server, with its port and its shutdown event."""
 
     def __init__(self, port: int, shutdown: asyncio.Event, task: asyncio.Task[None]) -> None:
         self.port, self.shutdown, self.task = port, shutdown, task
@@ -60,7 +60,7 @@ class Server:
         )
 
     async def ask(self, data: bytes, context: ssl.SSLContext | None = None) -> bytes:
-        """Send, read until the server closes."""
+        """Send bytes and return everything received until the server closes the connection."""
         reader, writer = await self.connect(context)
         writer.write(data)
         answer = await asyncio.wait_for(reader.read(), 10)
@@ -292,7 +292,7 @@ def test_a_slow_reader_does_not_grow_memory_and_is_let_go() -> None:
                     break
             grown_kibibytes = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before
             client.close()
-            assert stream.asked < 30, "the kernel's buffers, no more"
+            assert stream.asked < 30, "only the kernel's buffers may be filled"
             assert grown_kibibytes < 32 * 1024
             assert log[0].error_code == "ClientDisconnected"
 
@@ -319,7 +319,7 @@ def test_a_slow_reader_that_goes_on_reading_gets_everything() -> None:
                 await asyncio.sleep(0.2)
             while received < stream.size_bytes:
                 piece = await loop.sock_recv(client, 1 << 20)
-                assert piece, "cut although it went on reading"
+                assert piece, "disconnected while still reading"
                 received += len(piece)
             client.close()
 
@@ -453,7 +453,7 @@ def test_a_rotated_access_log_is_opened_again(tmp_path: Path) -> None:
             path.rename(tmp_path / "access.log.1")
             log.reopen()
             async with asyncio.timeout(5):
-                while not path.exists():  # noqa: ASYNC110 - at once, without another request
+                while not path.exists():  # noqa: ASYNC110 - no further request is needed
                     await asyncio.sleep(0.01)
             await server.ask(b"GET / HTTP/1.0\r\n\r\n")
         await log.close()

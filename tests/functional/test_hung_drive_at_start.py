@@ -19,7 +19,7 @@ IMPATIENT = {
     "storage_node.drive.supervisor.OPEN_TIMEOUT_SECONDS": 1.0,
 }
 READY_SECONDS = 40
-"""Less than the 45 seconds after which the kernel takes a lease away."""
+"""This is less than the 45 seconds after which the kernel breaks a lease."""
 
 
 @contextlib.contextmanager
@@ -27,7 +27,8 @@ def leased(file):
     """Make every attempt to open the file block."""
     descriptor = os.open(file, os.O_RDWR)
     try:
-        fcntl.fcntl(descriptor, fcntl.F_SETSIG, signal.SIGURG)  # the default, SIGIO, would end us
+        # the default, SIGIO, would kill the test
+        fcntl.fcntl(descriptor, fcntl.F_SETSIG, signal.SIGURG)
         fcntl.fcntl(descriptor, fcntl.F_SETLEASE, fcntl.F_WRLCK)
         yield
     finally:

@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
 OPTIONS = ("--workers", "1", "--drives", "3")
 SOON = {HUNG_SECONDS: "3"}
-"""Instead of half a minute; the storage process has twice as long."""
+"""Shortens the default of 30 seconds. The storage process gets twice this time."""
 QUICKLY = {
     "ops.processes.supervisor.HUNG_SECONDS_MIN": 1.0,
     "ops.processes.supervisor.CHECK_SECONDS": 0.5,
@@ -80,7 +80,7 @@ def test_a_storage_process_that_stands_still_is_killed_before_another_takes_over
         os.kill(storage, signal.SIGSTOP)
         eventually(partial(is_replaced, store, "storage", storage), 180)
         with pytest.raises(ProcessLookupError):
-            os.kill(storage, signal.SIGCONT)  # it cannot wake and write beside the new one
+            os.kill(storage, signal.SIGCONT)  # it cannot resume and write alongside its replacement
 
         def writes() -> bool:
             try:
@@ -99,7 +99,7 @@ def test_a_storage_process_that_stands_still_is_killed_before_another_takes_over
 
 
 def test_no_connection_waits_for_a_worker_that_stands_still(tmp_path: Path) -> None:
-    """The other one accepts it, long before the first is replaced."""
+    """The other worker accepts the connection long before the hung worker is replaced."""
     options = ("--workers", "2", "--drives", "3")
     store = StoreProcess(tmp_path / "data", options, {HUNG_SECONDS: "600"})
     try:

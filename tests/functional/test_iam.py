@@ -38,7 +38,7 @@ def own_bucket(owner: Any) -> Iterator[str]:
 
 @pytest.fixture
 def user(store: StoreProcess, iam: Any) -> User:
-    """A fresh user who may do nothing."""
+    """A new user without permissions."""
     return User(store, iam, f"user-{next(_numbers)}", "/team/")
 
 
@@ -163,7 +163,7 @@ def test_an_account_with_users_is_not_deleted(store: StoreProcess) -> None:
         store.admin("account", "delete", "crowded")
 
 
-# What policies permit
+# Policy evaluation
 
 
 def test_a_user_may_do_nothing_until_a_policy_says_so(
@@ -505,7 +505,7 @@ def test_a_role_is_assumed_by_whom_it_trusts(
     s3_narrow.get_object(Bucket=own_bucket, Key="key")
     denied = ("AccessDenied", 403)
     assert error_of(s3_narrow.put_object, Bucket=own_bucket, Key="key", Body=b"") == denied
-    # What a bucket grants to the session itself is not narrowed.
+    # A session policy does not limit what a bucket policy grants directly to the session.
     to_session = json.loads(policy("Allow", "s3:PutObject", f"arn:aws:s3:::{own_bucket}/*"))
     session_arn = identity["Arn"].replace("nightly", "narrow")
     to_session["Statement"][0]["Principal"] = {"AWS": session_arn}

@@ -26,13 +26,13 @@ TRUST = {
 
 @pytest.fixture(scope="module")
 def account(store: StoreProcess) -> str:
-    """An account of its own."""
+    """A separate account for this file."""
     made: dict[str, str] = store.admin("account", "create", "operated")
     return made["name"]
 
 
 def allowed(s3: Any) -> bool:
-    """Whether the key is let in now."""
+    """Return whether the client can list buckets."""
     try:
         s3.list_buckets()
     except s3.exceptions.ClientError:
@@ -133,7 +133,9 @@ def test_what_is_not_there_is_said_in_one_sentence(
 
 
 def test_an_operator_may_bring_a_key_and_bring_it_again(store: StoreProcess, account: str) -> None:
-    """What is written down elsewhere, as in a secret of Kubernetes; a key is one user's alone."""
+    """The key may come from elsewhere, such as a Kubernetes secret. It can belong to only one
+    user.
+    """
 
     def iam(action: str, **parameters: str) -> Any:
         document = {"account": account, "action": action, "parameters": parameters}
@@ -164,7 +166,7 @@ def test_an_operator_may_bring_a_key_and_bring_it_again(store: StoreProcess, acc
 
 
 def test_whoever_signs_for_iam_cannot_choose_a_key(store: StoreProcess) -> None:
-    """On the S3 port keys are random, as at AWS; other parameters mean nothing."""
+    """On the S3 port, keys are always random, as on AWS. Extra parameters are ignored."""
     iam = client_of(store, "iam", *store.credentials)
 
     def choose(params: dict[str, Any], **_: Any) -> None:

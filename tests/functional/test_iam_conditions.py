@@ -31,7 +31,7 @@ def user(store: StoreProcess, iam: Any) -> User:
 
 
 def let(iam: Any, user: User, *statements: tuple[str, str, dict[str, Any]]) -> None:
-    """Each an effect, an action and its conditions."""
+    """Give the user a policy. Each statement is an effect, an action and a condition."""
     listed = [
         {"Effect": effect, "Action": action, "Resource": "*", "Condition": condition}
         for effect, action, condition in statements
@@ -92,7 +92,7 @@ def test_writes_must_be_conditional_where_a_policy_says_so(
 def test_what_an_upload_was_begun_with_holds_for_its_parts(
     iam: Any, user: User, locked: str
 ) -> None:
-    """Clients send such headers only once."""
+    """Clients send these headers only with CreateMultipartUpload."""
     private = {"StringNotEquals": {"s3:x-amz-acl": "bucket-owner-full-control"}}
     untagged = {"Null": {"s3:RequestObjectTag/stage": "true"}}
     let(
@@ -127,7 +127,7 @@ def test_older_sessions_of_a_role_are_revoked(
 
     older = session()
     older.list_objects_v2(Bucket=locked)
-    time.sleep(1)  # dates of policies are in whole seconds
+    time.sleep(1)  # policy dates have a resolution of one second
     now = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
     revoked = {
         "Effect": "Deny",

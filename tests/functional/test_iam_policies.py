@@ -17,7 +17,7 @@ MISSING, DENIED = ("NoSuchEntity", 404), ("AccessDenied", 403)
 
 @pytest.fixture
 def user(store: StoreProcess, iam: Any) -> User:
-    """A fresh user who may do nothing."""
+    """A new user without permissions."""
     return User(store, iam, f"user-{next(_numbers)}", "/team/")
 
 
@@ -203,7 +203,7 @@ def test_versions_need_permissions_on_that_policy(iam: Any, user: User, shared: 
         getattr(user.iam, name)(**arguments)
 
 
-# Whom a policy is attached to
+# Policy attachments
 
 
 def test_entities_of_a_policy_are_listed(iam: Any, user: User, shared: str) -> None:
@@ -289,7 +289,7 @@ def test_tags_are_set_listed_and_taken_away(
     assert found["Tags"] == left
     assert error_of(iam.list_user_tags, UserName="nobody") == MISSING
     assert error_of(iam.tag_role, RoleName="nobody", Tags=left) == MISSING
-    # A provider's ARN is judged by as it was given, so it must be given as it is.
+    # Authorization uses the provider's ARN as given, so the ARN must match exactly.
     shouted = provider.replace("idp-", "IDP-")
     assert error_of(iam.delete_open_id_connect_provider, OpenIDConnectProviderArn=shouted) == (
         MISSING
@@ -321,7 +321,7 @@ def test_a_provider_is_registered_by_whom_its_arn_permits(
     assert create(Url=f"https://{host}")["OpenIDConnectProviderArn"] == arn
 
 
-# What users and roles never have
+# Unsupported features of users and roles
 
 
 @pytest.mark.parametrize(

@@ -17,7 +17,7 @@ _numbers = itertools.count(1)
 
 @pytest.fixture
 def user(store: StoreProcess, iam: Any) -> User:
-    """A user who may do everything with itself, and with policies and providers of its own."""
+    """A user with full IAM access to itself and to its own policies and providers."""
     made = User(store, iam, f"self-{next(_numbers)}")
     account_arn = made.arn.partition(":user/")[0]
     own = [made.arn, f"{account_arn}:policy/own/*", f"{account_arn}:oidc-provider/own.example/*"]
@@ -36,7 +36,7 @@ def let(iam: Any, user: User, document: str) -> None:
 
 @contextmanager
 def saying(iam: Any, **fields: str) -> Iterator[None]:
-    """Requests carry these fields besides, which none of them knows."""
+    """Add form fields that the IAM actions do not define to every request."""
 
     def add(params: dict[str, Any], **_: Any) -> None:
         params["body"].update(fields)

@@ -107,14 +107,14 @@ def quick(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StoreProcess]:
 
 
 def manifests(s3: Any, bucket: str, prefix: str) -> list[str]:
-    """Those that are whole, the oldest first."""
+    """Return the keys of the complete manifests, oldest first."""
     found = s3.list_objects_v2(Bucket=bucket, Prefix=prefix).get("Contents", [])
     keys = [each["Key"] for each in found if each["Key"].endswith("/manifest.checksum")]
     return [key.replace(".checksum", ".json") for key in keys]
 
 
 def report(s3: Any, bucket: str, prefix: str) -> tuple[dict[str, Any], list[dict[str, str]]]:
-    """Wait for a report; its manifest, and its lines."""
+    """Wait for a report, and return its manifest and its rows."""
     eventually(lambda: bool(manifests(s3, bucket, prefix)), 60)
     key = manifests(s3, bucket, prefix)[0]
 
@@ -209,8 +209,8 @@ def test_reports_come_daily_until_the_configuration_goes(quick: StoreProcess) ->
 
     eventually(
         lambda: len(symlinks()) > 1, 60
-    )  # within a minute they replace each other's manifest
+    )  # reports within the same minute overwrite each other's manifest
     s3.delete_bucket_inventory_configuration(Bucket="daily", Id="every-day")
     before = symlinks()
     time.sleep(2 * DAY_SECONDS + 1)
-    assert len(symlinks()) <= len(before) + 1  # one may have been under way
+    assert len(symlinks()) <= len(before) + 1  # one report may have been in progress

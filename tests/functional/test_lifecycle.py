@@ -39,7 +39,7 @@ def _put(s3: Any, bucket: str, *rules: dict[str, Any]) -> None:
 def _until(holds: Callable[[], bool], seconds: float = 15) -> None:
     end = time.monotonic() + seconds
     while not holds():
-        assert time.monotonic() < end, "did not come about in time"
+        assert time.monotonic() < end, "the condition was not met in time"
         time.sleep(0.1)
 
 
@@ -85,7 +85,7 @@ def test_what_has_come_to_its_end_goes_and_the_rest_stays(quick: Any) -> None:
             item["Key"] for kind in ("Versions", "DeleteMarkers") for item in found.get(kind, [])
         ]
 
-    # Marked first; then the versions go, and at last the marker that is alone.
+    # First a delete marker is added, then the versions expire, and finally the marker.
     _until(lambda: keys_of("versioned") == ["kept", "kept"])
     _until(lambda: keys_of("plain") == ["kept"])
     uploads = quick.list_multipart_uploads(Bucket="plain")["Uploads"]
@@ -126,7 +126,7 @@ def test_only_the_current_version_has_its_end_foretold(s3: Any, bucket: str) -> 
         s3.put_object(Bucket=bucket, Key="old/1", Body=b"x")["VersionId"] for _ in range(2)
     )
     assert "Expiration" not in s3.head_object(Bucket=bucket, Key="old/1", VersionId=first)
-    # Of a version that is named S3 does not tell, be it the current one.
+    # S3 omits the header if the request has a version ID, even that of the current version.
     assert "Expiration" not in s3.head_object(Bucket=bucket, Key="old/1", VersionId=second)
     assert s3.head_object(Bucket=bucket, Key="old/1")["VersionId"] == second
     assert "Expiration" in s3.head_object(Bucket=bucket, Key="old/1")

@@ -1,4 +1,4 @@
-"""The stream of events that MinIO's clients listen to."""
+"""The event stream that MinIO's clients can listen to."""
 
 import http.client
 import json
@@ -34,7 +34,7 @@ def listening(
 
 
 def events_in(answer: http.client.HTTPResponse, count: int) -> list[tuple[str, str, str]]:
-    """Event, bucket and key of the next ones; blanks between them say that the store is there."""
+    """Return the name, bucket and key of the next events, skipping keepalive whitespace."""
     found: list[tuple[str, str, str]] = []
     while len(found) < count:
         for record in json.loads(answer.readline())["Records"] or ():

@@ -14,7 +14,7 @@ KEYS = ["a/1", "a/2", "a+b", "b c/é/1", "b c/é/2", "d", "d/", "d//x", "zz%20",
 
 @pytest.fixture
 def filled(s3: Any, bucket: str) -> str:
-    """A bucket with awkward names."""
+    """A bucket with keys that contain special characters."""
     for key in KEYS:
         s3.put_object(Bucket=bucket, Key=key, Body=key.encode())
     return bucket

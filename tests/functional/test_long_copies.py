@@ -1,4 +1,4 @@
-"""Copies that take long: the head of their answer and blanks come first, so that clients go on waiting."""
+"""Slow copies send the response headers and whitespace early, so that clients do not time out."""
 
 import hashlib
 from collections.abc import Iterator
@@ -17,7 +17,7 @@ SOURCE = {"Bucket": "versions", "Key": "large"}
 
 @pytest.fixture(scope="module")
 def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StoreProcess]:
-    """A store where everything takes long."""
+    """A store that treats every copy as slow."""
     directory: Path = tmp_path_factory.mktemp("long") / "data"
     soon = {"gateway.operations.keepalive_responses.KEEPALIVE_SECONDS": 0.001}
     with served(directory, ("--workers", "1"), constants=soon) as running:
@@ -26,7 +26,7 @@ def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StoreProcess]:
 
 @pytest.fixture(scope="module")
 def s3(store: StoreProcess) -> Any:
-    """Root's boto3 client. There is a multipart object in a bucket with versions."""
+    """Root's client, after writing a multipart object to a versioned bucket."""
     s3 = store.client()
     s3.create_bucket(Bucket="versions")
     s3.put_bucket_versioning(Bucket="versions", VersioningConfiguration={"Status": "Enabled"})
@@ -76,7 +76,7 @@ def test_a_long_copy_that_fails_says_so(store: StoreProcess, s3: Any) -> None:
     store.admin("bucket", "quota", "set", "small", "--max-bytes", "1MiB")
     eventually(lambda: store.admin("bucket", "quota", "show", "small")["held"] is not None, 20)
     refused = error_of(s3.copy_object, Bucket="small", Key="copy", CopySource=SOURCE)
-    assert refused == ("QuotaExceeded", 500)  # boto3's word for a 200 that holds an error
+    assert refused == ("QuotaExceeded", 500)  # boto3 reports an error in a 200 response as 500
     counted = 'ostraka_requests_total{code="QuotaExceeded",operation="CopyObject"}'
-    # It is counted once its last byte is out: a client may have that a moment before.
+    # A request is counted after its last byte is sent, so the client may finish first.
     eventually(lambda: store.metrics().get(counted) == 1, 30)

@@ -1,5 +1,6 @@
-"""Processes are killed amid writes, and their metadata is harmed at the same time: nothing acknowledged is
-lost."""
+"""No acknowledged write is lost when a store is killed during writes and its metadata is
+damaged.
+"""
 
 import itertools
 import random
@@ -24,10 +25,12 @@ pytestmark = pytest.mark.timeout(900)
 
 DRIVES = 6
 OBJECTS = 8
-"""Of each writer, who also has a bucket with tags, and a user."""
+"""The number of objects per writer. Each writer also has a tagged bucket and a user."""
 
 Known = dict[str, set[str]]
-"""By name: what may be there. More than one: nobody was told how the last change ended."""
+"""The possible values for each name. There are several if the last change has an unknown
+outcome.
+"""
 
 
 def missing() -> set[str]:
@@ -35,7 +38,7 @@ def missing() -> set[str]:
 
 
 class Writer(threading.Thread):
-    """Changes things of its own until the store dies."""
+    """A thread that changes its own objects, bucket and user until the store is killed."""
 
     def __init__(self, s3: Any, iam: Any, number: int, known: Known) -> None:
         super().__init__(daemon=True)
@@ -107,7 +110,7 @@ class Writer(threading.Thread):
 
 
 def found_in(store: StoreProcess) -> dict[str, str]:
-    """All that writers change, in the form of `Known`."""
+    """Return the current value of everything that writers change, encoded as in `Known`."""
     s3, iam = store.client(), client_of(store, "iam", *store.credentials)
 
     def tag_of(read: Callable[..., Any], **at: str) -> str:
@@ -142,7 +145,7 @@ Harm = Callable[[Path, Path], None]
 
 
 def files_of(directory: Path) -> Iterator[Path]:
-    """Those of the metadata that hold anything."""
+    """Yield the metadata files that hold data."""
     for file in directory.glob("metadata/metadata.sqlite*"):
         if file.stat().st_size and not file.name.endswith("-shm"):
             yield file
@@ -170,7 +173,7 @@ def flip(directory: Path, backup: Path) -> None:
 
 
 def put_back(directory: Path, backup: Path) -> None:
-    """From before the first write."""
+    """Restore the metadata from the backup taken before the first write."""
     shutil.rmtree(directory / "metadata")
     shutil.copytree(backup, directory / "metadata")
 
@@ -180,7 +183,7 @@ PAIRS = list(itertools.combinations(range(DRIVES), 2))
 
 
 class Ordeal:
-    """A store whose processes are killed amid writes, again and again."""
+    """A store that is repeatedly killed during writes."""
 
     def __init__(self, folder: Path) -> None:
         self.drives = [folder / f"drive{number}" for number in range(DRIVES)]
@@ -194,14 +197,14 @@ class Ordeal:
         self._ready_seconds = 0.0
 
     def begin(self) -> None:
-        """With a backup from before the first write."""
+        """Start the store, and back up its metadata before the first write."""
         self.store.start().client().create_bucket(Bucket="bucket")
         self.store.stop()
         shutil.copytree(self.store.directory / "metadata", self.backup)
         self.store.start()
 
     def write_until_killed(self, writers: int, seconds: float) -> None:
-        """That long at most."""
+        """Run writers for a random time of at most `seconds`, then kill the store."""
         s3, iam = self.store.client(), client_of(self.store, "iam", *self.store.credentials)
         threads = [Writer(s3, iam, number, self._known) for number in range(writers)]
         for thread in threads:
@@ -214,8 +217,10 @@ class Ordeal:
         self._acknowledged += sum(thread.acknowledged for thread in threads)
 
     def start(self) -> None:
-        """Everything acknowledged is there. Of what nobody was told, whatever is found holds from now on."""
-        # Whether the keeper copies the metadata all the time, or the log has all since the start.
+        """Start the store and check every acknowledged change. For changes with an unknown outcome,
+        the value found becomes the expected value.
+        """
+        # Either the keeper takes frequent snapshots, or the log holds every change since the start.
         self.store.environment = random.choice(({}, {SNAPSHOT_SECONDS: "10"}))
         began = time.monotonic()
         self.store.start()
@@ -230,7 +235,9 @@ class Ordeal:
         known.update({name: {found.get(name, "")} for name in known})
 
     def _found(self) -> dict[str, str]:
-        """Whoever comes upon a damaged row is answered 503, until the metadata is made anew."""
+        """Read the store's contents, retrying on the 503 that a damaged row causes until the
+        metadata is rebuilt.
+        """
         end = time.monotonic() + 30
         while True:
             try:
@@ -242,7 +249,7 @@ class Ordeal:
                 time.sleep(0.5)
 
     def heal(self) -> None:
-        """Until all is as it should be."""
+        """Wait until the store is healthy."""
         eventually(lambda: self.store.admin("status")["state"] == "ok", 60)
         assert self.store.metrics()["ostraka_rebuild_unconfirmed"] == 0
         check_health(self.store)

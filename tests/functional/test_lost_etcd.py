@@ -1,4 +1,4 @@
-"""Machines of `ostraka up` whose metadata is lost begin their cluster again."""
+"""Machines of `ostraka up` recover their cluster after its metadata is lost."""
 
 import asyncio
 import contextlib
@@ -35,7 +35,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 def machines(tmp_path: Path) -> Iterator[list[Machine]]:
     made = new_machines(tmp_path, 3)
     for machine in made:
-        machine.environment = {SNAPSHOT_SECONDS: "10"}  # the drives know changes in a second or two
+        # changes reach the drives in a second or two
+        machine.environment = {SNAPSHOT_SECONDS: "10"}
     with killed_at_the_end(made):
         yield made
 
@@ -101,7 +102,7 @@ def test_a_cluster_comes_back_from_a_backup_or_its_key(
 
 
 class Members:
-    """Three machines of which etcd alone runs, in one cluster."""
+    """A three-machine cluster in which only etcd runs."""
 
     def __init__(self, machines: list[Machine]) -> None:
         self.machines = machines
@@ -141,7 +142,7 @@ class Members:
             self.running.append(subprocess.Popen(command, stderr=subprocess.DEVNULL))
 
     def write(self, number: int, value: bytes) -> bytes:
-        """Through what that machine knows of etcd; the value before."""
+        """Write a test key through one machine's etcd endpoints, and return the previous value."""
 
         async def exchange() -> bytes:
             settings = self.folders[number].cluster_settings()
@@ -177,7 +178,7 @@ def test_who_goes_on_alone_asks_the_others_first_and_leaves_them_their_cluster(
         assert f"m1 ({machines[0].address}:{PORT + 10}), m3 (" in second.output
         assert "still run: to rejoin the cluster, run `ostraka up`" in second.output
 
-        # They live, but cannot be asked. Later they can be reached again.
+        # The other machines are running but temporarily unreachable.
         folder.write_state(msgspec.structs.replace(folder.state(), others={}))
         second.up("--alone").await_output("now has the only copy")
         assert members.write(1, b"of m2") == b"of all"
@@ -186,7 +187,7 @@ def test_who_goes_on_alone_asks_the_others_first_and_leaves_them_their_cluster(
         assert members.write(1, b"of m2") == b"of m2"
         second.kill()
 
-        # One that was broken off is ended by whatever start comes next; then there is nothing to do.
+        # The next start completes an interrupted --alone, and repeating it then does nothing.
         folder.write_state(msgspec.structs.replace(folder.state(), goes_on_alone=True))
         second.up().await_output("now has the only copy")
         assert members.write(1, b"of m2") == b"of m2"
@@ -206,11 +207,9 @@ def test_one_machine_of_three_goes_on_alone(machines: list[Machine]) -> None:
     s3 = first.client(first.state / "credentials.json")
     s3.create_bucket(Bucket="kept")
     s3.put_object(Bucket="kept", Key="key", Body=b"object" * 1000)
-    time.sleep(
-        3
-    )  # one member alone knows only what came before its last writes: there are some every two seconds
+    time.sleep(3)  # a lone member may lack its latest writes, which happen every two seconds
     first.kill()
-    # The others live, but cannot be asked.
+    # The other machines are running but unreachable.
     folder = MachineDirectory(first.state)
     folder.write_state(msgspec.structs.replace(folder.state(), others={}))
     first.up("--alone").await_output("now has the only copy")
@@ -232,7 +231,7 @@ def test_one_machine_of_three_goes_on_alone(machines: list[Machine]) -> None:
     with pytest.raises(ClientError, match="NoSuchKey"):
         s3.get_object(Bucket="kept", Key="of others")
 
-    # Then they are given up, and their drives join: what only they knew of is still there.
+    # The other machines are reset and rejoin with their drives. Their objects can be recovered.
     for machine in (second, third):
         machine.kill()
         shutil.rmtree(machine.state)

@@ -1,4 +1,4 @@
-"""Machines of `ostraka up` of which one has lost the data of its member of etcd."""
+"""One machine of `ostraka up` loses the data of its etcd member."""
 
 import asyncio
 import contextlib
@@ -29,7 +29,7 @@ def machines(tmp_path: Path) -> Iterator[list[Machine]]:
 
 
 def members_at(machine: Machine) -> list[EtcdMember]:
-    """Of etcd, as that machine knows them."""
+    """Return the etcd members as seen from a machine."""
 
     async def ask() -> list[EtcdMember]:
         settings = MachineDirectory(machine.state).cluster_settings()
@@ -55,12 +55,12 @@ def test_the_other_members_give_etcds_data_again(machines: list[Machine]) -> Non
         found = [m for m in members_at(second) if m.name == machine.name and not m.learner]
         return [m.id != before[machine.name] for m in found] == [True]
 
-    # The one that began the cluster would begin an empty one.
+    # The machine that created the cluster must not create a new, empty one.
     first.kill()
     shutil.rmtree(first.state / "etcd" / "member")
     first.up().await_output("copying it from the other members")
     eventually(lambda: is_member_anew(first), 60)
-    # Under a running one.
+    # Delete the data of a running member.
     shutil.rmtree(third.state / "etcd" / "member")
     eventually(lambda: is_member_anew(third), 60)
     assert len(members_at(second)) == 3

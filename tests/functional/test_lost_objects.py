@@ -17,8 +17,9 @@ GONE = (1, 3, 6)
 
 
 def fill(s3: Any) -> None:
-    """Two buckets: copies on three drives each and coded objects on all six, versions of a key, one
-    in parts, one of nothing, a delete marker."""
+    """Fill two buckets with replicated and erasure-coded objects, several versions of a key, a
+    multipart object, an empty object and a delete marker.
+    """
     chance = random.Random(7)
     s3.create_bucket(Bucket="pots")
     s3.create_bucket(Bucket="sherds")
@@ -47,7 +48,7 @@ def fill(s3: Any) -> None:
 
 
 def unreadable(s3: Any) -> set[tuple[str, str, str]]:
-    """What GET refuses: bucket, key, version."""
+    """Return the bucket, key and version ID of every version for which GET fails."""
     refused = set()
     for bucket in ("pots", "sherds"):
         for each in s3.list_object_versions(Bucket=bucket)["Versions"]:
@@ -64,8 +65,9 @@ def names(listed: dict[str, Any]) -> list[tuple[str, str, str]]:
 
 
 def agreed(store: StoreProcess) -> dict[str, Any]:
-    """What is listed, once GET refuses just that: a gateway may still read files that it has open, and
-    sees a second later than others that a drive is back."""
+    """Wait until the list of lost objects matches the failing GETs, and return it. A gateway may
+    still read files that it has open, and may notice a returning drive a second late.
+    """
     end = time.monotonic() + 60
     while True:
         listed: dict[str, Any] = store.admin("object", "lost")
@@ -111,7 +113,7 @@ def test_exactly_what_cannot_be_read_is_listed_until_a_drive_comes_back(
     assert listed["examined"] == every
     keys = {key for _, key, _ in names(listed)}
     assert {"large/0", "a/deleted", "parts"} <= keys
-    # Copies lie on three drives that chance picks: one object in twenty, on the average, on these.
+    # Replicas are on three random drives, so about one object in twenty is on exactly these.
     assert sum(key.startswith("small/") for key in keys) < 40
     assert names(listed) == sorted(names(listed), key=lambda name: name[:2])
     reports = {d["path"]: d["id"] for d in store.admin("status")["drives"]}
@@ -139,7 +141,7 @@ def test_exactly_what_cannot_be_read_is_listed_until_a_drive_comes_back(
     assert "\x07" not in told(store, "sherds")
     assert store.admin("object", "lost", "sherds", "--prefix", "a/versioned ")["examined"] == 6
 
-    # One of the three: everything but the copies can be read again; all: everything.
+    # One returning drive is enough to make every object readable again.
     (store.directory / "away3").rename(store.directory / "drive3")
     wait_up(store, 4)
     assert store.admin("object", "lost")["objects"] == []

@@ -27,7 +27,7 @@ def _memory(process: str) -> str:
 
 
 def _tells_of_all(store: StoreProcess) -> bool:
-    """A process that has just begun has not told anything yet."""
+    """Return whether every process has metrics. A process that has just started has none."""
     return {*map(_memory, PROCESSES)} <= store.metrics().keys()
 
 
@@ -48,7 +48,7 @@ def test_counts_are_true_with_several_workers_and_survive_their_end(tmp_path: Pa
                 client.put_object(Bucket="counted", Key=f"{number}", Body=b"x" * 1000)
                 assert client.get_object(Bucket="counted", Key=f"{number}")["Body"].read()
                 client.close()
-            # A request is counted once its last byte is out: a client may have it a moment before.
+            # A request is counted after its last byte is sent, so the client may finish first.
             eventually(partial(_are_counted, store, 10 * (turn + 1)), 30)
             eventually(partial(_tells_of_all, store), 30)
             shown = store.metrics()
@@ -86,7 +86,7 @@ def _check_drives(store: StoreProcess, shown: dict[str, float]) -> None:
 
 
 def degraded(store: StoreProcess) -> list[float]:
-    """How many reads and writes did without a drive."""
+    """Return the numbers of degraded reads and writes."""
     shown = store.metrics()
     return [shown[f"ostraka_degraded_{what}_total"] for what in ("reads", "writes")]
 
@@ -101,14 +101,15 @@ def test_degraded_reads_and_writes_are_counted(tmp_path: Path) -> None:
         for key in keys:
             s3.put_object(Bucket="degraded", Key=key, Body=os.urandom(1 << 20))
             s3.get_object(Bucket="degraded", Key=key)["Body"].read()
-        # On a busy machine a drive may be late once, and is passed over then.
+        # On a busy machine, a drive may respond late once and then be skipped.
         before = degraded(store)
         assert max(before) < len(keys)
         for number in (1, 2):
             (store.directory / f"drive{number}").rename(store.directory / f"away{number}")
 
         def counted() -> bool:
-            # A worker reads on by open files until the next report says that the drives are gone.
+            # A worker keeps reading from open files until the next report marks the drives as
+            # missing.
             for key in keys:
                 s3.get_object(Bucket="degraded", Key=key)["Body"].read()
             s3.put_object(Bucket="degraded", Key="new", Body=os.urandom(1 << 20))
@@ -135,8 +136,8 @@ def test_what_is_stored_by_tolerance_follows_the_drives(tmp_path: Path) -> None:
         for number in range(5):
             s3.put_object(Bucket="held", Key=f"{number}", Body=os.urandom(100_000))
         store.stop()
-        store.start()  # and an inventory is taken
-        # The copies of the metadata come to the five.
+        store.start()  # triggers a shard scan
+        # The count includes metadata snapshots in addition to the five objects.
         eventually(lambda: blobs()["2"] >= 5, 30)
         whole = blobs()
         assert whole["lost"] == whole["0"] == whole["1"] == 0

@@ -1,4 +1,4 @@
-"""A single-machine store becomes the first node of a cluster, with `kill -9` on the way."""
+"""Migrates a single-machine store to a cluster, with `kill -9` during the migration."""
 
 import json
 import os
@@ -43,7 +43,7 @@ migration._Migration._put = dying_put
 migration._Migration._finish = dying_finish
 main()
 """
-"""The command as it is, which a power cut meets: once so many keys are copied, or all of them."""
+"""A program that runs the real command and kills it once `at` keys, or all keys, are copied."""
 
 
 @pytest.fixture
@@ -53,7 +53,7 @@ def store(own_store: StoreProcess) -> StoreProcess:
 
 @pytest.fixture
 def cluster(tmp_path: Path, store: StoreProcess) -> Iterator[LocalCluster]:
-    """An etcd, and nothing else yet; key and credentials are those of the store."""
+    """A cluster with only etcd running, which uses the store's key and credentials."""
     running = LocalCluster(
         tmp_path / "cluster",
         etcd_members=1,
@@ -83,7 +83,7 @@ def migrate(
 
 
 def start_the_rest(cluster: LocalCluster, store: StoreProcess) -> None:
-    """A node with the store's drives, a gateway, a keeper."""
+    """Start a node with the store's drives, a gateway and a keeper."""
     drives = sorted(store.directory.glob("drive*"))
     listen = f"127.0.0.1:{free_ports(1)[0]}"
     node = cluster._member(
@@ -125,7 +125,7 @@ def test_a_store_moves_to_a_cluster_whatever_kills_the_move(
     status, output = store.run_to_end()
     assert status != 0
     assert "being moved to a cluster" in output
-    # All is copied and compared now, and the folder does not know it yet.
+    # Kill it after everything is copied and verified, but before DIR records that.
     killed = migrate(cluster, store, program=DYING.format(at=10**9))
     assert killed.returncode == -9
     assert "resuming after" in killed.stderr
@@ -150,7 +150,7 @@ def test_a_store_moves_to_a_cluster_whatever_kills_the_move(
     assert found == b"alice's"
     with pytest.raises(ClientError, match="AccessDenied"):
         store.client(*alice).get_object(Bucket="many", Key="0000")
-    # It is a cluster as any: it takes writes, and one more node.
+    # The result is an ordinary cluster, which accepts writes and another node.
     s3.put_object(Bucket="many", Key="new", Body=b"new")
     assert s3.get_object(Bucket="many", Key="new")["Body"].read() == b"new"
     assert {drive["state"] for drive in cluster.admin("drive", "list")} == {"up"}
@@ -159,7 +159,7 @@ def test_a_store_moves_to_a_cluster_whatever_kills_the_move(
     assert added["done"]
     shown = cluster.admin("map", "show")
     assert [drive["host"] for drive in shown["drives"]] == ["first"] * 6 + ["host2"]
-    # All lie on one filesystem: a new drive's share is that of the old ones.
+    # All drives are on one filesystem, so the new drive has the same weight as the others.
     weights = [drive["weight"] for drive in shown["drives"]]
     assert weights == pytest.approx([weights[-1]] * 7, rel=1e-4)
     eventually(lambda: not admin(cluster, "map", "show")["open_epochs"], 120)
@@ -177,11 +177,11 @@ def test_a_move_that_is_given_up_leaves_the_store_as_it_was(
     assert given_up.returncode == 0, given_up.stderr
     check(store.start().client())
     store.stop()
-    # Nothing is left in etcd: the next attempt is a first one.
+    # Nothing is left in etcd, so the next attempt starts from scratch.
     done = migrate(cluster, store)
     assert done.returncode == 0, done.stderr
     assert not json.loads(done.stdout)["resumed"]
-    # The drives have seen the cluster's life once a node served them: the copy here is history.
+    # Once a cluster node has used the drives, the metadata in DIR is obsolete.
     start_the_rest(cluster, store)
     check(store.client())
     cluster.stop()
@@ -199,4 +199,4 @@ def test_an_etcd_that_is_in_use_takes_no_store(store: StoreProcess, cluster: Loc
     assert refused.returncode == 1
     assert "etcd is not empty" in refused.stderr
     store.endpoint = store.admin_url = ""
-    store.start()  # nothing has happened to it
+    store.start()  # the store is unchanged

@@ -1,4 +1,6 @@
-"""MinIO's admin API as `mc admin` and MinIO's clients speak it: users, groups and policies of IAM."""
+"""Users, groups and policies through MinIO's admin API, as `mc admin` and MinIO's clients use
+it.
+"""
 
 import http.client
 import json
@@ -21,14 +23,14 @@ AGENT = "MinIO (linux; amd64) madmin-go/4.1.0 mc/RELEASE.2026-08-01"
 
 
 class Admin:
-    """Signs as MinIO's clients do: for no region."""
+    """An admin API client that signs with an empty region, as MinIO's clients do."""
 
     def __init__(self, store: StoreProcess, access_key: str, secret_key: str) -> None:
         self._url = store.endpoint
         self._credentials = Credentials(access_key, secret_key)
 
     def ask(self, method: str, path: str, told: object = None, **query: str) -> Any:
-        """The answer as JSON, opened where it is encrypted."""
+        """Send a request and return its JSON response, decrypted if necessary."""
         body = b"" if told is None else json.dumps(told).encode()
         if path in ("add-user", "idp/builtin/policy/attach", "idp/builtin/policy/detach"):
             secret = self._credentials.secret_key
@@ -50,7 +52,7 @@ class Admin:
 
 @pytest.fixture
 def admin(store: StoreProcess, account: dict[str, str]) -> Admin:
-    """The root of an account of its own."""
+    """An admin client for the root user of a separate account."""
     return Admin(store, account["access_key"], account["secret_key"])
 
 

@@ -24,7 +24,9 @@ def at(second: int) -> str:
 
 @contextmanager
 def replicating(s3: Any, **headers: str) -> Iterator[None]:
-    """What is asked inside is asked by a replicating MinIO; `version` goes into the query."""
+    """Make requests look like those of a replicating MinIO server. `version` goes in the query
+    string.
+    """
     version = headers.pop("version", "")
 
     def tell(request: Any, **_: Any) -> None:
@@ -44,7 +46,7 @@ def replicating(s3: Any, **headers: str) -> Iterator[None]:
 
 @pytest.fixture
 def target(s3: Any, bucket: str) -> str:
-    """A bucket as MinIO wants it: with versions."""
+    """A versioned bucket, as MinIO requires for replication."""
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
     return bucket
 
@@ -55,7 +57,7 @@ def put(s3: Any, bucket: str, version: str, second: int, body: bytes) -> None:
 
 
 def bodies(s3: Any, bucket: str) -> list[tuple[bytes, int]]:
-    """Of all versions, newest first, with the seconds of their dates."""
+    """Return the body and the seconds of the timestamp of each version, newest first."""
     listed = s3.list_object_versions(Bucket=bucket, Prefix="k")["Versions"]
     return [
         (
@@ -68,7 +70,7 @@ def bodies(s3: Any, bucket: str) -> list[tuple[bytes, int]]:
 
 def test_versions_keep_dates_order_and_ids_however_they_come(s3: Any, target: str) -> None:
     put(s3, target, OLD, 20, b"newer")
-    put(s3, target, OLDER, 10, b"older")  # late
+    put(s3, target, OLDER, 10, b"older")  # arrives out of order
     assert bodies(s3, target) == [(b"newer", 20), (b"older", 10)]
     found = s3.get_object(Bucket=target, Key="k", VersionId=OLDER)
     assert found["Body"].read() == b"older"
@@ -76,7 +78,8 @@ def test_versions_keep_dates_order_and_ids_however_they_come(s3: Any, target: st
     assert found["ReplicationStatus"] == "REPLICA"
     with pytest.raises(ClientError) as twice:
         put(s3, target, OLD, 20, b"newer")
-    assert twice.value.response["Error"]["Code"] == "PreconditionFailed"  # MinIO takes it for done
+    # MinIO treats this as success
+    assert twice.value.response["Error"]["Code"] == "PreconditionFailed"
     s3.put_object(Bucket=target, Key="k", Body=b"ours")
     assert s3.get_object(Bucket=target, Key="k")["Body"].read() == b"ours"
 
@@ -87,7 +90,7 @@ def test_delete_markers_and_ends_of_versions_come_too(s3: Any, target: str) -> N
         s3.delete_object(Bucket=target, Key="k")
     assert error_of(s3.get_object, Bucket=target, Key="k") == ("NoSuchKey", 404)
     assert error_of(s3.head_object, Bucket=target, Key="k", VersionId=OLD) == ("405", 405)
-    with replicating(s3, version=OLD):  # the marker is removed there
+    with replicating(s3, version=OLD):  # the source removes the delete marker
         s3.delete_object(Bucket=target, Key="k")
     assert s3.get_object(Bucket=target, Key="k")["Body"].read() == b"older"
     with replicating(s3, version=OLDER):
@@ -96,10 +99,10 @@ def test_delete_markers_and_ends_of_versions_come_too(s3: Any, target: str) -> N
 
 
 def test_what_is_removed_there_is_removed_here_and_hides_nothing(s3: Any, target: str) -> None:
-    """MinIO tells the time with removals, too; and with those of markers that they are markers."""
+    """MinIO also sends a timestamp with version deletes, and flags deletes of delete markers."""
     put(s3, target, OLDER, 10, b"older")
     put(s3, target, OLD, 20, b"newer")
-    for _ in range(2):  # the answer to the first may have been lost
+    for _ in range(2):  # the first response may have been lost
         with replicating(s3, version=OLDER, Mtime=at(30)):
             s3.delete_object(Bucket=target, Key="k")
     assert bodies(s3, target) == [(b"newer", 20)]

@@ -23,7 +23,7 @@ def webhook() -> Iterator[WebhookServer]:
 
 @pytest.fixture
 def arn(store: StoreProcess, webhook: WebhookServer, tmp_path: Path) -> Iterator[str]:
-    """Of a destination that is authorized by a token."""
+    """The ARN of a webhook destination that uses a bearer token."""
     secret = tmp_path / "authorization"
     secret.write_text("Bearer olive\n")
     name = f"hook-{webhook.port}"

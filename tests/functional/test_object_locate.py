@@ -17,19 +17,19 @@ def located(store: StoreProcess, key: str, *options: str, bucket: str = "pots") 
 
 
 def healths(blob: dict[str, Any]) -> dict[str, str]:
-    """Of each shard by its drive's folder."""
+    """Return each shard's health by the name of its drive's directory."""
     return {Path(shard["path"]).name: shard["health"] for shard in blob["shards"]}
 
 
 def flip(store: StoreProcess, drive: str, wanted: bytes) -> None:
-    """One bit of those bytes, wherever the drive keeps them."""
+    """Flip a bit in the first file on the drive that contains `wanted`."""
     for file in (store.directory / drive).rglob("*"):
         if file.is_file() and (place := file.read_bytes().find(wanted)) >= 0:
             with file.open("r+b") as opened:
                 opened.seek(place)
                 opened.write(bytes([wanted[0] ^ 1]))
             return
-    raise AssertionError(f"{drive} does not have them")
+    raise AssertionError(f"{drive} does not contain these bytes")
 
 
 @pytest.mark.timeout(180)

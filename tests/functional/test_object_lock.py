@@ -21,8 +21,9 @@ _numbers = itertools.count(1)
 
 @pytest.fixture
 def locking(s3: Any) -> Iterator[str]:
-    """A bucket with object lock; holds and governance are lifted afterwards. What a test locks in
-    compliance mode stays, as it must, with its bucket."""
+    """A bucket with object lock. Teardown removes legal holds and governance retention. A bucket
+    with versions in compliance mode cannot be deleted and is left behind.
+    """
     name = f"locking-{next(_numbers)}"
     s3.create_bucket(Bucket=name, ObjectLockEnabledForBucket=True)
     yield name
@@ -39,7 +40,7 @@ def locking(s3: Any) -> Iterator[str]:
 
 
 def put(s3: Any, bucket: str, **more: Any) -> dict[str, str]:
-    """Write a version; how it is named."""
+    """Write a version and return the boto3 arguments that identify it."""
     made = s3.put_object(Bucket=bucket, Key="key", Body=b"x", **more)
     return {"Bucket": bucket, "Key": "key", "VersionId": made["VersionId"]}
 
@@ -107,12 +108,12 @@ def test_bad_default_retention_is_refused(
 
 
 def test_what_is_locked_must_have_come_with_a_checksum(store: StoreProcess, locking: str) -> None:
-    """What arrived damaged could not be replaced."""
+    """A locked object that was corrupted in transit could not be replaced."""
     plain = store.client(request_checksum_calculation="when_required")
     where = {"Bucket": locking, "Key": "k", "Body": b"x"}
     md5 = b64encode(hashlib.md5(b"x").digest()).decode()
     refused = ("InvalidRequest", 400)
-    plain.put_object(**where)  # nothing locks it
+    plain.put_object(**where)  # no lock applies
     assert error_of(plain.put_object, **where, ObjectLockLegalHoldStatus="ON") == refused
     rule = {"DefaultRetention": {"Mode": "GOVERNANCE", "Days": 1}}
     plain.put_object_lock_configuration(
@@ -192,7 +193,7 @@ def test_compliance_yields_to_nobody(s3: Any, locking: str) -> None:
             == DENIED
         )
     retain(s3, where, "COMPLIANCE", FARTHER)
-    # Whatever is done to the key, the version stays.
+    # No operation on the key removes the version.
     put(s3, locking)
     s3.delete_object(Bucket=locking, Key="key")
     answer = s3.delete_objects(
@@ -264,7 +265,7 @@ def test_a_legal_hold_stays_until_it_is_lifted(s3: Any, locking: str) -> None:
     assert s3.get_object_legal_hold(**where)["LegalHold"] == {"Status": "OFF"}
     s3.put_object_legal_hold(**where, LegalHold={"Status": "ON"})
     assert s3.get_object_legal_hold(**where)["LegalHold"] == {"Status": "ON"}
-    marker = s3.delete_object(Bucket=locking, Key="key")  # hides it, and takes nothing away
+    marker = s3.delete_object(Bucket=locking, Key="key")  # hides the version without deleting it
     s3.delete_object(Bucket=locking, Key="key", VersionId=marker["VersionId"])
     assert s3.get_object(Bucket=locking, Key="key")["Body"].read() == b"x"
     assert error_of(s3.put_object_legal_hold, **where, LegalHold={"Status": "on"}) == (

@@ -71,7 +71,7 @@ def test_keys_of_any_kind(s3: Any, bucket: str, key: str) -> None:
     s3.put_object(Bucket=bucket, Key=key, Body=key.encode())
     assert s3.get_object(Bucket=bucket, Key=key)["Body"].read() == key.encode()
     s3.delete_object(Bucket=bucket, Key=key)
-    # The error names the key; botocore's parser knows no control characters and falls back.
+    # The error contains the key. botocore cannot parse control characters and then uses the status.
     assert error_of(s3.get_object, Bucket=bucket, Key=key) in (("NoSuchKey", 404), ("404", 404))
 
 
@@ -114,7 +114,7 @@ def test_conditional_reads(s3: Any, bucket: str) -> None:
         call(**where, IfMatch=etag, IfModifiedSince=past, IfUnmodifiedSince=future)
         assert error_of(call, **where, IfMatch='"other"')[1] == 412
         assert error_of(call, **where, IfNoneMatch=etag)[1] == 304
-        call(**where, IfModifiedSince=future)  # no date that can be
+        call(**where, IfModifiedSince=future)  # a future date is ignored
         assert error_of(call, **where, IfModifiedSince=datetime.now(UTC))[1] == 304
         assert error_of(call, **where, IfUnmodifiedSince=past)[1] == 412
         call(**where, IfNoneMatch='"other"', IfModifiedSince=future)
@@ -274,7 +274,7 @@ def test_the_null_version_is_the_object_and_no_other_exists(s3: Any, bucket: str
 
 
 def test_overwrites_under_concurrent_reads_are_never_torn(s3: Any, bucket: str) -> None:
-    """A reader sees one version or the next, whole, though the old one's shards go."""
+    """A reader sees one complete version, even while the old version's shards are deleted."""
     bodies = [bytes([value]) * 1_200_000 for value in range(6)]
     s3.put_object(Bucket=bucket, Key="k", Body=bodies[0])
     torn: list[str] = []
@@ -310,7 +310,7 @@ def test_a_stream_of_unknown_shape_uploads_through_the_transfer_manager(
 def test_user_metadata_outside_ascii_comes_back_as_encoded_words(
     store: StoreProcess, bucket: str
 ) -> None:
-    # boto3 refuses such text itself: it goes into the request behind its back, as UTF-8.
+    # boto3 rejects non-ASCII metadata, so add the header directly, as UTF-8.
     s3 = store.client()
 
     def add(params: dict[str, Any], **_: Any) -> None:
@@ -321,12 +321,12 @@ def test_user_metadata_outside_ascii_comes_back_as_encoded_words(
     for found in (s3.get_object, s3.head_object):
         value = found(Bucket=bucket, Key="foo")["Metadata"]["meta1"]
         text = str(make_header(decode_header(value)))
-        # S3 takes each byte for a character.
+        # S3 treats each byte as one character.
         assert text.encode("latin-1").decode() == "Hello World\xe9\u20ac"
 
 
 def test_an_overwrite_after_many_new_keys_is_as_any_other(s3: Any, bucket: str) -> None:
-    # Enough for every worker to presume that the next key is new, too.
+    # Write enough new keys for every worker to predict that the next key is new too.
     for number in range(3 * LOCAL_NEW_KEY_THRESHOLD):
         s3.put_object(Bucket=bucket, Key=f"key-{number}", Body=b"first")
     for number in range(8):

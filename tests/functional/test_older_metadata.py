@@ -1,4 +1,4 @@
-"""A store whose metadata is older than its drives remember, or damaged."""
+"""A store whose metadata is damaged or older than its drives."""
 
 import shutil
 import sqlite3
@@ -19,7 +19,7 @@ from tests.support.waiting import eventually
 pytestmark = pytest.mark.timeout(300)
 
 SELDOM = {SNAPSHOT_SECONDS: str(366 * 86_400)}
-"""Changes reach the drives when the store stops in order."""
+"""With this setting, metadata changes reach the drives only on a clean stop."""
 
 
 @pytest.fixture
@@ -46,9 +46,9 @@ def test_a_restored_backup_of_the_metadata_costs_nothing(store: StoreProcess) ->
     store.stop()
     shutil.copytree(metadata, backup)
     put(store.start().client(), "since", "b", "d", "e")
-    store.stop()  # now the drives hold a copy of the metadata with these
+    store.stop()  # the snapshot on the drives now includes these
     put(store.start().client(), "at last", "c", "e", "f")
-    time.sleep(2.5)  # a mark a second
+    time.sleep(2.5)  # the drives are marked once a second
     store.kill()
     shutil.rmtree(metadata)
     backup.rename(metadata)
@@ -56,7 +56,7 @@ def test_a_restored_backup_of_the_metadata_costs_nothing(store: StoreProcess) ->
     s3 = store.start().client()
     found = {key: s3.get_object(Bucket="bucket", Key=key)["Body"].read() for key in expected}
     assert found == expected
-    assert store.metrics()["ostraka_rebuild_unconfirmed"] == 0  # the log has all of it
+    assert store.metrics()["ostraka_rebuild_unconfirmed"] == 0  # the log has every change
 
 
 def test_one_damaged_record_of_every_kind_costs_nothing(store: StoreProcess) -> None:
@@ -108,7 +108,7 @@ def flip(path: Path) -> None:
 
 
 def no_database_nor_names(path: Path) -> None:
-    """Nor can the drives' identities be read."""
+    """Destroy the database and damage every drive's identity file."""
     path.write_bytes(b"x" * 99_999)
     for identity in path.parents[1].glob("drive*/ostraka.drive"):
         identity.write_bytes(identity.read_bytes().replace(b"drive_id", b"drive_if"))
@@ -143,13 +143,13 @@ def test_a_running_store_mends_its_metadata_without_an_operator(tmp_path: Path) 
     running = StoreProcess(tmp_path / "data", environment={SNAPSHOT_SECONDS: "2"})
 
     def begun() -> int:
-        """Copies of the metadata on the drives."""
+        """Return the number of metadata snapshots started so far."""
         return int(status_of(running)["duties"]["snapshot"].get("number", 0))
 
     def uses(bucket: str) -> bool:
         try:
             running.client().create_bucket(Bucket=bucket)
-        except ClientError:  # until the metadata is made anew
+        except ClientError:  # until the metadata is rebuilt
             return False
         return True
 
@@ -166,7 +166,7 @@ def test_a_running_store_mends_its_metadata_without_an_operator(tmp_path: Path) 
         eventually(lambda: "former_metadata" in status_of(running)["duties"]["repair"], 60)
         copies = begun()
         eventually(lambda: uses("since"), 60)
-        eventually(lambda: begun() > copies, 60)  # none is begun while an operator must confirm
+        eventually(lambda: begun() > copies, 60)  # snapshots pause while a rebuild is unconfirmed
         assert not running.metrics()["ostraka_rebuild_unconfirmed"]
         assert [each["Name"] for each in running.client().list_buckets()["Buckets"]] == [
             "before",
@@ -189,7 +189,7 @@ def test_the_drives_alone_are_enough(tmp_path: Path) -> None:
         credentials = store.credentials
         store.stop()
         shutil.rmtree(store.directory)
-        # In another order, and without wanting the key there any longer.
+        # Restart with the drives in reverse order and without --key-on-drives.
         store.options = tuple(word for drive in drives[::-1] for word in ("--drive", str(drive)))
         s3 = store.start().client(*credentials)
         assert s3.get_object(Bucket="bucket", Key="a")["Body"].read() == b"a" * 999
@@ -202,7 +202,7 @@ def test_the_drives_alone_are_enough(tmp_path: Path) -> None:
         assert "cluster.key" in said
         store.directory.mkdir()
         (store.directory / "cluster.key").write_bytes(key)
-        s3 = store.start().client()  # root has a new pair
+        s3 = store.start().client()  # root has new credentials
         assert s3.get_object(Bucket="bucket", Key="a")["Body"].read() == b"a" * 999
     finally:
         store.kill()

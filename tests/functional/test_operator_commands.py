@@ -1,4 +1,4 @@
-"""Commands with which operators look at a running store."""
+"""Commands that operators use to inspect a running store."""
 
 import json
 import shutil
@@ -51,7 +51,7 @@ def test_requests_are_traced_with_the_ids_of_their_answers(
 
 def test_the_doctor_looks_at_everything_and_names_pages(store: StoreProcess) -> None:
     done = store.run_admin("doctor")
-    assert done.exit_code == 1, "its drives are folders on one disk"
+    assert done.exit_code == 1, "the drives are directories on one disk"
     assert "several drives are on one disk" in done.stdout
     for fine in ("drives: fine", "etcd: fine", "network: fine", "certificates: fine"):
         assert fine in done.stdout

@@ -1,4 +1,4 @@
-"""Objects whose records vanish from a running store can be brought back."""
+"""Objects whose records vanish from a running store can be restored."""
 
 import asyncio
 import json
@@ -18,7 +18,9 @@ FAST_SWEEP = {
 
 
 def lose_records(store, marker: bytes) -> Txn:
-    """Delete the object records whose key contains `marker`, and return how to put them back."""
+    """Delete the object records whose key contains `marker`, and return a transaction that restores
+    them.
+    """
 
     async def lose() -> Txn:
         async with metadata_of(store) as metastore:

@@ -1,4 +1,4 @@
-"""SimulatePrincipalPolicy and SimulateCustomPolicy, beside what requests are really answered."""
+"""SimulatePrincipalPolicy and SimulateCustomPolicy."""
 
 import json
 from typing import Any
@@ -16,7 +16,7 @@ def decisions(answer: dict[str, Any]) -> list[str]:
 
 @pytest.fixture(scope="module")
 def user(store: StoreProcess, iam: Any) -> User:
-    """May read the bucket `sim`, by a group, but no secrets."""
+    """A user whose group can read the bucket `sim`, except for keys that start with "secret"."""
     user = User(store, iam, "tried")
     iam.create_group(GroupName="readers")
     reading = policy("Allow", "s3:GetObject", "arn:aws:s3:::sim/*")

@@ -21,12 +21,12 @@ __all__ = ["aws"]
 KIB, MIB = 1 << 10, 1 << 20
 REFUSED = ("QuotaExceeded", 403)
 NOTICED_SECONDS = 20
-"""Within a second or two, on a machine that has nothing else to do."""
+"""A generous limit. An idle machine needs a second or two."""
 
 
 @pytest.fixture(scope="module")
 def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StoreProcess]:
-    """A store with one worker: it knows all that it wrote, so what it refuses is certain."""
+    """A store with one worker, which sees every write and therefore enforces quotas exactly."""
     with served(tmp_path_factory.mktemp("one-worker") / "data", ("--workers", "1")) as running:
         yield running
 
@@ -39,7 +39,7 @@ def s3(store: StoreProcess) -> Any:
 
 @pytest.fixture
 def limited(store: StoreProcess, s3: Any, bucket: str) -> Iterator[str]:
-    """A bucket that may hold 100 KiB in ten objects."""
+    """A bucket with a quota of 100 KiB and ten objects."""
     ask(store, "PUT", f"buckets/{bucket}/quota", {"max_bytes": 100 * KIB, "max_objects": 10})
     eventually(lambda: held(store, bucket) is not None, NOTICED_SECONDS)
     yield bucket
@@ -49,18 +49,18 @@ def limited(store: StoreProcess, s3: Any, bucket: str) -> Iterator[str]:
 
 
 def ask(store: StoreProcess, method: str, path: str, document: dict[str, Any] | None = None) -> Any:
-    """What the command line asks, without its start-up."""
+    """Call the admin API directly, without the command line's startup time."""
     return call(store.admin_url, store.directory, method, f"/api/v1/{path}", document)
 
 
 def held(store: StoreProcess, bucket: str) -> dict[str, Any] | None:
-    """What the keeper counted."""
+    """Return the bucket's usage as counted by the keeper."""
     found: dict[str, Any] | None = ask(store, "GET", f"buckets/{bucket}/quota")["held"]
     return found
 
 
 def told(store: StoreProcess, *arguments: str) -> str:
-    """What a command prints for people."""
+    """Run an admin command and return its human-readable output."""
     where = ("--url", store.admin_url, "--dir", str(store.directory))
     done = CliRunner().invoke(admin, [*arguments, *where])
     assert done.exit_code == 0, done.output
@@ -68,13 +68,13 @@ def told(store: StoreProcess, *arguments: str) -> str:
 
 
 def is_held(store: StoreProcess, bucket: str, **wanted: int) -> bool:
-    """Whether that is what is known now."""
+    """Return whether the bucket's counted usage has these values."""
     found = held(store, bucket)
     return found is not None and all(found[name] == value for name, value in wanted.items())
 
 
 def settles(store: StoreProcess, bucket: str, **wanted: int) -> None:
-    """Wait until it is."""
+    """Wait until the bucket's counted usage has these values."""
     try:
         eventually(lambda: is_held(store, bucket, **wanted), NOTICED_SECONDS)
     except AssertionError:
@@ -103,11 +103,11 @@ def test_every_way_to_write_is_limited(store: StoreProcess, s3: Any, limited: st
     part = {**more, "UploadId": upload, "PartNumber": 1}
     assert error_of(s3.upload_part, **part, Body=bytes(50 * KIB)) == REFUSED
     assert error_of(s3.upload_part_copy, **part, CopySource=f"{limited}/half") == REFUSED
-    # What fits is taken, and parts count at once.
+    # Writes that fit are accepted, and parts count immediately.
     etag = s3.upload_part(**part, Body=bytes(30 * KIB))["ETag"]
     settles(store, limited, objects=1, parts=1, parts_bytes=30 * KIB)
     assert error_of(s3.put_object, Bucket=limited, Key="third", Body=bytes(20 * KIB)) == REFUSED
-    s3.upload_part(**part, Body=bytes(30 * KIB))  # in the place of the same part
+    s3.upload_part(**part, Body=bytes(30 * KIB))  # replaces the same part
     done = {"Parts": [{"PartNumber": 1, "ETag": etag}]}
     s3.complete_multipart_upload(**more, UploadId=upload, MultipartUpload=done)
     settles(store, limited, objects=2, size_bytes=90 * KIB, parts=0, parts_bytes=0)
@@ -135,7 +135,7 @@ def test_objects_are_limited_at_completion_too(store: StoreProcess, s3: Any, lim
             return False
         return True
 
-    # The upload is open still, and room is noticed.
+    # The upload is still open, and completes once the freed space is noticed.
     eventually(completes, NOTICED_SECONDS)
 
 
@@ -191,11 +191,11 @@ def test_many_writers_through_several_workers_exceed_it_by_no_more_than_was_free
             list(pool.map(one, range(40)))
         objects = s3.list_objects_v2(Bucket="full")["Contents"]
         total = sum(each["Size"] for each in objects)
-        # Each worker knows of 100 KiB at most that are free (40, once it has heard), and fills no
-        # more, as is documented; and it is not refused too early either.
+        # As documented, each worker uses at most the free space that it knows of: 100 KiB, or 40
+        # KiB after an update. No write is rejected before the quota is reached.
         assert 100 * KIB <= total <= (60 + 3 * 100) * KIB
         settles(several, "full", objects=len(objects), size_bytes=total)
-        # All of them hear of it.
+        # Eventually every worker learns the usage.
         probe = {"Bucket": "full", "Key": "before", "Body": bytes(61 * KIB)}
         eventually(lambda: not any(accepted(client, probe) for client in clients), 20)
     finally:
@@ -226,7 +226,7 @@ def test_an_account_has_a_quota_for_all_its_buckets(store: StoreProcess, s3: Any
 
 
 def accepted(s3: Any, arguments: dict[str, Any]) -> bool:
-    """Whether a PUT is let in now."""
+    """Return whether a PUT succeeds."""
     try:
         s3.put_object(**arguments)
     except ClientError:
@@ -251,7 +251,7 @@ def test_buckets_are_shown_with_what_they_hold(
     put(s3, limited, "k", 7)
     settles(store, limited, objects=1, size_bytes=7)
     listed = {each["name"]: each for each in store.admin("bucket", "list")}
-    assert listed[unlimited]["held"] is None, "nobody counts it"
+    assert listed[unlimited]["held"] is None, "a bucket without a quota is not counted"
     assert listed[limited]["held"]["source"] == "followed"
     assert listed[limited]["quota"] == {"max_bytes": 100 * KIB, "max_objects": 10}
     assert list(listed) == sorted(listed)

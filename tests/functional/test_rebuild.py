@@ -28,9 +28,9 @@ from tests.support.waiting import eventually
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 OFTEN = {SNAPSHOT_SECONDS: "10"}
-"""Changes reach the drives within a second or two."""
+"""With this setting, metadata changes reach the drives within a second or two."""
 SELDOM = {SNAPSHOT_SECONDS: str(366 * 86_400)}
-"""Nothing of what happens in the first ten minutes does, before the keeper stops in order."""
+"""With this setting, changes in the first ten minutes reach the drives only on a clean stop."""
 
 
 @pytest.fixture
@@ -47,14 +47,14 @@ def rebuild(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 def rebuilt(*arguments: str) -> list[dict[str, Any]]:
-    """What the command printed, a document a line."""
+    """Run a rebuild command that must succeed, and return its JSON lines."""
     done = rebuild(*arguments)
     assert done.returncode == 0, done.stdout + done.stderr
     return [json.loads(line) for line in done.stdout.splitlines()]
 
 
 def await_snapshot(read: Callable[[], dict[str, float]]) -> None:
-    """Until the drives tell all that was committed so far, as those metrics say."""
+    """Wait until the metrics show that the snapshot on the drives includes every commit so far."""
     began = time.monotonic()
 
     def told() -> bool:
@@ -75,7 +75,7 @@ def test_lost_metadata_is_rebuilt_from_the_drives(store: StoreProcess) -> None:
     await_snapshot(store.metrics)
     assert store.metrics()["ostraka_rebuild_unconfirmed"] == 0
     store.stop()
-    # What comes now is not in the snapshot.
+    # The following changes are not in the snapshot.
     store.environment = SELDOM
     s3 = store.start().client()
     s3.put_object(Bucket="plain", Key="later/small", Body=b"later")
@@ -93,7 +93,7 @@ def test_lost_metadata_is_rebuilt_from_the_drives(store: StoreProcess) -> None:
 
     (told,) = rebuilt("directory", str(store.directory))
     assert (told["incarnation"], told["unreadable_parts"]) == (2, 0)
-    # Once more: there is metadata now, and it is not thrown away.
+    # A second rebuild must not discard the existing metadata.
     again = rebuild("directory", str(store.directory))
     assert again.returncode == 1
     assert "already has metadata" in again.stderr
@@ -134,7 +134,7 @@ def test_lost_metadata_is_rebuilt_from_the_drives(store: StoreProcess) -> None:
     eventually(lambda: store.metrics()["ostraka_rebuild_unconfirmed"] == 0, 30)
     assert rebuild("confirm", *folder).returncode == 1
     store.stop()
-    # The metadata of before gives way to what the drives know.
+    # The old metadata is replaced by the newer copy on the drives.
     shutil.rmtree(store.directory / "metadata")
     lost.rename(store.directory / "metadata")
     s3 = store.start().client()
@@ -142,10 +142,12 @@ def test_lost_metadata_is_rebuilt_from_the_drives(store: StoreProcess) -> None:
 
 
 def test_a_rebuild_does_without_drives_only_when_told(tmp_path: Path) -> None:
-    """The newest copy may lie on those that are away: an older one would look just as whole."""
+    """The latest snapshot may be on the offline drives, and an older one would look just as
+    complete.
+    """
     with served(tmp_path / "data", environment=SELDOM) as store:
         check = fill(store.client())
-    # The copy was made when the store stopped.
+    # The snapshot was taken when the store stopped.
     shutil.rmtree(store.directory / "metadata")
     identity = store.directory / "drive2" / "ostraka.drive"
     away = store.directory / "away"
@@ -155,11 +157,11 @@ def test_a_rebuild_does_without_drives_only_when_told(tmp_path: Path) -> None:
     assert "1 of the store's 6 drives" in refused.stderr
     assert "drive5" in refused.stderr
     text = identity.read_bytes()
-    identity.unlink()  # such a drive is nobody's
+    identity.unlink()  # a drive without an identity counts as missing
     refused = rebuild("directory", str(store.directory), "--missing", "1")
     assert "2 of the store's 6 drives" in refused.stderr
     identity.write_bytes(text)
-    # Neither try left anything behind that stands in the way.
+    # The failed attempts left nothing behind that blocks a rebuild.
     (told,) = rebuilt("directory", str(store.directory), "--missing", "1")
     assert told["unreadable_parts"] == 0
     shutil.rmtree(store.directory / "drive5", ignore_errors=True)
@@ -170,7 +172,7 @@ def test_a_rebuild_does_without_drives_only_when_told(tmp_path: Path) -> None:
         store.kill()
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can become somebody else")
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can switch users")
 def test_what_root_makes_in_the_folder_of_another_belongs_to_that_one() -> None:
     with tempfile.TemporaryDirectory(dir="/tmp") as place:
         Path(place).chmod(0o755)
@@ -238,7 +240,7 @@ def test_a_cluster_whose_etcd_is_lost_is_rebuilt_from_its_drives(cluster: LocalC
     check = fill(client_of(cluster))
     keepers = [member for member in cluster.members.values() if member.kind == "keeper"]
     for keeper in keepers:
-        keeper.stop()  # in order, and so the drives are told all of this
+        keeper.stop()  # a clean stop writes a snapshot to the drives
         keeper.environment.update(OFTEN)
     client_of(cluster).put_object(Bucket="plain", Key="soon/told", Body=b"soon")
     for member in cluster.members.values():
@@ -264,7 +266,7 @@ def test_a_cluster_whose_etcd_is_lost_is_rebuilt_from_its_drives(cluster: LocalC
             member.start()
     s3 = client_of(cluster)
     eventually(lambda: fetch(f"{cluster.admin_urls[0]}/health/ready"), 60)
-    # That came later, and only its shards tell of it.
+    # This object was written after the snapshot, so only its shards record it.
     assert "Contents" not in s3.list_objects_v2(Bucket="plain", Prefix="soon/")
     assert put_back(cluster) == ["soon/told"]
     assert s3.get_object(Bucket="plain", Key="soon/told")["Body"].read() == b"soon"
@@ -273,14 +275,14 @@ def test_a_cluster_whose_etcd_is_lost_is_rebuilt_from_its_drives(cluster: LocalC
     eventually(lambda: metrics_of(cluster.keeper_url).get("ostraka_rebuild_unconfirmed") == 1, 60)
     assert cluster.admin("rebuild", "confirm") == {"incarnation": 2}
     eventually(lambda: metrics_of(cluster.keeper_url).get("ostraka_rebuild_unconfirmed") == 0, 60)
-    # The new life's snapshots follow.
+    # The new incarnation takes snapshots too.
     await_snapshot(lambda: metrics_of(cluster.keeper_url))
 
 
 def test_a_cluster_whose_etcd_is_lost_comes_back_from_a_backup(cluster: LocalCluster) -> None:
     s3 = client_of(cluster)
     check = fill(s3)
-    cluster.members["keeper"].stop()  # in order, and so the drives are told all of this
+    cluster.members["keeper"].stop()  # a clean stop writes a snapshot to the drives
     cluster.members["keeper"].start()
     backup = str(cluster.directory / "backup.tar")
     cluster.admin("backup", "create", backup, "--url", cluster.admin_urls[0])
@@ -296,14 +298,14 @@ def test_a_cluster_whose_etcd_is_lost_comes_back_from_a_backup(cluster: LocalClu
     eventually(lambda: fetch(f"{cluster.admin_urls[0]}/health/ready"), 60)
     s3 = client_of(cluster)
     check(s3)
-    # What came after the backup is on the drives alone, where nothing is deleted until somebody confirms.
+    # Objects newer than the backup exist only on the drives, and are kept until confirmation.
     assert put_back(cluster) == ["later"]
     assert s3.get_object(Bucket="plain", Key="later")["Body"].read() == b"later"
     assert cluster.admin("rebuild", "confirm") == {"incarnation": 2}
 
 
 def put_back(cluster: LocalCluster) -> list[str]:
-    """The keys of objects that only their shards told of, and that are objects again."""
+    """Restore the objects that only their shards record, and return their keys."""
     words = ["admin", "rebuild", "later", "--put-back", "--json"]
     done = warm_start.run(words, cluster.members["node1"].environment, 300)
     assert done.returncode == 0, done.stderr
@@ -319,7 +321,7 @@ def fetch(url: str) -> bool:
 
 
 def metrics_of(admin_url: str) -> dict[str, float]:
-    """Every sample by its name and labels as printed; none while the process is not there."""
+    """Return all metric samples by name and labels, or nothing if the process is unreachable."""
     try:
         with urllib.request.urlopen(f"{admin_url}/metrics", timeout=10) as answer:
             lines = answer.read().decode().splitlines()

@@ -32,7 +32,7 @@ def test_remotes_are_what_they_should_be(store: StoreProcess, tmp_path: Path) ->
 def test_a_remote_may_be_one_accounts(
     store: StoreProcess, s3: Any, other_s3: Any, other_account: dict[str, str], tmp_path: Path
 ) -> None:
-    """Else buckets of all accounts could be sent to the same places there."""
+    """Otherwise every account could replicate into the same remote buckets."""
     (secret := tmp_path / "secret").write_text("olive-secret")
     key = ("--access-key", "AKIAOTHER", "--secret-key-file", str(secret))
     named = ("remote", "create", "theirs", "http://127.0.0.1:9", *key)

@@ -21,7 +21,7 @@ SECONDS = 30
 
 @pytest.fixture(scope="module")
 def stores(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[StoreProcess, StoreProcess]]:
-    """Two, each of which knows the other."""
+    """Two stores, each configured as a remote of the other."""
     both = [
         StoreProcess(
             tmp_path_factory.mktemp(name) / "data",
@@ -44,7 +44,7 @@ def stores(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[StoreProc
 
 @pytest.fixture(scope="module")
 def near(stores: tuple[StoreProcess, StoreProcess]) -> Any:
-    """A client of the first store; its bucket goes to that of the second, and back."""
+    """A client of the first store, whose bucket replicates both ways with the second store's."""
     clients = [store.client() for store in stores]
     for s3, bucket in zip(clients, (SOURCE, TARGET), strict=True):
         s3.create_bucket(Bucket=bucket, ObjectLockEnabledForBucket=True)
@@ -65,7 +65,7 @@ def near(stores: tuple[StoreProcess, StoreProcess]) -> Any:
 
 @pytest.fixture(scope="module")
 def far(stores: tuple[StoreProcess, StoreProcess], near: Any) -> Any:
-    """A client of the second."""
+    """A client of the second store."""
     return stores[1].client()
 
 
@@ -155,7 +155,7 @@ def test_versions_and_markers_go_in_order_and_do_not_come_back(near: Any, far: A
     eventually(lambda: len(versions(far, TARGET)) == 7, SECONDS)
     assert versions(far, TARGET) == versions(near, SOURCE)
     eventually(lambda: status(near, "born there") == "REPLICA", SECONDS)
-    time.sleep(3)  # were replicas replicated, there would be more by now
+    time.sleep(3)  # long enough for replicas to be replicated back, if they were
     assert versions(far, TARGET) == versions(near, SOURCE)
     assert len(versions(near, SOURCE)) == 7
 
@@ -201,7 +201,7 @@ def test_what_was_there_before_goes_too_where_it_is_asked_for(near: Any, far: An
     near.put_object(Bucket=bucket, Key="before versions", Body=b"null")
     for s3 in (near, far):
         s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration=ENABLED)
-    for number in range(13):  # more than a page of the keeper's
+    for number in range(13):  # more than one page of the keeper's scan
         near.put_object(Bucket=bucket, Key=f"one/{number}", Body=b"%d" % number)
         near.put_object(Bucket=bucket, Key="many", Body=b"%d" % number)
     near.put_object_tagging(
@@ -240,7 +240,7 @@ def test_what_was_there_before_goes_too_where_it_is_asked_for(near: Any, far: An
 def test_what_was_brought_before_is_there_once(
     stores: tuple[StoreProcess, StoreProcess], near: Any, far: Any
 ) -> None:
-    """As after a keeper that died before it had noted what it had sent."""
+    """This happens when a keeper crashes after sending a version but before recording that."""
     bucket, made = "twice", {}
     for s3 in (near, far):
         s3.create_bucket(Bucket=bucket)
@@ -268,7 +268,7 @@ def test_what_was_brought_before_is_there_once(
 
 
 def upload(s3: Any, bucket: str, key: str) -> str:
-    """An object of one part; its version."""
+    """Write a one-part multipart object and return its version ID."""
     names = {"Bucket": bucket, "Key": key}
     names["UploadId"] = s3.create_multipart_upload(**names)["UploadId"]
     part = {"PartNumber": 1, "ETag": s3.upload_part(**names, PartNumber=1, Body=b"part")["ETag"]}
@@ -316,7 +316,7 @@ def test_a_version_goes_when_its_retention_is_over(near: Any, far: Any) -> None:
 
 
 def replicate_what_is_there(s3: Any, bucket: str) -> None:
-    """To a bucket of the same name."""
+    """Replicate a bucket, including existing objects, to the remote bucket of the same name."""
     rule = {
         "Priority": 1,
         "Filter": {},

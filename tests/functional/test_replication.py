@@ -16,7 +16,7 @@ ENABLED, DISABLED = {"Status": "Enabled"}, {"Status": "Disabled"}
 
 @pytest.fixture(scope="module")
 def remote(store: StoreProcess, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """The name of another store, where nobody answers."""
+    """The name of an unreachable remote."""
     secret = tmp_path_factory.mktemp("remote") / "secret"
     secret.write_text("secret")
     keys = ("--access-key", "AKIA", "--secret-key-file", str(secret))
@@ -32,7 +32,7 @@ def versioned(s3: Any, bucket: str) -> str:
 
 
 def rule(destination: str, **more: Any) -> dict[str, Any]:
-    """A rule as the console writes it."""
+    """Return a replication rule in the form that the console writes."""
     return {
         "ID": "one",
         "Priority": 1,

@@ -22,7 +22,7 @@ class Stores(NamedTuple):
 
 @pytest.fixture(scope="module")
 def stores(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stores]:
-    """The first one knows the others."""
+    """Three stores. The second and third are remotes of the first."""
     three = Stores(
         *(
             StoreProcess(
@@ -43,7 +43,7 @@ def stores(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stores]:
 
 
 def make(stores: Stores, bucket: str) -> list[Any]:
-    """A bucket of that name in each store; their clients."""
+    """Create a versioned bucket in each store and return the stores' clients."""
     clients = [store.client() for store in stores]
     for s3 in clients:
         s3.create_bucket(Bucket=bucket)
@@ -52,7 +52,7 @@ def make(stores: Stores, bucket: str) -> list[Any]:
 
 
 def replicate(near: Any, bucket: str, *destinations: str) -> None:
-    """Also what is there."""
+    """Replicate a bucket, including existing objects, to the given remotes."""
     rules = [
         {
             "Priority": priority,
@@ -98,7 +98,7 @@ def test_each_destination_gets_every_version_though_one_is_away(stores: Stores) 
         SECONDS,
     )
     assert status(near, bucket, "many") == status(near, bucket, "before") == "PENDING"
-    stores.near.kill()  # what waits is not in the keeper's memory
+    stores.near.kill()  # pending work must survive a crash
     stores.near.start()
     stores.right.start()
     near, right = stores.near.client(), stores.right.client()

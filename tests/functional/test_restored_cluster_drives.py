@@ -81,7 +81,7 @@ def test_restored_drives_hold_deletion_and_the_cluster_can_go_back_to_them(tmp_p
 
         restart(NODES[:1], restore)
         assert "as after restoring a snapshot" in cluster.members["node1"].output
-        assert not is_held(), "scheme 4+2 does without the two drives of one machine"
+        assert not is_held(), "scheme 4+2 tolerates losing one machine's two drives"
         restart(NODES[1:], restore)
         assert is_held()
 

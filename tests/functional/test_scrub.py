@@ -1,4 +1,4 @@
-"""The scrub of a real store finds and repairs silent decay."""
+"""The scrub of a real store finds and repairs silent corruption."""
 
 import hashlib
 import random
@@ -19,7 +19,7 @@ LARGE = random.Random(2).randbytes(3_000_000)
 
 @pytest.fixture
 def scrubbed(tmp_path: Path) -> Iterator[StoreProcess]:
-    """A store whose scrub goes round in a few seconds."""
+    """A store whose scrub completes a pass every few seconds."""
     environment = {"OSTRAKA_SCRUB_PASS_SECONDS": "3"}
     with served(tmp_path / "data", environment=environment) as store:
         yield store
@@ -45,7 +45,7 @@ def _scrub(store: StoreProcess) -> dict[str, Any]:
 
 
 def _flip(folder: Path, piece: bytes) -> int:
-    """Change a byte in the middle of each place where a file holds these bytes; how many there are."""
+    """Corrupt `piece` in each file that contains it, and return the number of files changed."""
     count = 0
     for path in folder.rglob("*"):
         if not path.is_file() or "index" in path.name:
@@ -91,26 +91,26 @@ def test_decay_that_nobody_reads_is_found_and_repaired_and_a_pass_survives_a_res
             assert hashlib.md5(got).digest() == hashlib.md5(body).digest()
         return _metric(scrubbed, "ostraka_degraded_reads_total") == before
 
-    # On a busy machine a drive may be late once, and is passed over for some seconds.
+    # On a busy machine, a drive may respond late once and then be skipped for a few seconds.
     _until(reads_are_whole, "a repaired shard is not read")
     assert _metric(scrubbed, "ostraka_scrub_damaged_shards_total") == 2
-    # The damage may have been found, and mended, before the first pass has read all.
+    # The damage may be found and repaired before the first pass has read everything.
     _until(
         lambda: _metric(scrubbed, "ostraka_scrub_bytes_total") > len(SMALL) + len(LARGE),
         "the scrub does not read everything",
     )
     assert _metric(scrubbed, "ostraka_scrub_different_blobs_total") == 0
     assert _scrub(scrubbed)["per_second"] > 0
-    # Between two passes nothing is left.
-    _until(lambda: bool(0 < _scrub(scrubbed)["eta_seconds"] <= 3.0), "no pass tells its end")
+    # The estimate is zero between passes.
+    _until(lambda: bool(0 < _scrub(scrubbed)["eta_seconds"] <= 3.0), "no estimate for the pass")
     _until(
         lambda: bool(scrubbed.admin("status")["duties"]["repair"]["eta_seconds"] == 0.0),
-        "the repair does not say that it is done",
+        "the repair is not reported as finished",
     )
     number = _scrub(scrubbed)["number"]
     scrubbed.stop()
     scrubbed.start()
-    _until(lambda: bool(_scrub(scrubbed)["number"] > number), "it does not go on")
+    _until(lambda: bool(_scrub(scrubbed)["number"] > number), "the scrub does not resume")
     _until(lambda: _metric(scrubbed, "ostraka_scrub_decoded_blobs_total") > 0, "nothing is decoded")
     told = _scrub(scrubbed)
     assert told["oldest_age_seconds"] < 60

@@ -1,4 +1,4 @@
-"""`ostraka serve`: starts, stops, refusals, ports, TLS and accounts."""
+"""`ostraka serve`: startup, shutdown, startup errors, ports, TLS and accounts."""
 
 import asyncio
 import contextlib
@@ -110,7 +110,9 @@ def test_credentials_of_the_environment_are_used_and_not_written(directory: Path
 
 @pytest.fixture(scope="module")
 def stopped_store(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The folder of a store that was started once and stopped: to be copied, not to be changed."""
+    """The directory of a store that was started once and stopped. Tests must copy it, not change
+    it.
+    """
     folder = tmp_path_factory.mktemp("stopped") / "data"
     with served(folder, ("--workers", "1")):
         pass
@@ -119,7 +121,7 @@ def stopped_store(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def stopped(stopped_store: Path, directory: Path) -> StoreProcess:
-    """A copy of it, which the test may damage."""
+    """A copy of `stopped_store` that the test may damage."""
     shutil.copytree(stopped_store, directory, ignore=shutil.ignore_patterns("run"))
     return StoreProcess(directory)
 
@@ -170,13 +172,13 @@ def test_a_start_without_too_many_drives_names_the_way_out_and_that_works(
     assert done.returncode == 0, done.stderr
     assert "objects that need these drives are lost" in done.stdout
     try:
-        for key in ("first", "second"):  # the word holds for later starts, too
+        for key in ("first", "second"):  # the decision also applies to later starts
             s3 = stopped.start().client()
             assert s3.head_object(Bucket="bucket", Key="lost")["ContentLength"] == 4 * 99
             s3.put_object(Bucket="bucket", Key=key, Body=key.encode())
             assert s3.get_object(Bucket="bucket", Key=key)["Body"].read() == key.encode()
             stopped.kill()
-        # It is not said of any other drive.
+        # The decision does not cover any other drive.
         drives[3].rename(stopped.directory / "away")
         status, output = stopped.run_to_end()
         assert status == 1
@@ -190,7 +192,7 @@ def test_metadata_is_rebuilt_without_drives_that_are_gone(stopped: StoreProcess)
     command = ["admin", "rebuild", "directory", str(stopped.directory), "--missing", "3"]
     drives = [stopped.directory / f"drive{number}" for number in range(1, 7)]
     identities = {drive: (drive / "ostraka.drive").read_bytes() for drive in drives}
-    for gone in itertools.combinations(drives, 3):  # some three have all copies of a part
+    for gone in itertools.combinations(drives, 3):  # some triples hold every copy of a part
         for drive in gone:
             drive.rename(f"{drive}.away")
         rebuilt = warm_start.run(command, CLEAN_ENVIRONMENT, 30)
@@ -199,7 +201,7 @@ def test_metadata_is_rebuilt_without_drives_that_are_gone(stopped: StoreProcess)
         for drive in gone:
             Path(f"{drive}.away").rename(drive)
     assert rebuilt.returncode == 0, rebuilt.stderr
-    for drive in set(drives) - set(gone):  # until the next start the old metadata can be put back
+    for drive in set(drives) - set(gone):  # the old metadata can be restored until the next start
         assert (drive / "ostraka.drive").read_bytes() == identities[drive]
     try:
         for _ in range(2):
@@ -266,7 +268,7 @@ def test_given_drives_are_not_adopted_when_they_come_back_empty(tmp_path: Path) 
         shown = store.run_admin("status").output
         assert f"{mounts[1]}: its directory is missing or unexpectedly empty" in shown
         assert "ostraka admin drive adopt" in shown
-        # It is a new one: an operator says so, and what the old one held is rebuilt there.
+        # Once the operator adopts the new drive, the old drive's shards are rebuilt on it.
         adopt = ("drive", "adopt", "--dir", str(store.directory))
         assert "nothing is mounted" in store.refused(*adopt, str(mounts[1]))
         assert "is online and in use" in store.refused(*adopt, str(mounts[0]))
@@ -283,7 +285,7 @@ def test_given_drives_are_not_adopted_when_they_come_back_empty(tmp_path: Path) 
 
 
 def is_whole(store: StoreProcess) -> bool:
-    """Every drive is up, and nothing is to be repaired."""
+    """Return whether every drive is up and no repairs are pending."""
     status = store.admin("status")
     return bool(status["state"] == "ok" and status["repairs_pending"] == 0)
 
@@ -317,7 +319,7 @@ def test_health_and_metrics_are_open_and_status_is_not(store: StoreProcess, s3: 
     for path in ("/health/live", "/health/ready"):
         with urllib.request.urlopen(store.admin_url + path, timeout=10) as answer:
             assert answer.status == 200
-    # A request is counted once its last byte is out: a client may have it a moment before.
+    # A request is counted after its last byte is sent, so the client may finish first.
     listed = 'ostraka_requests_total{code="200",operation="ListBuckets"}'
     eventually(lambda: store.metrics().get(listed, 0) >= 1, 30)
     assert store.metrics()["ostraka_internal_errors_total"] == 0
@@ -404,13 +406,13 @@ def test_a_killed_worker_and_a_killed_storage_process_are_replaced(directory: Pa
 
 
 def has_said(store: StoreProcess, words: str) -> bool:
-    """Whether it printed them."""
+    """Return whether the store's output contains a text."""
     store.read(0)
     return words in store.output
 
 
 def processes_of(store: StoreProcess, role: str) -> list[int]:
-    """Ids of the store's processes of that role."""
+    """Return the PIDs of the store's processes with this role."""
     assert store.process is not None
     found = []
     for entry in Path("/proc").iterdir():
@@ -444,7 +446,7 @@ def test_tls_serves_both_addressing_styles(tmp_path: Path) -> None:
     try:
         store.start()
         assert store.endpoint.startswith("https://")
-        # A command on the same machine knows the certificate, whatever name it is for.
+        # A command on the same machine trusts the certificate, whatever host name it is for.
         assert call_admin(URL_DEFAULT, store.directory, "GET", "/api/v1/status")["state"] == "ok"
         s3 = store.client()
         s3.create_bucket(Bucket="tls")
@@ -516,16 +518,16 @@ def test_virtual_hosts_and_an_access_log_that_is_reopened(tmp_path: Path) -> Non
 
 
 def opened_by(process: int) -> set[Path]:
-    """The files that it has open now."""
+    """Return the files that a process has open."""
     found = set()
     for entry in Path(f"/proc/{process}/fd").iterdir():
-        with contextlib.suppress(FileNotFoundError):  # closed since
+        with contextlib.suppress(FileNotFoundError):  # just closed
             found.add(entry.readlink())
     return found
 
 
 def _read_by_virtual_host(store: StoreProcess) -> bytes:
-    """An object of a bucket that the Host header names."""
+    """Write an object and read it back with virtual-hosted-style addressing."""
     s3 = store.client()
     s3.create_bucket(Bucket="vhost")
     s3.put_object(Bucket="vhost", Key="a/b", Body=b"by host")
@@ -552,7 +554,9 @@ def _read_by_virtual_host(store: StoreProcess) -> bytes:
 def test_a_stop_lets_a_running_upload_finish_and_refuses_others(
     directory: Path, number: int
 ) -> None:
-    """Also where every process of the group is told: by a terminal (Ctrl-C), timeout(1), systemd."""
+    """The signal goes to the whole process group, as it does with Ctrl-C, timeout(1) and
+    systemd.
+    """
     store = StoreProcess(directory)
     try:
         store.start()
@@ -565,7 +569,7 @@ def test_a_stop_lets_a_running_upload_finish_and_refuses_others(
             connection.settimeout(30)
             head = f"PUT {target} HTTP/1.1\r\nHost: {host}:{port}\r\nContent-Length: 20\r\n"
             connection.sendall(f"{head}Expect: 100-continue\r\n\r\n".encode())
-            assert b" 100 " in connection.recv(4096)  # it is under way
+            assert b" 100 " in connection.recv(4096)  # the request is in progress
             connection.sendall(b"0123456789")
             assert store.process is not None
             os.killpg(store.process.pid, number)
@@ -584,7 +588,7 @@ def test_a_stop_lets_a_running_upload_finish_and_refuses_others(
 
 
 def refuses(host: str, port: int) -> bool:
-    """Whether nobody listens there."""
+    """Return whether connections to the port are refused."""
     try:
         socket.create_connection((host, port), timeout=5).close()
     except (ConnectionRefusedError, ConnectionResetError):
@@ -594,7 +598,7 @@ def refuses(host: str, port: int) -> bool:
 
 NEEDS_HANGUPS = pytest.mark.skipif(
     signal.getsignal(signal.SIGHUP) is signal.SIG_IGN,
-    reason="nohup keeps hangups from all processes",
+    reason="nohup makes all processes ignore SIGHUP",
 )
 
 
@@ -636,7 +640,9 @@ def test_a_gateway_that_waits_for_its_cluster_stops_at_once(tmp_path: Path, numb
 
 
 def test_a_store_needs_nothing_of_where_it_was_started(tmp_path: Path) -> None:
-    """It outlives the terminal and the log, and does not take packages in the present folder for its own."""
+    """The store survives the loss of its terminal and log, and does not import packages from the
+    working directory.
+    """
     for name in ("ops", "gateway", "storage_node", "placement"):
         (tmp_path / name).mkdir()
         (tmp_path / name / "__init__.py").write_text("raise SystemExit('somebody else')")
@@ -652,14 +658,14 @@ def test_a_store_needs_nothing_of_where_it_was_started(tmp_path: Path) -> None:
         assert store.process is not None
         children = processes_of(store, "")
         assert len(children) == 3
-        for child in children:  # what the store opens does not take the place of standard input
+        for child in children:  # the lock file must not get the closed standard input's descriptor
             assert store.directory / "run" / "lock" in opened_by(child)
         store.process.send_signal(signal.SIGHUP)
         (worker,) = processes_of(store, "worker")
-        os.kill(worker, signal.SIGKILL)  # which the supervisor wants to tell
+        os.kill(worker, signal.SIGKILL)  # makes the supervisor write to its log
         eventually(lambda: processes_of(store, "worker") not in ([], [worker]), 30)
         store.client(retries={"total_max_attempts": 12, "mode": "standard"}).list_buckets()
         assert store.process.poll() is None
-        assert store.stop() == 120  # the interpreter's word for last lines that nobody took
+        assert store.stop() == 120  # Python's exit status when it cannot flush its output
     finally:
         store.kill()

@@ -1,4 +1,6 @@
-"""Status tells the truth about real stores: each test causes a fault, and compares status with what requests do."""
+"""Each test causes a fault in a real store and checks that status agrees with how requests
+behave.
+"""
 
 import json
 import os

@@ -16,13 +16,15 @@ MIB = 1 << 20
 SIZE_BYTES = 4 * MIB
 BODY = bytes(range(256)) * (SIZE_BYTES // 256)
 FOLLOWED_SECONDS = 20
-"""Within that a change of the map has come to every worker, however loaded the machine is."""
+"""The time for a map change to reach every worker, even on a loaded machine."""
 MOVED_SECONDS = 120
 
 
 @pytest.fixture(scope="module")
 def classes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StoreProcess]:
-    """A store of six drives, 4+2, that knows two classes, and whose lifecycle days last a third of a second."""
+    """A 4+2 store with six drives and two storage classes, whose lifecycle days last 0.3
+    seconds.
+    """
     folder = tmp_path_factory.mktemp("classes") / "data"
     environment = {"OSTRAKA_LIFECYCLE_DAY_SECONDS": "0.3"}
     with served(folder, ("--workers", "1"), environment) as running:
@@ -50,7 +52,7 @@ def client(classes: StoreProcess) -> Any:
 
 @pytest.fixture
 def pail(client: Any) -> Iterator[str]:
-    """A fresh bucket of that store."""
+    """A new bucket in the `classes` store."""
     name = f"pail-{next(_numbers)}"
     client.create_bucket(Bucket=name)
     yield name
@@ -58,7 +60,7 @@ def pail(client: Any) -> Iterator[str]:
 
 
 class Shards:
-    """The large shards that came to a store's drives since this was made."""
+    """Tracks the large shards written to a store's drives since this object was created."""
 
     def __init__(self, store: StoreProcess) -> None:
         self._store = store
@@ -72,7 +74,7 @@ class Shards:
         }
 
     def new(self) -> dict[int, int]:
-        """How many, by their size in whole 64 KiB. Of `SIZE_BYTES` under 2+1 that is 3 of 32."""
+        """Count the new shards by size in units of 64 KiB. `SIZE_BYTES` under 2+1 gives {32: 3}."""
         counted: dict[int, int] = {}
         for path, size in self._found().items():
             if path not in self._before and size > 256 << 10:
@@ -143,7 +145,7 @@ def test_classes_without_a_scheme_are_refused(
 
 
 def test_a_class_of_s3_needs_no_operator(classes: StoreProcess, client: Any, pail: str) -> None:
-    """What is written for AWS or MinIO names these; STANDARD's scheme keeps all that they promise."""
+    """Applications written for AWS or MinIO use these classes. They get the scheme of STANDARD."""
     shards = Shards(classes)
     client.put_object(Bucket=pail, Key="a", Body=BODY, StorageClass="REDUCED_REDUNDANCY")
     assert shards.new() == UNDER_4_2
@@ -160,7 +162,7 @@ def test_a_class_of_s3_needs_no_operator(classes: StoreProcess, client: Any, pai
         return bool(told.get("StorageClass") == "STANDARD_IA")
 
     eventually(moved, MOVED_SECONDS)
-    assert written.new() == {}  # only its record is another
+    assert written.new() == {}  # only the record changed
     assert client.get_object(Bucket=pail, Key="cold/b")["Body"].read() == BODY
 
 
@@ -202,7 +204,7 @@ def test_a_copy_is_standard_unless_it_names_a_class(
     etag = client.head_object(Bucket=pail, Key="a")["ETag"]
     shards = Shards(classes)
     client.copy_object(Bucket=pail, Key="b", CopySource=f"{pail}/a", StorageClass="COLD")
-    assert shards.new() == {}  # the same scheme: nothing is stored again
+    assert shards.new() == {}  # same scheme, so no new shards
     client.copy_object(Bucket=pail, Key="c", CopySource=f"{pail}/a")
     assert shards.new() == UNDER_4_2
     shards = Shards(classes)
@@ -401,7 +403,7 @@ def test_objects_and_versions_move_and_nothing_else_of_them_changes(
     assert versions()["kept", next(v for k, v in versions() if k == "kept")] == "STANDARD"
     new = shards.new()
     assert new[32] == UNDER_2_1[32]  # the older version
-    assert new[12] == 3 * UNDER_5_1[12]  # three objects of 4 MiB; sealed ones are little longer
+    assert new[12] == 3 * UNDER_5_1[12]  # three 4 MiB objects; encryption adds little
     assert new[25] == 6  # the part of 8 MiB
     assert seen() == before
 

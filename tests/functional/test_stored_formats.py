@@ -1,4 +1,4 @@
-"""Stores that earlier versions wrote open whole: see `stored_format.py`."""
+"""Stores written by earlier versions open without loss. See `stored_format.py`."""
 
 import json
 import shutil
@@ -23,7 +23,7 @@ SOON = {
 
 
 def is_looked_through(store: StoreProcess) -> bool:
-    """Whether repair and sweep have seen every shard, and found nothing to do."""
+    """Return whether repair and sweep have scanned every shard and found nothing to do."""
     status: dict[str, Any] = store.admin("status")
     return bool(
         (status["state"], status["repairs_pending"], status["orphan_shards"]) == ("ok", 0, 0)
@@ -45,7 +45,7 @@ def test_a_store_of_an_earlier_version_opens_whole(archive: Path, tmp_path: Path
 
 
 PIECES = 6
-"""Of a hunt: steps are dealt out to them in turn."""
+"""The number of soak cases among which the kill steps are divided round-robin."""
 
 
 @pytest.mark.timeout(600)

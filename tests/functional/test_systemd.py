@@ -26,14 +26,14 @@ os.execv(sys.argv[3], sys.argv[3:])
 
 
 def started(directory: Path, listener: socket.socket, name: str, *options: str) -> StoreProcess:
-    """As systemd starts a service that has a socket."""
+    """Return a store that receives a listening socket the way systemd passes it."""
     descriptor = listener.fileno()
     launcher = (sys.executable, "-c", LAUNCHER, str(descriptor), name)
     return StoreProcess(directory, options, launcher=launcher, descriptors=(descriptor,))
 
 
 class Client:
-    """Asks over a new connection each time, and never twice."""
+    """A thread that sends requests without retries, each over a new connection."""
 
     def __init__(self, port: int) -> None:
         self._port = port
@@ -64,7 +64,7 @@ class Client:
 
 
 def go_on(*clients: Client) -> None:
-    """Until each has ten more answers, or something went wrong."""
+    """Wait until each client has received ten more responses or has failed."""
     for client in clients:
         wanted = client.answers + 10
         eventually(partial(has_come_to, client, wanted), 60)

@@ -69,7 +69,7 @@ def test_copies_keep_or_replace_the_tags(s3: Any, bucket: str) -> None:
     assert tags_of(s3, bucket, "own") == tag_set(b="2")
     s3.copy_object(Bucket=bucket, Key="none", CopySource=source, TaggingDirective="REPLACE")
     assert tags_of(s3, bucket, "none") == []
-    # The copies share the source's bytes: changing one's tags changes nothing of the others.
+    # Copies share the source's data, but each has its own tags.
     s3.put_object_tagging(Bucket=bucket, Key="kept", Tagging={"TagSet": tag_set(z="9")})
     s3.delete_object(Bucket=bucket, Key="key")
     assert s3.get_object(Bucket=bucket, Key="kept")["Body"].read() == b"body"
@@ -129,7 +129,7 @@ def test_policies_decide_on_the_tags_that_are_to_be_put(
 
 
 def test_an_eleventh_tag_is_a_bad_request(s3: Any, bucket: str) -> None:
-    """Not InvalidTag: each of them is valid."""
+    """The error is not InvalidTag, because each tag is valid."""
     s3.put_object(Bucket=bucket, Key="key", Body=b"", Tagging="a=1")
     eleven = {f"k{number}": "v" for number in range(11)}
     tagging = {"TagSet": tag_set(**eleven)}
@@ -141,7 +141,7 @@ def test_an_eleventh_tag_is_a_bad_request(s3: Any, bucket: str) -> None:
 
 
 def test_a_tag_never_undoes_an_overwrite(s3: Any, bucket: str) -> None:
-    """Tags set while the object is overwritten: the last body stays, whatever wins the race."""
+    """When tagging races with an overwrite, the latest body is always kept."""
     s3.put_object(Bucket=bucket, Key="key", Body=b"0")
 
     def tag(number: int) -> None:

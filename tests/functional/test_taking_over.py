@@ -1,4 +1,4 @@
-"""A store of `ostraka serve` becomes the first machine of a cluster, with `kill -9` on the way."""
+"""`ostraka up` converts a store of `ostraka serve` into a cluster, with `kill -9` along the way."""
 
 import subprocess
 from collections.abc import Iterator
@@ -21,7 +21,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 @pytest.fixture
 def machines(tmp_path: Path, own_store: StoreProcess) -> Iterator[list[Machine]]:
-    """The store as a machine, and another one."""
+    """A machine that uses the store's directory, and a second machine."""
     one, two = new_machines(tmp_path, 2)
     made = [Machine(tmp_path / "first", one.name, one.address, own_store.directory), two]
     made[0].folder.mkdir()
@@ -30,15 +30,15 @@ def machines(tmp_path: Path, own_store: StoreProcess) -> Iterator[list[Machine]]
 
 
 def up_dying(machine: Machine, at: int) -> subprocess.CompletedProcess[str]:
-    """`ostraka up`, which loses power once so many keys are copied, or when all are."""
-    # A child of `up` copies: both go at once.
+    """Run `ostraka up` and kill it once `at` keys, or all keys, are copied."""
+    # A child of `up` does the copying, so kill both.
     everybody = "[os.kill(one, signal.SIGKILL) for one in (os.getppid(), os.getpid())]"
     program = DYING.format(at=at).replace("os.kill(os.getpid(), signal.SIGKILL)", everybody)
     return dying_commands.run(program, machine.command(), CLEAN_ENVIRONMENT)
 
 
 def shards_on(host: str, machine: Machine) -> int:
-    """What the drives of that host hold."""
+    """Return the number of shards on a host's drives."""
     return sum(d["shards"] for d in machine.admin("drive", "list") if d["host"] == host)
 
 
@@ -60,7 +60,7 @@ def test_a_store_begins_a_cluster_whatever_kills_the_move(
     assert up_dying(first, at=20).returncode == -9
     _, output = own_store.run_to_end()
     assert f"continue with `ostraka up --dir {own_store.directory}`" in output
-    # All is copied and compared now, and the folder does not know it yet.
+    # Kill it after everything is copied and verified, but before DIR records that.
     killed = up_dying(first, at=10**9)
     assert killed.returncode == -9
     assert "resuming after" in killed.stdout
@@ -89,6 +89,6 @@ def test_a_store_that_was_to_begin_a_cluster_may_stay_as_it_was(
     assert done.exit_code == 0, done.output
     check(own_store.start().client())
     own_store.stop()
-    # The next attempt is a first one.
+    # The next attempt starts from scratch.
     machines[0].up().await_output("ready http://")
     check(machines[0].client(own_store.directory / "credentials.json"))

@@ -1,7 +1,7 @@
-"""The real Terraform with its AWS provider creates, changes and destroys buckets and IAM.
+"""The real Terraform with its AWS provider creates, changes and destroys buckets and IAM entities.
 
-It needs `terraform`, and the provider in a folder that the variable TERRAFORM_PLUGINS names, laid out
-as `terraform providers mirror` does it; nothing is downloaded.
+The test needs `terraform`, and the provider in the directory named by TERRAFORM_PLUGINS, in the
+layout of `terraform providers mirror`. Nothing is downloaded.
 """
 
 import json
@@ -25,7 +25,7 @@ pytestmark = [
     pytest.mark.timeout(600),
     pytest.mark.skipif(
         shutil.which("terraform") is None or not _IS_THERE,
-        reason="there is no terraform, or TERRAFORM_PLUGINS has no provider for AWS",
+        reason="needs terraform and the AWS provider in TERRAFORM_PLUGINS",
     ),
 ]
 NO_CHANGES, CHANGES = 0, 2
@@ -35,7 +35,9 @@ Terraform = Callable[..., int]
 
 @pytest.fixture
 def terraform(store: StoreProcess, tmp_path: Path) -> Terraform:
-    """Run one command in a folder of its own; its exit code, which must be one of `allowed`."""
+    """A function that runs terraform in a temporary directory and returns its exit code, which must
+    be in `allowed`.
+    """
     access_key, secret_key = store.credentials
     settings = tmp_path / "terraform.rc"
     settings.write_text(f'provider_installation {{ filesystem_mirror {{ path = "{PLUGINS}" }} }}\n')
@@ -67,7 +69,7 @@ def terraform(store: StoreProcess, tmp_path: Path) -> Terraform:
 
 
 def configuration(endpoint: str, *, later: bool) -> dict[str, Any]:
-    """What there is to be; `later` with changes in many places."""
+    """Return the Terraform configuration. `later` selects a second version with many changes."""
     tags = {"team": "clay", "more": "1"} if later else {"team": "sherd", "less": "1"}
     actions = ["s3:GetObject", "s3:PutObject"] if later else ["s3:GetObject"]
     bucket = {"bucket": "${aws_s3_bucket.b.id}"}
@@ -144,7 +146,7 @@ def test_what_terraform_makes_it_changes_and_destroys(
     terraform("init")
     terraform("apply", "-auto-approve")
     assert plan() == NO_CHANGES
-    # What a user has that Terraform does not know of goes with it.
+    # force_destroy must also remove a key that Terraform does not manage.
     iam.create_access_key(UserName="terraformed")
     write(later=True)
     assert plan() == CHANGES

@@ -1,4 +1,4 @@
-"""Clients behind a proxy: policies, links and the access log know them by what the proxy says."""
+"""Policies and links use the client address, scheme and host that a trusted proxy forwards."""
 
 import json
 import socket
@@ -20,13 +20,13 @@ TOLD = {
 
 
 def through(address: str) -> httpx.Client:
-    """A client that connects from there."""
+    """Return a client that connects from the given source address."""
     return httpx.Client(transport=httpx.HTTPTransport(local_address=address))
 
 
 @pytest.fixture
 def guarded(s3: Any, bucket: str) -> str:
-    """A bucket that all may read and write from one address over TLS."""
+    """A bucket that anyone can read and write, but only from one address and over TLS."""
     where = {"Resource": f"arn:aws:s3:::{bucket}/*", "Principal": "*", "Action": "s3:*Object"}
     plain = {"Bool": {"aws:SecureTransport": "false"}}
     statements = [

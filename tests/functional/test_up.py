@@ -1,4 +1,4 @@
-"""`ostraka up`: a cluster by one command a machine."""
+"""`ostraka up` creates a cluster with one command per machine."""
 
 import json
 from collections.abc import Iterator
@@ -24,13 +24,13 @@ def machines(tmp_path: Path) -> Iterator[list[Machine]]:
 
 
 def conditions_at(drive: Path, machine: Machine) -> list[str]:
-    """What is told of the drives in that folder."""
+    """Return the conditions of the drives at a path."""
     return [d["condition"] for d in machine.admin("drive", "list") if d["path"] == str(drive)]
 
 
 def test_three_commands_make_a_cluster(machines: list[Machine]) -> None:
     first, second, third, stranger = machines
-    first.up("--etcd-members", "1")  # each more takes etcd five seconds
+    first.up("--etcd-members", "1")  # each extra member takes five seconds to add
     tokens = [first.invite(), first.invite()]
     third.up("--join", tokens[0], "--region", "eu-1")
     audit = second.folder / "audit"
@@ -47,7 +47,7 @@ def test_three_commands_make_a_cluster(machines: list[Machine]) -> None:
         lambda: '"operation": "PutObject", "bucket": "first-bucket"' in audit.read_text(), 10
     )
 
-    # An operator on any of them needs no keys and no addresses.
+    # On any machine, admin commands need no credentials or addresses.
     for words in (["status"], ["doctor"], ["top", "--count", "1", "--every", "0.2"]):
         done = CliRunner().invoke(admin, [*words, "--dir", str(second.state), "--json"])
         assert done.exit_code == (words == ["doctor"]), done.output
@@ -56,10 +56,10 @@ def test_three_commands_make_a_cluster(machines: list[Machine]) -> None:
     printed = warm_start.run(["root-keys", "--dir", str(third.state)], CLEAN_ENVIRONMENT, 60)
     assert json.loads(printed.stdout)["secret_key"] in credentials.read_text()
     status = ["status", "--dir", str(third.state)]
-    # Until the first look for lost shards has ended nobody knows that.
+    # The health is unknown until the first shard scan has finished.
     eventually(lambda: "All is well: 6 drives" in CliRunner().invoke(admin, status).stdout, 30)
 
-    # A drive dies, and a new one is mounted in its place: one word of the operator, on its machine.
+    # A drive fails and is replaced. One command on its machine adopts the new drive.
     dead = second.drives[1]
     dead.rename(dead.with_name("dead"))
     dead.mkdir()

@@ -41,7 +41,7 @@ class Machine:
             (folder / f"d{drive}").mkdir(parents=True)
 
     def up(self, *options: str) -> None:
-        """With the defaults for all else."""
+        """Run `ostraka up` with these options and otherwise the defaults."""
         words = [*OSTRAKA, "up", "--foreground", "--dir", str(self.state), *options]
         if not self.state.exists():
             words += ["--drive", str(self.folder / "d1"), "--drive", str(self.folder / "d2")]
@@ -53,7 +53,7 @@ class Machine:
         eventually(lambda: words in self.log.read_text(), seconds)
 
     def ostraka(self, *words: str) -> str:
-        """A command on this machine; what it printed."""
+        """Run a command on this machine and return its output."""
         output = self.folder / "printed"
         output.write_text("")
         environment = ["env", f"OSTRAKA_DIR={self.state}"]

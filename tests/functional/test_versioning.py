@@ -37,7 +37,9 @@ def body_of(s3: Any, bucket: str, key: str = "key", **which: str) -> bytes:
 
 
 def listed(s3: Any, bucket: str, **asked: Any) -> list[tuple[str, str, bool, bool]]:
-    """(key, version, is it the latest, is it a marker) in the order of the answer's two lists."""
+    """Return (key, version ID, is latest, is delete marker) for the versions, then for the
+    markers.
+    """
     page = s3.list_object_versions(Bucket=bucket, **asked)
     return [
         (item["Key"], item["VersionId"], item["IsLatest"], marker)
@@ -52,7 +54,7 @@ def refusal(call: Any, **arguments: Any) -> dict[str, Any]:
     return dict(raised.value.response)
 
 
-# The bucket's state
+# Versioning state
 
 
 def test_the_state_is_told_and_is_never_unset_again(s3: Any, bucket: str) -> None:
@@ -110,7 +112,7 @@ def test_deleting_versions_from_the_top_brings_back_the_ones_before(
         assert "DeleteMarker" not in answer
     assert error_of(s3.get_object, Bucket=versioned, Key="key") == ("NoSuchKey", 404)
     assert listed(s3, versioned) == []
-    # Again: nothing is there, which is success.
+    # Deleting a missing version succeeds.
     answer = s3.delete_object(Bucket=versioned, Key="key", VersionId=versions[0])
     assert answer["VersionId"] == versions[0]
 
@@ -197,11 +199,11 @@ def test_a_suspended_bucket_keeps_one_null_version_beside_the_others(
     kept = put(s3, versioned, b"kept")
     set_state(s3, versioned, "Suspended")
     for body in (b"null 1", b"null 2"):
-        assert put(s3, versioned, body) == ""  # S3 tells no version id then
+        assert put(s3, versioned, body) == ""  # S3 returns no version ID here
         assert body_of(s3, versioned) == body
     assert listed(s3, versioned) == [("key", "null", True, False), ("key", kept, False, False)]
     copied = s3.copy_object(Bucket=versioned, Key="copy", CopySource=f"{versioned}/key")
-    assert copied["VersionId"] == "null"  # as it does of a copy, but not of its source
+    assert copied["VersionId"] == "null"  # but does for a copy, though not for its source
     assert "CopySourceVersionId" not in copied
     s3.delete_object(Bucket=versioned, Key="copy", VersionId="null")
     set_state(s3, versioned, "Enabled")
@@ -239,7 +241,7 @@ def test_versions_are_copied_and_restored(s3: Any, versioned: str, bucket: str) 
     assert made["CopySourceVersionId"] == first
     assert "VersionId" not in made
     assert body_of(s3, bucket, "copy") == b"first"
-    # Onto its own key: the old version is the newest again.
+    # Copying onto the same key makes the old version the latest.
     made = s3.copy_object(Bucket=versioned, Key="key", CopySource=source)
     assert made["VersionId"] not in (first, "null")
     assert s3.get_object(Bucket=versioned, Key="key")["Metadata"] == {"m": "1"}
@@ -321,7 +323,8 @@ def test_a_current_delete_marker_may_not_be_changed(s3: Any, versioned: str) -> 
         ("PUT", refusal(s3.put_object_acl, **where, ACL="public-read")),
         ("PUT", refusal(s3.put_object_tagging, **where, Tagging=tags)),
         ("DELETE", refusal(s3.delete_object_tagging, **where)),
-        ("GET", refusal(s3.get_object_tagging, **where)),  # alone of all reads, as at AWS
+        # the only read that returns 405, as on AWS
+        ("GET", refusal(s3.get_object_tagging, **where)),
     ):
         assert answer["Error"]["Code"] == "MethodNotAllowed"
         assert (answer["Error"]["Method"], answer["Error"]["ResourceType"]) == (
@@ -378,7 +381,7 @@ def test_a_conditional_delete_judges_what_it_deletes(s3: Any, versioned: str) ->
     s3.delete_object(**named, IfMatch=first["ETag"])
     s3.delete_object(**where, IfMatch=second["ETag"])
     assert [marker for _, _, _, marker in listed(s3, versioned)] == [False, True]
-    # A marker is no object, even if there is one behind it.
+    # A delete marker counts as a missing object, even if older versions exist.
     absent = ("NoSuchKey", 404)
     assert error_of(s3.delete_object, **where, IfMatch=second["ETag"]) == absent
     assert error_of(s3.delete_object, **where, IfMatch="*") == absent

@@ -108,7 +108,7 @@ def test_a_providers_token_is_exchanged_for_a_role(
 def test_a_provider_whose_url_ends_in_a_slash(
     store: StoreProcess, iam: Any, provider: tuple[str, TokenMaker]
 ) -> None:
-    """As those of Auth0 do. ARN and condition keys have it; without it they mean the same."""
+    """Auth0's URLs end in a slash. ARNs and condition keys match with or without it."""
     url, maker = provider[0] + "/", provider[1]
     arn = iam.create_open_id_connect_provider(Url=url, ClientIDList=["app"])[
         "OpenIDConnectProviderArn"

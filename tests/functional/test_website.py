@@ -52,7 +52,7 @@ class Browser(NamedTuple):
 
 @pytest.fixture(scope="module")
 def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StoreProcess]:
-    """A store that serves websites, one of them public."""
+    """A store with one public and one private website."""
     directory: Path = tmp_path_factory.mktemp("websites") / "data"
     options = ("--website-port", "0", "--workers", "1", "--domain", "web.test")
     with served(directory, options) as running:
