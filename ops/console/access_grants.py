@@ -62,9 +62,7 @@ def folder_policy(bucket: str, folder: str, level: str, until: str = "") -> str:
 
 
 def parse_grant(document: str) -> Grant | None:
-    """Recover the grant from a policy that `folder_policy` wrote. Return None for other
-    policies.
-    """
+    """Return the grant in a policy that `folder_policy` wrote, or None for any other policy."""
     try:
         policy = json.loads(document)
         files = policy["Statement"][0]

@@ -91,9 +91,7 @@ async def restore_object(store: StoreClient, bucket: str, key: str, version: str
 
 
 def leading_markers(versions: tuple[responses.ListedObject, ...]) -> list[responses.ListedObject]:
-    """Return the delete markers at the start of a key's versions, which are ordered newest
-    first.
-    """
+    """Return the delete markers at the start of a key's versions, given newest first."""
     markers = []
     for each in versions:
         if not each.is_marker:

@@ -90,9 +90,7 @@ def document_to_values(text: str, schema: FormSchema) -> FormValues | None:
 
 
 def _leaf_elements(node: Any, path: str) -> Iterator[tuple[str, str]]:
-    """Yield the path and text of each leaf element. A filter rule's name becomes part of its
-    path.
-    """
+    """Yield each leaf element's path and text. A filter rule's name is added to its path."""
     if name_of(node) == _FILTER_RULE:
         texts = {name_of(child): child.text or "" for child in node}
         yield f"{path}[{texts.get('Name', '').lower()}]", texts.get("Value", "")
@@ -155,9 +153,7 @@ def _is_filled(row: Mapping[str, list[str]], fields: Sequence[Field]) -> bool:
 
 
 def _serialize_row(row: Mapping[str, list[str]], fields: Sequence[Field]) -> str:
-    """Serialize a row as XML. Fields whose paths have a common prefix share those parent
-    elements.
-    """
+    """Serialize a row as XML. Fields with a common path prefix share parent elements."""
     tree: dict[str, Any] = {}
     for field in fields:
         values = [field.fixed] if field.fixed else row.get(field.name, [])

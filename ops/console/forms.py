@@ -136,7 +136,5 @@ def uses_tls(request: Request) -> bool:
 
 
 def is_script_request(request: Request) -> bool:
-    """Return whether a request came from a console script, which expects text or JSON, not a
-    page.
-    """
+    """Return whether a request came from a script, which expects text or JSON, not a page."""
     return request.method in ("PUT", "DELETE") or "json" in request.headers.get("accept", "")

@@ -40,9 +40,7 @@ async def probe_permissions(store: StoreClient, bucket: str, key: str) -> Permis
 
 
 async def unlistable_parents(store: StoreClient, bucket: str, prefix: str) -> frozenset[str]:
-    """Return the parent prefixes of a folder that the user cannot list. "" stands for the
-    bucket.
-    """
+    """Return a folder's parent prefixes that the user cannot list. "" is the bucket itself."""
     if store.is_root:
         return frozenset()
     parents = ["", *(each for _, each in breadcrumbs(prefix)[:-1])] if prefix else []

@@ -162,7 +162,6 @@ def parse_key_versions(body: bytes, key: str) -> VersionPage:
 
 
 def parse_tags(body: bytes) -> tuple[tuple[str, str], ...]:
-    """Parse a GetObjectTagging response into (key, value) pairs."""
     return tuple(
         (fields["Key"], fields["Value"])
         for node in _children(parse_document(body, "Tagging"), "TagSet")

@@ -40,16 +40,12 @@ class FolderView(NamedTuple):
         return self._replace(**changes)  # type: ignore[arg-type]
 
     def sorted_by(self, order: str) -> "FolderView":
-        """Return the view sorted by `order`. Repeating the size or date order reverses its
-        direction.
-        """
+        """Return the view sorted by `order`. Sorting by size or date again reverses the order."""
         is_same_order = bool(order) and order == self.order
         return self._replace(order=order, ascending=is_same_order and not self.ascending)
 
     def url(self, token: str = "", seen: int = 0) -> str:
-        """Return the view's URL, for the page that starts at `token` after `seen` keys were
-        searched.
-        """
+        """Return the URL of the page at `token`, where `seen` keys have been searched."""
         query = {
             "bucket": self.bucket,
             "prefix": self.prefix,
@@ -139,9 +135,7 @@ async def _top_by_order(
 async def _scan_pages(
     store: StoreClient, clock: Clock, view: FolderView, token: str
 ) -> AsyncIterator[FolderPage]:
-    """Yield listing pages until the listing ends or the time limit passes, but at least one
-    page.
-    """
+    """Yield at least one listing page, and more until the time limit passes."""
     deadline = clock.monotonic() + SCAN_SECONDS
     while True:
         page = await _list_page(store, view, token, SCAN_PAGE_SIZE)
@@ -163,7 +157,5 @@ def _matches(view: FolderView, file: ListedObject) -> bool:
 
 
 def sort_key(order: str, file: ListedObject) -> str:
-    """Return an object's sort key as a string, so that search.js can merge pages in the same
-    order.
-    """
+    """Return an object's sort key as a string, which search.js also uses to merge pages."""
     return f"{file.size_bytes:016}" if order == "size" else file.modified

@@ -27,9 +27,7 @@ FORM_SCHEMAS: Final = {
             _PREFIX,
             Field("Expiration/Days", "fields.expire_days", "positive"),
             Field(
-                "NoncurrentVersionExpiration/NoncurrentDays",
-                "fields.expire_versions",
-                "positive",
+                "NoncurrentVersionExpiration/NoncurrentDays", "fields.expire_versions", "positive"
             ),
             Field(
                 "NoncurrentVersionExpiration/NewerNoncurrentVersions",
@@ -233,7 +231,7 @@ def _public_statement(action: str, resource: str) -> dict[str, Any]:
 
 
 def policy_audience(bucket: str, policy: str) -> str:
-    """Return the access preset that a bucket policy equals, or CUSTOM_POLICY for any other policy."""
+    """Return the access preset that a bucket policy equals, or else CUSTOM_POLICY."""
     if not policy:
         return "nobody"
     with contextlib.suppress(ValueError):

@@ -80,9 +80,7 @@ class SignIn:
         return url, PendingSignIn(state, nonce, verifier, back)
 
     async def finish(self, pending: PendingSignIn | None, callback: Mapping[str, str]) -> Session:
-        """Verify the provider's callback parameters, and return a session with a role's
-        credentials.
-        """
+        """Verify the provider's callback, and return a session with a role's credentials."""
         name = self.settings.name
         if pending is None or not compare_digest(
             pending.state.encode(), callback.get("state", "").encode()
@@ -152,9 +150,7 @@ class SignIn:
             ) from error
 
     async def _assume(self, token: str, person: str) -> Session:
-        """Assume the first configured role that trusts the token, for the longest duration
-        allowed.
-        """
+        """Assume the first configured role that trusts the token, for as long as it allows."""
         for role in self.settings.roles:
             for hours in range(HOURS_MAX, 0, -1):
                 parameters = {
@@ -213,9 +209,7 @@ class SignIn:
         return document
 
     def _configuration_error(self, reason: str) -> ConsoleError:
-        """Log a configuration problem, and return an error that refers the user to an
-        administrator.
-        """
+        """Log a configuration problem, and return a generic error to show the user."""
         log.error("sign-in with %s failed: %s", self.settings.name, reason)
         return ConsoleError(502, "", translate("sign_in.misconfigured", name=self.settings.name))
 

@@ -30,9 +30,7 @@ class ConsoleFiles(StaticFiles):
         return f"/static/{self.version}"
 
     async def get_response(self, path: str, scope: Scope) -> Response:
-        """Serve the file at VERSION/NAME, and allow caching only if the version is the current
-        one.
-        """
+        """Serve the file at VERSION/NAME. Only the current version may be cached."""
         version, _, name = path.partition("/")
         response = await super().get_response(name, scope)
         if version == self.version:

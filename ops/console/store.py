@@ -27,9 +27,7 @@ from placement.runtime.clock import Clock
 
 PAGE_KEYS: Final = 200
 RESPONSE_SIZE_BYTES_MAX: Final = 64 << 20
-"""The response size limit. A listing of 1,000 versions with long keys takes 4 MB, and two seconds
-of live requests from a busy store take more.
-"""
+"""The response size limit. 1,000 versions can take 4 MB, and a poll of live requests more."""
 Query = tuple[tuple[str, str], ...]
 T = TypeVar("T")
 _HEAD_ERROR_CODES: Final = {403: "AccessDenied", 404: "NoSuchKey", 405: "MethodNotAllowed"}
@@ -132,9 +130,7 @@ class StoreClient:
     async def list_buckets(
         self, prefix: str = "", token: str = "", limit: int = 1
     ) -> tuple[tuple[Bucket, ...], str]:
-        """Return one page of the account's buckets, and the next page's token ("" on the last
-        page).
-        """
+        """Return one page of the account's buckets, and the next page's token if there is one."""
         query = (
             ("max-buckets", str(limit)),
             *((("prefix", prefix),) if prefix else ()),
@@ -229,9 +225,7 @@ class StoreClient:
         return page
 
     async def list_versions(self, bucket: str, key: str, after: str) -> VersionPage:
-        """List one page of a key's versions, newest first, starting after the version `after` if
-        set.
-        """
+        """List a page of a key's versions, newest first, starting after the version `after`."""
         query = (
             *(("versions", ""), ("encoding-type", "url")),
             *(("max-keys", str(PAGE_KEYS)), ("prefix", key)),
@@ -332,9 +326,7 @@ class StoreClient:
     # IAM
 
     async def iam(self, action: str, **parameters: str) -> dict[str, Any]:
-        """Call an IAM action, or STS GetCallerIdentity, and return its result. Empty lists are
-        "".
-        """
+        """Return the result of an IAM action or GetCallerIdentity. Empty lists appear as ""."""
         service, version = ("iam", "2010-05-08")
         if action == "GetCallerIdentity":
             service, version = ("sts", "2011-06-15")

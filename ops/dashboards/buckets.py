@@ -13,8 +13,8 @@ def _per_bucket(metric: str) -> str:
 BUCKETS = Dashboard(
     name="buckets",
     title="Buckets",
-    description="Size, growth and quotas of the largest buckets. Empty until you enable bucket metrics "
-    "with `ostraka admin settings set --bucket-metrics N`.",
+    description="Size, growth and quotas of the largest buckets. Empty until you enable bucket "
+    "metrics with `ostraka admin settings set --bucket-metrics N`.",
     variables=(Variable("bucket", "ostraka_bucket_size_bytes", "bucket"),),
     rows=(
         Row(
@@ -70,7 +70,8 @@ BUCKETS = Dashboard(
             (
                 Panel(
                     title="Size quota used",
-                    description="Shows only buckets with a size quota. At 100%, writes are rejected.",
+                    description="Shows only buckets with a size quota. At 100%, writes are "
+                    "rejected.",
                     queries=(
                         Query(
                             f"{_per_bucket('ostraka_bucket_size_bytes')}"

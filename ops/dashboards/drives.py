@@ -130,7 +130,8 @@ DRIVES = Dashboard(
                 ),
                 Panel(
                     title="Mean latency by operation",
-                    description="Writes wait for flushes, so flush latency determines write latency.",
+                    description="Writes wait for flushes, so flush latency determines write "
+                    "latency.",
                     queries=(_average("operation", "{{operation}}"),),
                     unit="s",
                 ),
@@ -139,9 +140,7 @@ DRIVES = Dashboard(
                     description="A flush makes a group of writes durable.",
                     queries=(
                         _average(
-                            "drive",
-                            "{{drive}}",
-                            '{job=~"$job",drive=~"$drive",operation="flush"}',
+                            "drive", "{{drive}}", '{job=~"$job",drive=~"$drive",operation="flush"}'
                         ),
                     ),
                     unit="s",

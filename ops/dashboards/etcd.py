@@ -41,8 +41,8 @@ ETCD = Dashboard(
                             "{{kind}}",
                         ),
                         Query(
-                            f"min by (job) (ostraka_metadata_quota_bytes{_SELECTOR}) or min by (job)"
-                            f" (etcd_server_quota_backend_bytes{_SELECTOR})",
+                            f"min by (job) (ostraka_metadata_quota_bytes{_SELECTOR}) or min by "
+                            f"(job) (etcd_server_quota_backend_bytes{_SELECTOR})",
                             "limit",
                         ),
                     ),
@@ -51,8 +51,8 @@ ETCD = Dashboard(
                 ),
                 Panel(
                     title="Transactions and reads",
-                    description="Requests per second that all processes send to the metadata store. "
-                    "`serve` reads its database file directly, so it reports no reads.",
+                    description="Requests per second that all processes send to the metadata "
+                    "store. `serve` reads its database file directly, so it reports no reads.",
                     queries=(
                         Query(
                             "sum by (job) (rate(ostraka_commit_members_total"
@@ -76,8 +76,9 @@ ETCD = Dashboard(
                             "writes",
                         ),
                         Query(
-                            f"{_rate('ostraka_metadata_read_seconds_total').expression} / clamp_min("
-                            f"{_rate('ostraka_metadata_read_calls_total').expression}, 0.001)",
+                            f"{_rate('ostraka_metadata_read_seconds_total').expression} / "
+                            f"clamp_min({_rate('ostraka_metadata_read_calls_total').expression}, "
+                            "0.001)",
                             "reads",
                         ),
                     ),
@@ -91,12 +92,13 @@ ETCD = Dashboard(
             (
                 Panel(
                     title="Quota used",
-                    description="At 100%, etcd rejects writes until it is compacted and defragmented.",
+                    description="At 100%, etcd rejects writes until it is compacted and "
+                    "defragmented.",
                     queries=(
                         Query(
                             'max by (job) (ostraka_metadata_size_bytes{job=~"$job",kind="file"})'
-                            f" / min by (job) (ostraka_metadata_quota_bytes{_SELECTOR}) or max by (job)"
-                            f" (etcd_mvcc_db_total_size_in_bytes{_SELECTOR})"
+                            f" / min by (job) (ostraka_metadata_quota_bytes{_SELECTOR}) or max by"
+                            f" (job) (etcd_mvcc_db_total_size_in_bytes{_SELECTOR})"
                             f" / min by (job) (etcd_server_quota_backend_bytes{_SELECTOR})"
                         ),
                     ),
@@ -112,14 +114,14 @@ ETCD = Dashboard(
                 ),
                 Panel(
                     title="Remaining object capacity",
-                    description=f"Estimated at {OBJECT_SIZE_BYTES} bytes of metadata per object, which "
-                    "applies to simple objects with keys of up to about 140 bytes.",
+                    description=f"Estimated at {OBJECT_SIZE_BYTES} bytes of metadata per object, "
+                    "which applies to simple objects with keys of up to about 140 bytes.",
                     queries=(
                         Query(
-                            f"min by (job) (ostraka_metadata_objects_left{_SELECTOR}) or floor((min by (job)"
-                            f" (etcd_server_quota_backend_bytes{_SELECTOR}) - max by (job)"
-                            f" (etcd_mvcc_db_total_size_in_use_in_bytes{_SELECTOR}))"
-                            f" / {OBJECT_SIZE_BYTES})"
+                            f"min by (job) (ostraka_metadata_objects_left{_SELECTOR}) or "
+                            f"floor((min by (job) (etcd_server_quota_backend_bytes{_SELECTOR}) - "
+                            f"max by (job) (etcd_mvcc_db_total_size_in_use_in_bytes{_SELECTOR})) "
+                            f"/ {OBJECT_SIZE_BYTES})"
                         ),
                     ),
                     unit="short",
@@ -135,14 +137,16 @@ ETCD = Dashboard(
                 ),
                 Panel(
                     title="Database size",
-                    description="Size on disk and size in use. Defragmentation frees the difference.",
+                    description="Size on disk and size in use. Defragmentation frees the "
+                    "difference.",
                     queries=(
                         Query(
                             f"max by (instance) (etcd_mvcc_db_total_size_in_bytes{_SELECTOR})",
                             "{{instance}} on disk",
                         ),
                         Query(
-                            f"max by (instance) (etcd_mvcc_db_total_size_in_use_in_bytes{_SELECTOR})",
+                            "max by (instance) "
+                            f"(etcd_mvcc_db_total_size_in_use_in_bytes{_SELECTOR})",
                             "{{instance}} in use",
                         ),
                     ),
@@ -151,7 +155,8 @@ ETCD = Dashboard(
                 ),
                 Panel(
                     title="WAL fsync p99 latency",
-                    description="Every commit waits for this fsync. Above 10 ms, the disk is too slow.",
+                    description="Every commit waits for this fsync. Above 10 ms, the disk is too "
+                    "slow.",
                     queries=(_quantile("etcd_disk_wal_fsync_duration_seconds"),),
                     unit="s",
                 ),
@@ -163,7 +168,8 @@ ETCD = Dashboard(
                 ),
                 Panel(
                     title="Leader changes",
-                    description="Leader changes per hour. Each one pauses writes for a second or two.",
+                    description="Leader changes per hour. Each one pauses writes for a second or "
+                    "two.",
                     queries=(
                         Query(
                             "max by (instance) (increase("
@@ -177,8 +183,7 @@ ETCD = Dashboard(
                     description="Number of keys in etcd, including all of Ostraka's records.",
                     queries=(
                         Query(
-                            f"max by (job) (etcd_debugging_mvcc_keys_total{_SELECTOR})",
-                            "{{job}}",
+                            f"max by (job) (etcd_debugging_mvcc_keys_total{_SELECTOR})", "{{job}}"
                         ),
                     ),
                 ),

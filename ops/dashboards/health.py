@@ -42,7 +42,8 @@ HEALTH = Dashboard(
             (
                 Panel(
                     title="State",
-                    description="The state that `ostraka admin status` shows. Two lines mean that gateways disagree.",
+                    description="The state that `ostraka admin status` shows. Two lines mean that "
+                    "gateways disagree.",
                     queries=(
                         Query(
                             'max by (job, state) (ostraka_health_state{job=~"$job"}) > 0',
@@ -53,7 +54,8 @@ HEALTH = Dashboard(
                 ),
                 Panel(
                     title="Problems",
-                    description="Current problems by code. `ostraka admin status` explains each one.",
+                    description="Current problems by code. `ostraka admin status` explains each "
+                    "one.",
                     queries=(
                         Query(
                             'max by (job, problem) (ostraka_health_problems{job=~"$job"}) > 0'
@@ -116,8 +118,8 @@ HEALTH = Dashboard(
                 ),
                 Panel(
                     title="Drive failures tolerated",
-                    description="How many more drives can fail before the least redundant object is lost. "
-                    "In a healthy store, this equals the number of parity shards.",
+                    description="How many more drives can fail before the least redundant object "
+                    "is lost. In a healthy store, this equals the number of parity shards.",
                     queries=(Query('min by (job) (ostraka_remaining_tolerance{job=~"$job"})'),),
                     kind=PanelType.NUMBER,
                     width=6,
@@ -136,7 +138,8 @@ HEALTH = Dashboard(
                 ),
                 Panel(
                     title="Write quorum",
-                    description="1 while the metadata store and at least m + 1 drives accept writes.",
+                    description="1 while the metadata store and at least m + 1 drives accept "
+                    "writes.",
                     queries=(Query('max by (job) (ostraka_write_quorum{job=~"$job"})'),),
                     kind=PanelType.NUMBER,
                     width=6,
@@ -145,8 +148,8 @@ HEALTH = Dashboard(
                 ),
                 Panel(
                     title="Pending repairs",
-                    description="Shards that are known to be missing or damaged. Also shows 1 while the "
-                    "storage process is unreachable.",
+                    description="Shards that are known to be missing or damaged. Also shows 1 "
+                    "while the storage process is unreachable.",
                     queries=(Query('max by (job) (ostraka_repairs_pending{job=~"$job"})'),),
                     kind=PanelType.NUMBER,
                     width=6,
@@ -155,7 +158,8 @@ HEALTH = Dashboard(
                 ),
                 Panel(
                     title="Remaining tolerance",
-                    description="Current and configured number of tolerated drive failures, over time.",
+                    description="Current and configured number of tolerated drive failures, over "
+                    "time.",
                     queries=(
                         Query('min by (job) (ostraka_remaining_tolerance{job=~"$job"})', "current"),
                         Query(
@@ -205,7 +209,8 @@ HEALTH = Dashboard(
                 ),
                 Panel(
                     title="Raw capacity",
-                    description="Total and free space of all drives, including erasure coding overhead.",
+                    description="Total and free space of all drives, including erasure coding "
+                    "overhead.",
                     queries=(
                         Query(
                             "sum by (job) (max by (job, drive)"
@@ -254,8 +259,8 @@ HEALTH = Dashboard(
                 ),
                 Panel(
                     title="Server error rate",
-                    description="Percentage of requests that fail with InternalError, ServiceUnavailable, "
-                    "SlowDown or another 5xx response.",
+                    description="Percentage of requests that fail with InternalError, "
+                    "ServiceUnavailable, SlowDown or another 5xx response.",
                     queries=(
                         Query(
                             "sum by (job) (rate(ostraka_requests_total"
@@ -303,8 +308,8 @@ HEALTH = Dashboard(
                 ),
                 Panel(
                     title="Garbage and orphans",
-                    description="Garbage is deleted or overwritten blobs whose space has not been freed "
-                    "yet. Orphans are shards that no record refers to; they are quarantined "
+                    description="Garbage is deleted or overwritten blobs whose space has not been "
+                    "freed yet. Orphans are shards that no record refers to; they are quarantined "
                     "after a grace period.",
                     queries=(
                         Query('max by (job) (ostraka_garbage_pending{job=~"$job"})', "garbage"),
@@ -313,8 +318,9 @@ HEALTH = Dashboard(
                 ),
                 Panel(
                     title="Space retained for downloads and orphans",
-                    description="An object that is overwritten or deleted during a download is retained "
-                    "until the download ends. Orphans are retained for their retention period.",
+                    description="An object that is overwritten or deleted during a download is "
+                    "retained until the download ends. Orphans are retained for their retention "
+                    "period.",
                     queries=(
                         Query(
                             'max by (job) (ostraka_garbage_read_bytes{job=~"$job"})', "downloads"
@@ -325,8 +331,8 @@ HEALTH = Dashboard(
                 ),
                 Panel(
                     title="Garbage backlog",
-                    description="Pending garbage as a percentage of its limit. Overwrites and deletes are "
-                    "throttled from 100% and rejected at 200%.",
+                    description="Pending garbage as a percentage of its limit. Overwrites and "
+                    "deletes are throttled from 100% and rejected at 200%.",
                     queries=(
                         Query(
                             'max by (job) (ostraka_garbage_pending{job=~"$job"})'
@@ -338,8 +344,8 @@ HEALTH = Dashboard(
                 ),
                 Panel(
                     title="Writes throttled by garbage backlog",
-                    description="Overwrites and deletes per second that were delayed or rejected because "
-                    "too much garbage is waiting to be collected.",
+                    description="Overwrites and deletes per second that were delayed or rejected "
+                    "because too much garbage is waiting to be collected.",
                     queries=(
                         Query(
                             "sum by (job) (rate(ostraka_garbage_slowed_commits_total"
@@ -355,14 +361,14 @@ HEALTH = Dashboard(
                 ),
                 Panel(
                     title="Map epoch",
-                    description="Version of the current cluster map. It increases with every change to "
-                    "drives or schemes.",
+                    description="Version of the current cluster map. It increases with every "
+                    "change to drives or schemes.",
                     queries=(_gauge("ostraka_map_epoch", "epoch"),),
                 ),
                 Panel(
                     title="Pending moves",
-                    description="Earlier map epochs that are still open, and shards that are not yet on "
-                    "the drive that the current map assigns them.",
+                    description="Earlier map epochs that are still open, and shards that are not "
+                    "yet on the drive that the current map assigns them.",
                     queries=(
                         _gauge("ostraka_map_open_epochs", "open epochs"),
                         _gauge("ostraka_misplaced_shards", "misplaced shards"),
@@ -370,8 +376,8 @@ HEALTH = Dashboard(
                 ),
                 Panel(
                     title="Age of the redundancy count",
-                    description="Time since the keeper last counted blobs by remaining tolerance. Newer "
-                    "writes may not be included.",
+                    description="Time since the keeper last counted blobs by remaining tolerance. "
+                    "Newer writes may not be included.",
                     queries=(
                         Query(
                             "time() - max by (job)"
@@ -383,14 +389,14 @@ HEALTH = Dashboard(
                 ),
                 Panel(
                     title="Blobs with estimated tolerance",
-                    description="The keeper tracks a limited number of drive sets individually. For blobs "
-                    "on other sets, the reported tolerance is a lower bound.",
+                    description="The keeper tracks a limited number of drive sets individually. "
+                    "For blobs on other sets, the reported tolerance is a lower bound.",
                     queries=(_gauge("ostraka_coarse_blobs", "blobs"),),
                 ),
                 Panel(
                     title="Background job rate",
-                    description="Work that each of the keeper's jobs completes per second, in the job's "
-                    "own unit.",
+                    description="Work that each of the keeper's jobs completes per second, in the "
+                    "job's own unit.",
                     queries=(
                         Query(
                             'max by (job, duty, unit) (ostraka_background_rate{job=~"$job"})',
@@ -400,8 +406,8 @@ HEALTH = Dashboard(
                 ),
                 Panel(
                     title="Background job backlog",
-                    description="Remaining work of each of the keeper's jobs, in the job's own unit, if "
-                    "it is known.",
+                    description="Remaining work of each of the keeper's jobs, in the job's own "
+                    "unit, if it is known.",
                     queries=(
                         Query(
                             'max by (job, duty, unit) (ostraka_background_left{job=~"$job"})',
@@ -411,8 +417,8 @@ HEALTH = Dashboard(
                 ),
                 Panel(
                     title="Background job time remaining",
-                    description="Estimated time until each job finishes at its current rate. 0 when no "
-                    "work is left.",
+                    description="Estimated time until each job finishes at its current rate. 0 "
+                    "when no work is left.",
                     queries=(
                         Query(
                             'max by (job, duty) (ostraka_background_eta_seconds{job=~"$job"})',
@@ -431,15 +437,15 @@ HEALTH = Dashboard(
                 ),
                 Panel(
                     title="Scrub throughput",
-                    description="Bytes verified per second. A pass has a fixed duration, so the rate "
-                    "grows with the amount of stored data.",
+                    description="Bytes verified per second. A pass has a fixed duration, so the "
+                    "rate grows with the amount of stored data.",
                     queries=(_scrub_rate("bytes", "bytes"),),
                     unit="Bps",
                 ),
                 Panel(
                     title="Scrub results",
-                    description="Damaged shards (repaired immediately), shards skipped because their "
-                    "drive failed, and blobs whose decoded content differs from what was "
+                    description="Damaged shards (repaired immediately), shards skipped because "
+                    "their drive failed, and blobs whose decoded content differs from what was "
                     "stored (should always be 0).",
                     queries=(
                         _scrub_total("damaged_shards", "damaged"),
@@ -449,7 +455,8 @@ HEALTH = Dashboard(
                 ),
                 Panel(
                     title="Damaged metadata records",
-                    description="Records that cannot be decoded and could not be repaired from the drives.",
+                    description="Records that cannot be decoded and could not be repaired from "
+                    "the drives.",
                     queries=(
                         Query('max by (job) (ostraka_metadata_records_damaged{job=~"$job"})'),
                     ),
@@ -467,8 +474,8 @@ HEALTH = Dashboard(
                 ),
                 Panel(
                     title="Metadata snapshot age",
-                    description="The keeper copies the metadata to the drives as a snapshot plus later "
-                    "changes. A rebuild from the drives would miss changes that are newer "
+                    description="The keeper copies the metadata to the drives as a snapshot plus "
+                    "later changes. A rebuild from the drives would miss changes that are newer "
                     "than this.",
                     queries=(
                         Query('max by (job) (ostraka_snapshot_age_seconds{job=~"$job"})', "age"),
@@ -477,15 +484,15 @@ HEALTH = Dashboard(
                 ),
                 Panel(
                     title="Metadata snapshot size",
-                    description="Size of the latest snapshot plus later changes. It drops when a new "
-                    "snapshot starts.",
+                    description="Size of the latest snapshot plus later changes. It drops when a "
+                    "new snapshot starts.",
                     queries=(Query('max by (job) (ostraka_snapshot_bytes{job=~"$job"})', "bytes"),),
                     unit="bytes",
                 ),
                 Panel(
                     title="Metadata snapshot progress",
-                    description="Whether a snapshot is running, the keys copied so far, and the parts "
-                    "written per second. Also shows whether a rebuild, or metadata restored "
+                    description="Whether a snapshot is running, the keys copied so far, and the "
+                    "parts written per second. Also shows whether a rebuild, or metadata restored "
                     "from a backup, is waiting for confirmation.",
                     queries=(
                         Query('max by (job) (ostraka_snapshot_running{job=~"$job"})', "running"),

@@ -19,9 +19,7 @@ class PanelType(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Query:
-    """A PromQL expression and its legend format, in which `{{label}}` expands to a label's
-    value.
-    """
+    """A PromQL expression and its legend, in which `{{label}}` expands to a label's value."""
 
     expression: str
     legend: str = ""

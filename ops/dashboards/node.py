@@ -30,8 +30,8 @@ def _process(metric: str, extra_labels: str = "") -> str:
 NODE = Dashboard(
     name="node",
     title="Node",
-    description="Drive and process metrics that one node reports, selected by the address of its admin "
-    "port. A single-machine store appears as one node.",
+    description="Drive and process metrics that one node reports, selected by the address of its "
+    "admin port. A single-machine store appears as one node.",
     variables=(Variable("instance", "ostraka_node_drives", "instance"),),
     rows=(
         Row(

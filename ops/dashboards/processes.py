@@ -29,8 +29,8 @@ PROCESSES = Dashboard(
                 ),
                 Panel(
                     title="Event loop lag",
-                    description="Longest timer delay in the last one to two minutes. Clients notice "
-                    "delays of more than a second.",
+                    description="Longest timer delay in the last one to two minutes. Clients "
+                    "notice delays of more than a second.",
                     queries=(
                         Query(
                             "max by (instance, process)"
@@ -43,8 +43,8 @@ PROCESSES = Dashboard(
                 ),
                 Panel(
                     title="Resident memory",
-                    description="Resident set size of each process. Shared pages count toward every "
-                    "process that maps them.",
+                    description="Resident set size of each process. Shared pages count toward "
+                    "every process that maps them.",
                     queries=(
                         Query(
                             "max by (instance, process) (ostraka_process_memory_bytes"
@@ -56,8 +56,8 @@ PROCESSES = Dashboard(
                 ),
                 Panel(
                     title="Memory per instance",
-                    description="Sum of the proportional set sizes of all processes, which is the memory "
-                    "that the instance actually uses.",
+                    description="Sum of the proportional set sizes of all processes, which is the "
+                    "memory that the instance actually uses.",
                     queries=(
                         Query(
                             "sum by (instance) (ostraka_process_memory_bytes"
@@ -72,7 +72,8 @@ PROCESSES = Dashboard(
                     description="Open connections and files of each process.",
                     queries=(
                         Query(
-                            f"max by (instance, process) (ostraka_process_open_files{{{_SELECTOR}}})",
+                            "max by (instance, process) "
+                            f"(ostraka_process_open_files{{{_SELECTOR}}})",
                             _LEGEND,
                         ),
                     ),

@@ -45,8 +45,8 @@ TRAFFIC = Dashboard(
                 ),
                 Panel(
                     title="Responses by code",
-                    description="Responses per second, by HTTP status for successes and by S3 error code "
-                    "for failures.",
+                    description="Responses per second, by HTTP status for successes and by S3 "
+                    "error code for failures.",
                     queries=(_rate("ostraka_requests_total", "code", "{{code}}"),),
                     unit="reqps",
                     width=12,
@@ -116,8 +116,8 @@ TRAFFIC = Dashboard(
             (
                 Panel(
                     title="Events by destination",
-                    description="Per second: delivered events, dropped events, and delivery attempts in "
-                    "which the destination did not accept every event.",
+                    description="Per second: delivered events, dropped events, and delivery "
+                    "attempts in which the destination did not accept every event.",
                     queries=(
                         _event_rate("delivered", "{{destination}}"),
                         _event_rate("dropped", "{{destination}} dropped"),
@@ -143,7 +143,8 @@ TRAFFIC = Dashboard(
             (
                 Panel(
                     title="Replicated versions by destination",
-                    description="Per second: versions that the destination accepted, and failed attempts.",
+                    description="Per second: versions that the destination accepted, and failed "
+                    "attempts.",
                     queries=(
                         _replication_rate("sent", "{{bucket}} → {{destination}}"),
                         _replication_rate("failed", "{{bucket}} → {{destination}} failed"),
@@ -159,8 +160,8 @@ TRAFFIC = Dashboard(
                 ),
                 Panel(
                     title="Replication backlog",
-                    description="Versions waiting to be replicated, and versions that the destination "
-                    "rejected.",
+                    description="Versions waiting to be replicated, and versions that the "
+                    "destination rejected.",
                     queries=(
                         Query(
                             "max by (bucket, destination) "

@@ -31,20 +31,21 @@ def _format_values(values: type[Enum]) -> str:
 
 
 LABELS = {
-    "operation": "S3 operation name (`PutObject`), `Unrouted` for a request that matches no operation, "
-    "`Health`, `Preflight`, `MinioAdmin`, or `Website` on the website port. For shard "
+    "operation": "S3 operation name (`PutObject`), `Unrouted` for a request that matches no "
+    "operation, `Health`, `Preflight`, `MinioAdmin`, or `Website` on the website port. For shard "
     "metrics: `put`, `get`, `commit`, `delete`, `flush`",
     "code": "HTTP status for successful responses, otherwise the S3 error code (`NoSuchKey`)",
     "duty": "Background job of the keeper: `repair`, `moves`, `garbage`, `re-encoding`, `sweep`, "
     "`scrub`, `snapshot`, `lifecycle`, `inventories`, `notifications`, `replication`",
     "unit": "Unit in which a background job measures its work: `objects`, `bytes`, `entries`, "
     "`shards`, `parts`, `records`, `events`, `versions`",
-    "destination": "For event notifications, the name given to `ostraka admin destination create`. For "
-    "replication, `STORE/BUCKET`",
+    "destination": "For event notifications, the name given to `ostraka admin destination "
+    "create`. For replication, `STORE/BUCKET`",
     "bucket": "Bucket name. Covers replicated buckets and the N largest buckets, where N is set by "
     "`ostraka admin settings set --bucket-metrics N`",
     "drive": "Path of the drive, preceded by the node's name in a cluster",
-    "state": f"For a drive: {_format_values(DriveCondition)}. For the store: {_format_values(State)}",
+    "state": f"For a drive: {_format_values(DriveCondition)}. For the store: "
+    f"{_format_values(State)}",
     "problem": "Code of a [problem](health.md#problems)",
     "step": "Canary request: `write`, `read`, `delete`",
     "severity": _format_values(Severity),
@@ -52,13 +53,13 @@ LABELS = {
     "kind": "For commits: `metadata` or `shards`. For memory: `resident` or `proportional`. For "
     "shards: `data` or `parity`. For metadata size: `file` or `used`",
     "node": "Name of a storage node as HOST:PORT, or `local` on a single machine",
-    "outcome": "`expired` (current objects), `noncurrent` (versions), `markers` (delete markers with no "
-    "versions left), `uploads` (aborted), `transitioned` and `transitioned_noncurrent` (moved "
-    "to another storage class), `skipped` (changed concurrently), `unreadable` (damaged "
+    "outcome": "`expired` (current objects), `noncurrent` (versions), `markers` (delete markers "
+    "with no versions left), `uploads` (aborted), `transitioned` and `transitioned_noncurrent` "
+    "(moved to another storage class), `skipped` (changed concurrently), `unreadable` (damaged "
     "records, skipped)",
     "process": "`storage`, `keeper`, `node`, `worker-N`, …",
-    "tolerance": "Number of further drive failures that a blob survives, from `0` to m, or `lost` if it is "
-    "currently unreadable",
+    "tolerance": "Number of further drive failures that a blob survives, from `0` to m, or `lost` "
+    "if it is currently unreadable",
     "le": "Upper bound of a histogram bucket",
 }
 """The description of every metric label. Metrics must not use any other label."""
@@ -139,10 +140,7 @@ def _sample_counts() -> StoreCounts:
         node="local",
         canary=CanaryResult(write=StepResult(1.0, 0.01)),
         health=Health(
-            state=State.OK,
-            reads_work=True,
-            writes_work=True,
-            tolerance=Tolerance(drives=2),
+            state=State.OK, reads_work=True, writes_work=True, tolerance=Tolerance(drives=2)
         ),
         jobs=JobStatuses(
             snapshot=SnapshotStatus(),

@@ -42,12 +42,12 @@ def variables() -> dict[str, str]:
     descriptions = {
         ROOT_ACCESS_KEY: "Root's access key: 3 to 128 letters and digits.",
         ROOT_SECRET_KEY: "Root's secret key: 8 to 128 printable characters without spaces.",
-        LIFECYCLE_DAY_SECONDS: "For tests: length in seconds of one day in lifecycle rules (0.1 to 86400; default: "
-        "86400).",
-        SCRUB_PASS_SECONDS: "Duration in seconds of one scrub pass, which verifies every shard (1 to 31622400; "
-        "default: 1209600, or 14 days).",
-        SNAPSHOT_SECONDS: "Seconds between snapshots of the metadata on the drives (1 to 31622400; default: "
-        "86400, or one day). Changes are copied twice a minute.",
+        LIFECYCLE_DAY_SECONDS: "For tests: length in seconds of one day in lifecycle rules (0.1 "
+        "to 86400; default: 86400).",
+        SCRUB_PASS_SECONDS: "Duration in seconds of one scrub pass, which verifies every shard (1 "
+        "to 31622400; default: 1209600, or 14 days).",
+        SNAPSHOT_SECONDS: "Seconds between snapshots of the metadata on the drives (1 to "
+        "31622400; default: 86400, or one day). Changes are copied twice a minute.",
         CANARY_SECONDS: "Seconds between the canary's test requests (0.1 to 3600; default: 5)."
         " 0 turns the canary off.",
         HUNG_SECONDS: "Seconds after which `serve`, `up` and `gateway` restart a hung process (5 to"
@@ -69,7 +69,8 @@ def page() -> str:
     lines = [
         "# Commands and options",
         "",
-        "There is no configuration file. Secrets come from the environment or from files, except for",
+        "There is no configuration file. Secrets come from the environment or from files, except "
+        "for",
         "`--join` and the `--secret-key` of a new account, which are visible in process listings.",
         "",
         "This page is generated from the code by `python -m ops.reference`.",

@@ -9,7 +9,4 @@ DOCS = Path(__file__).parents[1] / "docs"
 
 def generated() -> dict[Path, str]:
     """Return the content of every generated reference page by path."""
-    return {
-        DOCS / "metrics.md": metrics.page(),
-        DOCS / "configuration.md": options.page(),
-    }
+    return {DOCS / "metrics.md": metrics.page(), DOCS / "configuration.md": options.page()}

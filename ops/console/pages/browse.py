@@ -57,14 +57,7 @@ class BrowsePages:
         is_part = "part" in request.query_params
         path = breadcrumbs(view.prefix)
         here = path[-1][1] if path else ""
-        (
-            listing,
-            permissions,
-            unlistable,
-            user_names,
-            is_versioned,
-            can_see_deleted,
-        ) = await asyncio.gather(
+        listing, permissions, unlistable, users, is_versioned, sees_deleted = await asyncio.gather(
             self._list_or_search(store, view, token),
             probe_permissions(store, view.bucket, here),
             unlistable_parents(store, view.bucket, "" if is_part else here),
@@ -102,8 +95,8 @@ class BrowsePages:
             sort_key=sort_key,
             is_first=not token,
             is_versioned=is_versioned,
-            can_see_deleted=can_see_deleted,
-            user_names=user_names,
+            can_see_deleted=sees_deleted,
+            user_names=users,
             access_levels=tuple(ACCESS_LEVELS),
             has_deleted=is_empty and await _has_versions(store, view.bucket, view.prefix),
         )
@@ -162,9 +155,7 @@ class BrowsePages:
         return StreamingResponse(chunks(), media_type="application/zip", headers=headers)
 
     async def _run_bulk_action(self, request: Request, store: StoreClient) -> Response:
-        """Run a bulk action: one step for a script, or a limited number of steps for a plain
-        form.
-        """
+        """Run one step of a bulk action for a script, or several steps for a plain form."""
         form = await read_form(request)
         action = request.path_params["action"]
         version, etag = form_value(form, "version"), form_value(form, "etag")

@@ -82,9 +82,7 @@ class BucketPages:
         )
 
     async def _bucket_details(self, request: Request, store: StoreClient) -> Response:
-        """Return the size, quota, versioning and access columns of some buckets as JSON for
-        buckets.js.
-        """
+        """Return the remaining columns of the bucket list as JSON for buckets.js."""
         names = request.query_params.getlist("bucket")[:NAMES_MAX]
         sizes: dict[str, Any] = {"buckets": [], "all_followed": True, "looks": {}}
         if store.is_operator and names:
@@ -97,9 +95,7 @@ class BucketPages:
         semaphore = asyncio.Semaphore(CONCURRENCY)
 
         async def settings_of(name: str) -> tuple[str | None, bool | None]:
-            """Return a bucket's versioning state and public flag, from the admin API or else from
-            S3.
-            """
+            """Return a bucket's versioning state and whether it is public."""
             if settings := sizes.get("looks", {}).get(name):
                 return settings["versioning"], settings["is_public"]
             async with semaphore:

@@ -54,9 +54,7 @@ class DrivePages:
         new_path: str = "",
         error: ConsoleError | None = None,
     ) -> Response:
-        """Render the drives page. `error` explains why the path entered for a new drive was
-        rejected.
-        """
+        """Render the drives page. `error` says why the path of a new drive was rejected."""
         machines = group_by_machine(drive_list, status.drives)
         return self._render(
             request,

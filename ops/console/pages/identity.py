@@ -104,9 +104,7 @@ class IdentityPages:
         )
 
     def _policy_page(self, request: Request, status: int = 200, **context: Any) -> Response:
-        """Render the policy editor. Values missing from `context` default to those of a new
-        policy.
-        """
+        """Render the policy editor. `context` overrides the values of a new, empty policy."""
         new: dict[str, Any] = {"policy": None, "name": "", "text": "", "users": [], "error": ""}
         more = {
             "grant": {},
@@ -240,9 +238,7 @@ class IdentityPages:
 
 
 async def _simulator_suggestions(store: StoreClient) -> tuple[list[tuple[str, str]], list[str]]:
-    """Return the (name, kind) pairs of principals, and the bucket names, that the simulator
-    suggests.
-    """
+    """Return the principals, as (name, kind), and the buckets that the simulator suggests."""
     buckets, *lists = await gather_permitted(
         bucket_names(store),
         *(

@@ -185,9 +185,7 @@ class ObjectPages:
         )
 
     async def _download(self, request: Request, store: StoreClient) -> Response:
-        """Redirect to a presigned download URL, so that content is never served from this
-        origin.
-        """
+        """Redirect to a presigned URL, so that objects are never served from this origin."""
         params = request.query_params
         ref = params.get("bucket", ""), params.get("key", ""), params.get("version", "")
         await store.head_object(*ref)  # Show our own error page if access is denied.

@@ -49,9 +49,7 @@ SUGGESTIONS_MAX: Final = 200
 
 
 class RejectedDocument(NamedTuple):
-    """A rejected policy document as it was entered. `policy` is its name, or "" for a trust
-    policy.
-    """
+    """A rejected policy document as entered. `policy` is its name, or "" for a trust policy."""
 
     policy: str
     text: str

@@ -156,11 +156,7 @@ def trust_from_form(form: Form) -> Trust:
 
 
 def require_principal(trust: Trust) -> None:
-    """Raise ConsoleError unless the form names a principal, and has either a complete claim or
-    none.
-
-    An incomplete claim could otherwise admit all of a provider's users.
-    """
+    """Reject a trust without a principal, or with a half-filled claim that would admit everyone."""
     if not trust.principal:
         raise ConsoleError(400, "", translate("roles.principal_required"))
     if bool(trust.claim) != bool(trust.value):

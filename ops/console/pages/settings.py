@@ -93,9 +93,7 @@ class SettingPages:
         status: int = 200,
         quota: QuotaForm | None = None,
     ) -> Response:
-        """Render the settings page, with the user's input in place of a setting that failed to
-        save.
-        """
+        """Render the settings page, keeping the user's input for a setting that failed to save."""
         (versioning, *texts), limits = await asyncio.gather(
             gather_permitted(
                 store.get_versioning(bucket),

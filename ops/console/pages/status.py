@@ -12,11 +12,7 @@ from ops.console.handlers import Renderer, Routes
 from ops.console.runbooks import runbook
 from ops.console.store import ConsoleError, StoreClient
 from ops.console.views.graphs import HEIGHT, traffic_graphs
-from ops.console.views.overview import (
-    active_jobs,
-    forecast_text,
-    summarize_health,
-)
+from ops.console.views.overview import active_jobs, forecast_text, summarize_health
 from ops.text.language import translate
 
 SPANS: Final = ("hour", "day", "month")
@@ -38,9 +34,7 @@ class OperatorPages:
         )
 
     async def _home(self, request: Request, store: StoreClient) -> Response:
-        """Render the overview. The `part` parameter requests only the section that home.js
-        refreshes.
-        """
+        """Render the overview, or with the `part` parameter only what home.js refreshes."""
         requested_span = request.query_params.get("span")
         span = requested_span if requested_span in SPANS else SPANS[0]
         document, history = await asyncio.gather(

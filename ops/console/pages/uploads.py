@@ -36,9 +36,7 @@ class UploadPages:
         return Response(status_code=204)
 
     async def _begin(self, request: Request, store: StoreClient) -> Response:
-        """Start a multipart upload and return its ID. With If-None-Match, fail if the key
-        exists.
-        """
+        """Start a multipart upload and return its ID. With If-None-Match, the key must be new."""
         bucket, key, _ = _upload_parameters(request)
         headers = _forwarded_headers(request)
         if headers.pop("if-none-match", None) and await _object_exists(store, bucket, key):

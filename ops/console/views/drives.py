@@ -18,9 +18,7 @@ NEW_DRIVE_COLOR: Final = 9
 
 
 class DriveAction(NamedTuple):
-    """A menu item that opens the preview of a drive change. `change` is the admin API's name for
-    it.
-    """
+    """A menu item that opens the preview of a drive change, named as in the admin API."""
 
     change: str
     drives: tuple[str, ...]

@@ -31,9 +31,7 @@ class Preview(NamedTuple):
 
 
 def choose_preview(key: str, content_type: str) -> Preview:
-    """Choose a preview from an object's content type, or from its extension if the type is
-    generic.
-    """
+    """Choose a preview by content type, or by the key's extension if the type is generic."""
     media_type = content_type.partition(";")[0].strip().lower()
     if media_type in ("", "application/octet-stream", "binary/octet-stream"):
         media_type = _TYPES.guess_type(key.rpartition("/")[2], strict=True)[0] or ""

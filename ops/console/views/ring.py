@@ -32,9 +32,7 @@ class Ring(NamedTuple):
 
 
 def draw_ring(machines: Sequence[MachineView], files: Sequence[Sequence[str]]) -> Ring:
-    """Build the ring chart. `files` lists, for each example object, the drives that hold its
-    shards.
-    """
+    """Build the ring chart. `files` lists the drive IDs of each example object's shards."""
     arcs: list[Arc] = []
     midpoints: dict[str, float] = {}
     start = 0.0
@@ -57,9 +55,7 @@ def draw_ring(machines: Sequence[MachineView], files: Sequence[Sequence[str]]) -
 
 
 def _arc_path(begin: float, end: float) -> str:
-    """Return SVG path data for an arc. A full circle is shortened, because SVG would not draw
-    it.
-    """
+    """Return an arc's SVG path. A full circle is shortened, because SVG would not draw it."""
     end = min(end, begin + 0.999)
     is_large = int(end - begin > 0.5)
     return f"M{_point(begin, RADIUS)}A{RADIUS} {RADIUS} 0 {is_large} 1 {_point(end, RADIUS)}"
