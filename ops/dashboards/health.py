@@ -514,8 +514,8 @@ HEALTH = Dashboard(
                 ),
                 Panel(
                     title="Lifecycle",
-                    description="Objects, versions, delete markers and uploads that lifecycle rules "
-                    'expire or transition per second. The outcome "unreadable" counts '
+                    description="Objects, versions, delete markers and uploads that lifecycle "
+                    'rules expire or transition per second. The outcome "unreadable" counts '
                     "damaged records.",
                     queries=(
                         Query(

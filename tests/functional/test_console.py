@@ -581,7 +581,10 @@ def test_a_console_of_its_own_serves_any_store(store: StoreProcess, tmp_path: Pa
     key.write_bytes(b"short")
     refused = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
     assert refused.returncode == 2
-    assert refused.stderr == f"ostraka: {key} holds 5 bytes, not 32\n"
+    assert (
+        refused.stderr
+        == f"ostraka: --session-key-file {key} holds 5 bytes, but must hold exactly 32\n"
+    )
 
 
 def test_behind_a_proxy_links_lead_to_where_browsers_find_s3(tmp_path: Path) -> None:

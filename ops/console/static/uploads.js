@@ -212,7 +212,7 @@ function show() {
   }
   const [line, list] = panel.children;
   const [countLabel, speedLabel, buttons] = line.children;
-  const those = (state) => files.filter((each) => each.state === state);
+  const inState = (state) => files.filter((each) => each.state === state);
   const stored = translate("scripts.uploaded", { count: inState("stored").length, all: files.length });
   if (countLabel.textContent !== stored) countLabel.textContent = stored;
   const sent = files.reduce((sum, each) => sum + each.sent - each.skipped, 0);
