@@ -21,7 +21,6 @@ Row = dict[str, object]
 
 
 def scripts() -> dict[str, Path]:
-    """Name → script."""
     return {
         path.stem.removeprefix("bench_"): path
         for path in sorted(HERE.glob("*.py"))

@@ -18,14 +18,13 @@ REGION = "us-east-1"
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """Where the store is and who asks."""
+    """The endpoint and credentials of a store."""
 
     endpoint: str
     access_key: str
     secret_key: str
 
     def connect(self) -> http.client.HTTPConnection:
-        """A connection of its own for each thread."""
         return http.client.HTTPConnection(urlsplit(self.endpoint).netloc, timeout=60)
 
 
@@ -43,12 +42,13 @@ class Signer:
         self._scope = f"{self._day}/{REGION}/s3/aws4_request"
 
     def headers(self, method: str, path: str, query: str = "") -> dict[str, str]:
-        """What to send with the request."""
         return self._signed(method, path, query, "UNSIGNED-PAYLOAD")[0]
 
     def chunked(self, method: str, path: str, body: bytes) -> tuple[dict[str, str], bytes]:
-        """The same for a body in one signed chunk, and that body. Source: S3 API Reference,
-        "Transferring Payload in Multiple Chunks"."""
+        """Return the headers and the encoded body of a request with one signed chunk.
+
+        See "Transferring Payload in Multiple Chunks" in the S3 API Reference.
+        """
         form, more = "STREAMING-AWS4-HMAC-SHA256-PAYLOAD", "x-amz-decoded-content-length"
         headers, seed = self._signed(method, path, "", form, {more: str(len(body))})
         parts: list[bytes] = []
@@ -63,7 +63,9 @@ class Signer:
     def _signed(
         self, method: str, path: str, query: str, form: str, more: Mapping[str, str] = {}
     ) -> tuple[dict[str, str], str]:
-        """The headers, and the signature in them; `more` sorts behind the others."""
+        """Return the signed headers and the signature. The names in `more` must sort after the
+        others.
+        """
         now = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
         own = {"x-amz-content-sha256": form, "x-amz-date": now, **more}
         names = ";".join(["host", *own])
@@ -83,8 +85,6 @@ class Signer:
 
 @dataclass(slots=True)
 class Result:
-    """What one run did."""
-
     operations: int
     seconds: float
 
@@ -97,13 +97,13 @@ def request(
     body: bytes | None = None,
     query: str = "",
 ) -> bytes:
-    """One request that must succeed; the body of its answer."""
+    """Send a request that must succeed, and return the response body."""
     path = quote(path)
     url = f"{path}?{query}" if query else path
     connection.request(method, url, body, signer.headers(method, path, query))
-    answer = connection.getresponse()
-    content = answer.read()
-    assert answer.status < 300, (answer.status, content[:500])
+    response = connection.getresponse()
+    content = response.read()
+    assert response.status < 300, (response.status, content[:500])
     return content
 
 

@@ -1,9 +1,8 @@
-"""A store that has just started, whose keeper takes the inventory of all shards, beside one that started a while ago:
+"""Compares a store that has just started, and is scanning all shards, with one that has settled.
 
-    python -m tests.bench.after_start --objects 30000
-
-Both hold the same objects and are asked in turn, so that a machine that gets slower does so for both. Prints
-the median PUT, GET and DELETE of each and their ratio, as JSON.
+Run `python -m tests.bench.after_start --objects 30000`. Both stores hold the same objects and are
+measured alternately, so changes in machine speed affect both. The output is JSON with the median
+PUT, GET and DELETE times and their ratios.
 """
 
 import argparse
@@ -33,7 +32,7 @@ class Client:
         self._connection, self._signer = target.connect(), load.Signer(target)
         self.seconds: dict[str, list[float]] = {"PUT": [], "GET": [], "DELETE": []}
 
-    def ask(self, number: int, objects: int) -> None:
+    def run_round(self, number: int, objects: int) -> None:
         """Store an object, read another one, and delete the first."""
         new, old = f"/bench/new/{number}", f"/bench/{number % CONNECTIONS}/{number % objects}"
         for method, path in (("PUT", new), ("GET", old), ("DELETE", new)):
@@ -44,7 +43,7 @@ class Client:
 
 
 def fill(store: StoreProcess, objects: int) -> None:
-    """So many for each connection."""
+    """Store `objects` objects for each connection."""
     target = load.Target(store.endpoint, *store.credentials)
     load.request(target.connect(), load.Signer(target), "PUT", "/bench")
 
@@ -55,12 +54,11 @@ def fill(store: StoreProcess, objects: int) -> None:
 
 
 def is_settled(store: StoreProcess) -> bool:
-    """Whether the inventory is complete."""
+    """Return whether the shard scan is complete."""
     return bool(store.admin("status")["repairs_pending"] == 0)
 
 
 def main() -> None:
-    """Print a line of JSON."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--objects", type=int, default=30_000, help="in each of the two stores")
     parser.add_argument("--json", action="store_true", help="which it prints anyway")
@@ -81,7 +79,7 @@ def main() -> None:
         number = 0
         while number % LOOK_ROUNDS or not is_settled(fresh):
             for client in clients[:: 1 if number % 2 else -1]:
-                client.ask(number, objects)
+                client.run_round(number, objects)
             number += 1
     row: dict[str, object] = {"scenario": "after a start", "objects": objects * CONNECTIONS}
     for method in clients[0].seconds:

@@ -98,7 +98,6 @@ async def _client(folder: str, owner_pid: int) -> dict[str, float]:
 
 
 def main() -> None:
-    """Fork the owner, use it, print a JSON line."""
     with tempfile.TemporaryDirectory(prefix="meta", dir=os.environ.get("BENCH_DIR")) as folder:
         ready_read, ready_write = os.pipe()
         child = os.fork()

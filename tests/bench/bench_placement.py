@@ -38,33 +38,32 @@ Row = dict[str, object]
 
 
 def cluster_of(drives: int, partitions: int, hosts: int, zones: int) -> ClusterMap:
-    """Drives of two sizes on so many hosts in so many zones."""
+    """Return a map with drives of two sizes, spread over the given numbers of hosts and zones."""
     placed = tuple(drive_of(i, hosts, zones, 1.0 + (i // hosts) % 2) for i in range(drives))
     return ClusterMap(Epoch(1), placed, Scheme(4, 2), partitions)
 
 
 def drive_of(number: int, hosts: int, zones: int, weight: float) -> MapDrive:
-    """On the hosts and zones in turn."""
+    """Return a drive. Drives are assigned to hosts and zones in rotation."""
     host = number % hosts
     names = (f"n{host}", f"h{host}", f"z{host % zones}")
     return MapDrive(Slot(number), DriveId(number.to_bytes(16)), *names, weight)
 
 
 def fill(placement: Placement) -> None:
-    """Work out the homes of every partition."""
+    """Compute the preferred drives of every partition."""
     for number in range(placement.map.partition_count):
         placement.preferred_drives(Partition(number), placement.map.scheme.width)
 
 
 def cpu_ms(work: Callable[[], object]) -> float:
-    """Milliseconds of this thread's work."""
     before = time.thread_time()
     work()
     return round((time.thread_time() - before) * 1e3, 2)
 
 
 def lookups(placement: Placement, name: str) -> Row:
-    """Blobs a second a core."""
+    """Measure lookups per second on one core."""
     width = placement.map.scheme.width
     chance = random.Random(1)
     blobs = [BlobId(chance.randbytes(16)) for _ in range(LOOKUPS)]
@@ -78,7 +77,9 @@ def lookups(placement: Placement, name: str) -> Row:
 
 
 def changes() -> list[Row]:
-    """What a change of a large map costs: the admin who makes it, and whoever follows it."""
+    """Measure the cost of changing a large map, for the admin command and for the processes that
+    follow it.
+    """
     cluster = balance_map(cluster_of(DRIVES, PARTITIONS, HOSTS, ZONES))
     size = f"{PARTITIONS} partitions, {DRIVES} drives"
     placement = Placement(cluster)
@@ -110,7 +111,9 @@ def changes() -> list[Row]:
 
 
 def balance(drives: int, partitions: int, hosts: int, zones: int) -> Row:
-    """How far drives are off their shares at most, and what a drive more and a drive less move."""
+    """Measure the largest deviation from fair shares, and the movement when a drive is added or
+    removed.
+    """
     plain = cluster_of(drives, partitions, hosts, zones)
     above, below = measure_imbalance(plain)
     now = balance_map(plain)
@@ -152,12 +155,10 @@ def _moved(before: ClusterMap, after: ClusterMap, share: float) -> float:
 
 
 def rows() -> list[Row]:
-    """All cases."""
     return [*changes(), *(balance(*size) for size in SIZES)]
 
 
 def main() -> None:
-    """Print the rows."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--json", action="store_true", help="print JSON")
     as_json = parser.parse_args().json

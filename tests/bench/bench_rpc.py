@@ -67,7 +67,6 @@ async def _call(path: str) -> dict[str, float]:
 
 
 def main() -> None:
-    """Fork the server, call it, print a JSON line."""
     with tempfile.TemporaryDirectory(prefix="rpc") as folder:
         path = os.path.join(folder, "s")
         child = os.fork()

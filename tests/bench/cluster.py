@@ -6,6 +6,7 @@ to compare: single figures depend on the machine.
 
 import argparse
 import json
+import os
 import subprocess
 import sys
 import tempfile
@@ -20,11 +21,12 @@ COMMAND = ("--etcd", "1", "--nodes", "2", "--drives", "3", "--gateways", "1", "-
 
 
 class ClusterProcess(StoreProcess):
-    """Looks like one store: its processes are a tree below one root."""
+    """A local cluster behind the interface of a single store process."""
 
     def start(self, timeout_seconds: float = 90) -> "ClusterProcess":
         """Start it and wait for its description."""
         self.directory.mkdir(parents=True, exist_ok=True)
+        self._stdout, output = os.pipe()
         self.process = subprocess.Popen(
             [
                 sys.executable,
@@ -35,10 +37,11 @@ class ClusterProcess(StoreProcess):
                 "0",
                 *COMMAND,
             ],
-            stdout=subprocess.PIPE,
+            stdout=output,
             env=CLEAN_ENVIRONMENT,
             start_new_session=True,
         )
+        os.close(output)
         description = self.directory / "cluster.json"
         end = time.monotonic() + timeout_seconds
         while not description.exists():
@@ -50,7 +53,6 @@ class ClusterProcess(StoreProcess):
 
 
 def main() -> int:
-    """Run everything; 0 when it worked."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--json", action="store_true", help="print JSON")
     parser.add_argument("--seconds", type=float, default=8.0, help="length of one scenario")

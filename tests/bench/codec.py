@@ -60,7 +60,6 @@ def measure(k: int, m: int, size_bytes: int) -> list[dict[str, object]]:
 
 
 def main() -> None:
-    """Print the rows as JSON, or one a line."""
     tune_allocator()
     rows = [row for k, m in SCHEMES for size in SIZES_BYTES for row in measure(k, m, size)]
     if "--json" in sys.argv:

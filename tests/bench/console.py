@@ -56,7 +56,7 @@ Row = dict[str, Any]
 
 
 async def fill(store: StoreProcess, buckets: int, objects: int) -> None:
-    """Half of the objects lie in a thousand folders, half beside them."""
+    """Create the objects, half of them in 1,000 folders and half at the top level."""
     s3 = store.client()
     s3.create_bucket(Bucket=FULL)
     s3.put_object(Bucket=FULL, Key=FIRST, Body=b"some bytes")
@@ -89,7 +89,6 @@ async def fill(store: StoreProcess, buckets: int, objects: int) -> None:
 
 
 async def write(metastore: Metastore, puts: list[Operation]) -> None:
-    """All of them."""
     txns = [
         metastore.txn(Txn((), tuple(puts[start : start + PUTS_A_TXN])))
         for start in range(0, len(puts), PUTS_A_TXN)
@@ -98,7 +97,7 @@ async def write(metastore: Metastore, puts: list[Operation]) -> None:
 
 
 def settle(store: StoreProcess) -> None:
-    """Until the keeper has looked through everything once, and counted the buckets."""
+    """Wait until the keeper has scanned everything once and counted the buckets."""
     store.admin("settings", "set", "--bucket-metrics", "20")
     end = time.monotonic() + SETTLE_SECONDS_MAX
     while time.monotonic() < end:
@@ -109,7 +108,7 @@ def settle(store: StoreProcess) -> None:
 
 
 def measure(store: StoreProcess) -> list[Row]:
-    """Each page again and again, as one person opens them."""
+    """Load each page repeatedly, one request at a time."""
     found = re.search(r"^console (\S+)$", store.output, re.MULTILINE)
     assert found is not None, store.output
     rows = []
@@ -122,22 +121,21 @@ def measure(store: StoreProcess) -> list[Row]:
             times = []
             for _ in range(REQUESTS):
                 begun = time.perf_counter()
-                answer = browser.get(page)
+                response = browser.get(page)
                 times.append((time.perf_counter() - begun) * 1000)
-                assert answer.status_code == 200, (page, answer.text)
+                assert response.status_code == 200, (page, response.text)
             rows.append(
                 {
                     "page": name,
                     "median_ms": round(statistics.median(times)),
                     "slowest_ms": round(max(times)),
-                    "kB": round(len(answer.content) / 1000),
+                    "kB": round(len(response.content) / 1000),
                 }
             )
     return rows
 
 
 def main() -> None:
-    """Build it, and measure."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--json", action="store_true")
     parser.add_argument("--buckets", type=int, default=BUCKETS)

@@ -99,7 +99,7 @@ async def _costs(cluster: EtcdCluster) -> list[Row]:
 
 
 async def _bytes_per_object(cluster: EtcdCluster) -> Row:
-    """Once written, its history compacted: what etcd's file holds, and what it had to be."""
+    """Measure etcd's file size per object after its history has been compacted."""
     store = await open_etcd(EtcdOptions(cluster.endpoints))
     await store.txn(Txn(success=(Put(b"bucket", b"settings"),)))
     before = await store.status()

@@ -50,63 +50,55 @@ Row = dict[str, Any]
 
 
 class ListTransport:
-    """Takes every byte at once; keeps the start of each answer."""
+    """A transport that accepts all bytes at once and keeps the start of each response."""
 
     def __init__(self) -> None:
-        self.answer = b""
+        self.response = b""
         self.sent_bytes = 0
         self.bodiless = False
         self.expected_bytes = 0
-        self.answered: asyncio.Future[None] | None = None
+        self.completed: asyncio.Future[None] | None = None
 
     def write(self, data: bytes) -> None:
-        """Count, and tell when all that the head announces has come."""
-        if not self.answer:
-            self.answer = bytes(data[:4096])
-            head, _, _ = self.answer.partition(b"\r\n\r\n")
+        """Count the bytes, and signal when the response is complete."""
+        if not self.response:
+            self.response = bytes(data[:4096])
+            head, _, _ = self.response.partition(b"\r\n\r\n")
             self.expected_bytes = len(head) + 4
             if not self.bodiless:
                 _, _, length = head.partition(b"Content-Length: ")
                 self.expected_bytes += int(length.partition(b"\r\n")[0])
         self.sent_bytes += len(data)
         if self.sent_bytes == self.expected_bytes:
-            assert self.answered is not None
-            self.answered.set_result(None)
+            assert self.completed is not None
+            self.completed.set_result(None)
 
     def writelines(self, buffers: Iterable[bytes]) -> None:
-        """As `write`."""
         for buffer in buffers:
             self.write(buffer)
 
     def get_extra_info(self, name: str) -> Any:
-        """A TCP peer."""
         return ("127.0.0.1", 1) if name == "peername" else None
 
     def get_write_buffer_size(self) -> int:
-        """Never anything."""
         return 0
 
     def is_closing(self) -> bool:
-        """Never."""
         return False
 
-    def set_write_buffer_limits(self, **_limits: int) -> None:
-        """No limits."""
+    def set_write_buffer_limits(self, **_limits: int) -> None: ...
 
-    def pause_reading(self) -> None:
-        """The feeder does not listen."""
+    def pause_reading(self) -> None: ...
 
-    def resume_reading(self) -> None:
-        """Likewise."""
+    def resume_reading(self) -> None: ...
 
-    def close(self) -> None:
-        """Nothing to close."""
+    def close(self) -> None: ...
 
     abort = write_eof = close
 
 
 class ServerState:
-    """What uvicorn keeps of its protocols."""
+    """The state that uvicorn shares between its protocols."""
 
     def __init__(self) -> None:
         self.connections: set[Any] = set()
@@ -152,12 +144,12 @@ class Worker:
         return head.encode() + body
 
     async def send(self, request: bytes) -> int:
-        """Feed a request and wait for its end; the number of bytes answered."""
+        """Feed a request to the protocol, wait for the response, and return its size in bytes."""
         transport, protocol = self._transport, self._protocol
-        transport.answer = b""
+        transport.response = b""
         transport.bodiless = request.startswith(b"HEAD")
         transport.sent_bytes = 0
-        transport.answered = answered = asyncio.get_running_loop().create_future()
+        transport.completed = answered = asyncio.get_running_loop().create_future()
         view = memoryview(request)
         while view:
             buffer = protocol.get_buffer(-1)
@@ -168,8 +160,8 @@ class Worker:
             if view and len(request) > 256 * KIB:
                 await asyncio.sleep(0)
         await answered
-        # The protocol notes the request and goes on before the loop comes back here.
-        assert transport.answer[9:12] in (b"200", b"204"), transport.answer
+        # The protocol finishes the request before the event loop returns here.
+        assert transport.response[9:12] in (b"200", b"204"), transport.response
         return transport.sent_bytes
 
 
@@ -277,7 +269,7 @@ def _settings(store: StoreProcess) -> ProcessSettings:
 
 
 def _membership(description: Path) -> ClusterSettings | None:
-    """Of a gateway of the cluster that is described there."""
+    """Return the settings of a gateway in the cluster that this cluster.json describes."""
     if not description.exists():
         return None
     cluster = json.loads(description.read_text())
@@ -323,7 +315,6 @@ async def measure(
 
 
 def main() -> int:
-    """Start a store, measure, stop it."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("cases", nargs="*", metavar="CASE")
     parser.add_argument("--json", action="store_true", help="print JSON rows")

@@ -40,8 +40,8 @@ CASES = {
 }
 
 
-async def answer(request: HttpRequest) -> S3Response:
-    """Take the body, give headers like those of an object."""
+async def respond(request: HttpRequest) -> S3Response:
+    """Consume the body and respond with the typical headers of an object."""
     data = request.body.take_now()
     if data is None:
         data = await request.body.read_all(1 << 20)
@@ -70,7 +70,7 @@ def serve(listener: socket.socket, pipe: "multiprocessing.connection.Connection"
         asyncio.get_running_loop().add_reader(pipe.fileno(), report)
         await serve_http(
             listener,
-            answer,
+            respond,
             tls_cert=None,
             tls_key=None,
             shutdown=shutdown,
@@ -129,7 +129,6 @@ async def drive(port: int, request: bytes, count: int) -> float:
 
 
 def main() -> None:
-    """Print a table, and JSON with --json."""
     listener = socket.create_server(("127.0.0.1", 0), backlog=128)
     port = listener.getsockname()[1]
     ours, theirs = multiprocessing.Pipe()

@@ -1,11 +1,10 @@
-"""Small writes of this source tree beside those of another one, in turn on the same machine:
+"""Compares small writes in this source tree with those in another one, on the same machine.
 
-    git worktree add ../before COMMIT
-    python -m tests.bench.small_writes ../before
+Run `git worktree add ../before COMMIT`, then `python -m tests.bench.small_writes ../before`.
 
-PUT of 1 KiB, with 16 connections as the disk is and where each flush takes 2 ms longer, as on many SSDs, and with
-one connection where it takes 8 ms, as on a hard disk. Prints the rates, the CPU time of all server processes, and
-this tree's share of the other's.
+The cases are 1 KiB PUTs over 16 connections, with real flushes and with 2 ms added to each (like
+many SSDs), and over one connection with 8 ms added (like a hard disk). The output has the rates,
+the CPU time of all server processes, and the ratios between the trees.
 """
 
 import argparse
@@ -25,15 +24,17 @@ from tests.support.store_process import StoreProcess
 BODY = bytes(range(256)) * 4
 CASES = (("16 connections", 16, 0.0), ("16, 2 ms a flush", 16, 2.0), ("1, 8 ms a flush", 1, 8.0))
 LONGER_MS = 50.0
-"""By how much longer a PUT takes when each flush does tells how many it waits for, however busy the machine."""
+"""Delaying each flush by this much shows how many flushes a PUT waits for, even on a busy
+machine.
+"""
 HERE = Path(__file__).parents[2]
 SLOW = """
 import sqlite3, time
 try:
-    import placement.metastore.sqlite.commits as metastore
-except ImportError:  # an earlier tree
-    import placement.metastore.sqlite.store as metastore
-import storage_node.io.flush as flush, storage_node.node as node
+    import placement.metastore.sqlite.commits as metastore, storage_node.io.flush as flush
+except ImportError:  # the module layout of 5d71307a
+    import placement.metastore.sqlite_commits as metastore, storage_node.flush as flush
+import storage_node.node as node
 
 SECONDS = {seconds}
 commit, flush_one = metastore.commit, flush._flush_one
@@ -50,19 +51,19 @@ def slow_flush(files, fd, whole):
 metastore.commit, flush._flush_one = slow_commit, slow_flush
 node.open_flusher = flush.ThreadFlusher
 """
-"""Loaded by every process of the store: what a flush takes is not left to the disk."""
+"""A sitecustomize module that delays the flushes of every store process."""
 
 
 @dataclass
 class Side:
-    """A new store of one source tree, and what its clients saw: PUTs a second, and CPU milliseconds of each."""
+    """A new store of one source tree, with its measured PUT rates and CPU milliseconds per PUT."""
 
     store: StoreProcess
     rates: list[float] = field(default_factory=list)
     cpu_ms: list[float] = field(default_factory=list)
 
     def put(self, connections: int, seconds: float) -> None:
-        """Store objects for so long."""
+        """Store objects for `seconds` and record the result."""
         assert self.store.process is not None
         target = load.Target(self.store.endpoint, *self.store.credentials)
         turn_of_all = len(self.rates)
@@ -79,7 +80,7 @@ class Side:
 
 @contextmanager
 def running(tree: Path, flush_ms: float) -> Iterator[Side]:
-    """Its store, each of whose flushes takes that much longer."""
+    """Run the store of a source tree, adding `flush_ms` to each flush."""
     with tempfile.TemporaryDirectory() as folder:
         if flush_ms:
             Path(folder, "sitecustomize.py").write_text(SLOW.format(seconds=flush_ms / 1000))
@@ -99,8 +100,9 @@ def running(tree: Path, flush_ms: float) -> Iterator[Side]:
 def measure(
     trees: dict[str, Path], connections: int, flush_ms: float, seconds: float, rounds: int
 ) -> dict[str, Side]:
-    """Their stores run beside each other and are asked in turn, since a machine is not equally fast all the
-    time."""
+    """Run the stores side by side and measure them alternately, because machine speed varies over
+    time.
+    """
     with ExitStack() as ends:
         sides = {name: ends.enter_context(running(tree, flush_ms)) for name, tree in trees.items()}
         for number in range(rounds + 1):

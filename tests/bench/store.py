@@ -72,7 +72,6 @@ class EndToEnd:
         self.rows: list[Row] = []
 
     def measure(self, name: str, size: int, result: load.Result, cpu: float, disk: float) -> None:
-        """Add a row."""
         row: Row = {
             "scenario": name,
             "ops_s": round(result.operations / result.seconds, 1),
@@ -163,13 +162,11 @@ COLUMNS = ("ops_s", "mb_s", "cpu_ms_op", "disk_per_byte", "pss_mib")
 
 
 def print_row(row: Row) -> None:
-    """One line of the table."""
     cells = "".join(f"{row.get(column, ''):>15}" for column in COLUMNS)
     print(f"{row['scenario']:<30}{cells}", flush=True)
 
 
 def main() -> int:
-    """Run everything; 0 when it worked."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--json", action="store_true", help="print JSON")
     parser.add_argument("--seconds", type=float, default=8.0, help="length of one scenario")

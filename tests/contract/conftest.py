@@ -9,7 +9,7 @@ from tests.support.etcd_process import EtcdCluster
 
 @pytest.fixture(scope="session")
 def etcd_cluster() -> Iterator[EtcdCluster]:
-    """One member, its keys whatever the last test left."""
+    """One etcd member, shared by all tests without being cleared."""
     cluster = EtcdCluster()
     yield cluster
     cluster.close()

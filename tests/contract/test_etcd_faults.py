@@ -38,10 +38,10 @@ from tests.support.etcd_operator import enable_users, make_room, write_certifica
 from tests.support.etcd_process import EtcdCluster, EtcdMember
 
 
-def run(scene: Coroutine[Any, Any, None]) -> None:
+def run(scenario: Coroutine[Any, Any, None]) -> None:
     async def whole() -> None:
         async with asyncio.timeout(60):
-            await scene
+            await scenario
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(whole())
@@ -81,7 +81,7 @@ def one() -> Iterator[EtcdCluster]:
 
 
 class Writers:
-    """Clients that each put new keys as long as they may, sending what was lost again unchanged."""
+    """Clients that keep writing new keys, and retry a write unchanged if its response is lost."""
 
     def __init__(self, store: EtcdMetastore, name: bytes, count: int) -> None:
         clock, randomness = SystemClock(), SystemRandomness()
@@ -124,15 +124,15 @@ async def stored(store: EtcdMetastore, prefix: bytes) -> dict[bytes, int]:
 
 
 def test_a_killed_etcd_comes_back_and_nothing_acknowledged_is_lost(one: EtcdCluster) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with opened(one) as store:
-            told: list[bytes] = []
+            reported: list[bytes] = []
 
             first = await put(store, b"first") + 1
 
             async def follow() -> None:
                 async for batch in store.watch(b"w/", b"w0", start_revision=first):
-                    told.extend(event.kv.key for event in batch.events)
+                    reported.extend(event.kv.key for event in batch.events)
 
             follower = asyncio.create_task(follow())
             writers = Writers(store, b"w", 8)
@@ -145,27 +145,27 @@ def test_a_killed_etcd_comes_back_and_nothing_acknowledged_is_lost(one: EtcdClus
             there = await stored(store, b"w/")
             assert writers.acknowledged <= set(there)
             assert set(there.values()) == {1}  # nothing was applied twice
-            while len(told) < len(there):  # noqa: ASYNC110
+            while len(reported) < len(there):  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
-            assert sorted(told) == sorted(there)  # the watch missed nothing, repeated nothing
+            assert sorted(reported) == sorted(there)  # the watch missed nothing, repeated nothing
             follower.cancel()
 
-    run(scene())
+    run(scenario())
 
 
 def leader_of(cluster: EtcdCluster) -> EtcdMember:
     for member in cluster.members:
         with urllib.request.urlopen(
             f"http://127.0.0.1:{member.metrics_port}/metrics", timeout=5
-        ) as answer:
-            if b"\netcd_server_is_leader 1" in answer.read():
+        ) as response:
+            if b"\netcd_server_is_leader 1" in response.read():
                 return member
     raise AssertionError("no leader")
 
 
 @pytest.mark.parametrize("fault", ["killed", "stopped"])
-def test_writes_go_on_soon_after_the_leader_is_gone(three: EtcdCluster, fault: str) -> None:
-    async def scene() -> None:
+def test_writes_resume_soon_after_the_leader_is_lost(three: EtcdCluster, fault: str) -> None:
+    async def scenario() -> None:
         async with opened(three) as store:
             name = b"leader-" + fault.encode()
             writers = Writers(store, name, 8)
@@ -188,16 +188,17 @@ def test_writes_go_on_soon_after_the_leader_is_gone(three: EtcdCluster, fault: s
             assert writers.acknowledged <= set(there)
             assert set(there.values()) == {1}
 
-    run(scene())
+    run(scenario())
 
 
-def test_without_quorum_calls_fail_in_time_and_recover_by_themselves(three: EtcdCluster) -> None:
-    async def scene() -> None:
+def test_calls_time_out_without_quorum_and_recover(three: EtcdCluster) -> None:
+    async def scenario() -> None:
         async with opened(three, timeout_seconds=1.5, attempt_seconds=0.5) as store:
             await put(store, b"quorum", b"1")
             for member in three.members[:2]:
                 member.kill()
-            await asyncio.sleep(2)  # the last one has noticed: it says so, instead of being silent
+            # the remaining member reports the lost quorum instead of hanging
+            await asyncio.sleep(2)
             started = time.monotonic()
             for call in (
                 store.get_many((b"quorum",)),
@@ -217,11 +218,11 @@ def test_without_quorum_calls_fail_in_time_and_recover_by_themselves(three: Etcd
         for member in three.members:
             await asyncio.to_thread(member.wait_healthy)
 
-    run(scene())
+    run(scenario())
 
 
-def test_a_member_that_does_not_answer_is_left_for_another(three: EtcdCluster) -> None:
-    async def scene() -> None:
+def test_client_fails_over_from_an_unresponsive_member(three: EtcdCluster) -> None:
+    async def scenario() -> None:
         leader = await asyncio.to_thread(leader_of, three)
         follower = next(member for member in three.members if member is not leader)
         follower.pause()
@@ -239,33 +240,33 @@ def test_a_member_that_does_not_answer_is_left_for_another(three: EtcdCluster) -
         finally:
             follower.resume()
 
-    run(scene())
+    run(scenario())
 
 
-def test_who_gives_up_reading_or_leaves_does_etcd_no_harm(one: EtcdCluster) -> None:
-    """Before its version 3.5.5 etcd ends in a panic when a transaction that only reads is cancelled."""
+def test_canceled_reads_and_disconnects_do_not_crash_etcd(one: EtcdCluster) -> None:
+    """etcd versions before 3.5.5 panic when a read-only transaction is canceled."""
     keys = [b"k%02d" % number for number in range(60)]
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with opened(one) as store:
             await store.txn(Txn(success=tuple(Put(key, bytes(5000)) for key in keys)))
             for attempt in range(400):
-                asked = [asyncio.create_task(store.get_many(keys)) for _ in range(4)]
+                requests = [asyncio.create_task(store.get_many(keys)) for _ in range(4)]
                 await asyncio.sleep(0.0005 * (attempt % 8))
-                for task in asked:
+                for task in requests:
                     task.cancel()
                 if attempt % 20 == 0:
                     async with opened(one) as other:
-                        asked.append(asyncio.create_task(other.get_many(keys)))
+                        requests.append(asyncio.create_task(other.get_many(keys)))
                         await asyncio.sleep(0.001 * (attempt % 3))
-                await asyncio.gather(*asked, return_exceptions=True)
+                await asyncio.gather(*requests, return_exceptions=True)
             assert len(await store.get_many(keys)) == 60
 
-    run(scene())
+    run(scenario())
 
 
 def test_a_compaction_under_a_watch_is_reported(one: EtcdCluster) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with opened(one) as store, opened(one) as other:
             revision = await put(store, b"k", b"1")
             stream = store.watch(b"k", start_revision=revision)
@@ -284,11 +285,11 @@ def test_a_compaction_under_a_watch_is_reported(one: EtcdCluster) -> None:
             assert (await anext(again)).revision == last
             await again.aclose()  # type: ignore[attr-defined]
 
-    run(scene())
+    run(scenario())
 
 
-def test_a_watch_that_cannot_resume_says_so(one: EtcdCluster) -> None:
-    async def scene() -> None:
+def test_watch_that_cannot_resume_raises(one: EtcdCluster) -> None:
+    async def scenario() -> None:
         async with opened(one, watch_resume_seconds=0.5, timeout_seconds=0.5) as store:
             stream = store.watch(b"k")
             await anext(stream)
@@ -298,7 +299,7 @@ def test_a_watch_that_cannot_resume_says_so(one: EtcdCluster) -> None:
                 await anext(stream)
             assert time.monotonic() - started < 3
 
-    run(scene())
+    run(scenario())
 
 
 async def fill(store: EtcdMetastore) -> None:
@@ -306,24 +307,24 @@ async def fill(store: EtcdMetastore) -> None:
         await put(store, b"big", bytes(1_000_000))
 
 
-def test_out_of_space_writes_are_refused_reads_go_on_and_room_ends_it() -> None:
-    async def scene(cluster: EtcdCluster) -> None:
+def test_full_etcd_serves_only_reads_until_space_is_freed() -> None:
+    async def scenario(cluster: EtcdCluster) -> None:
         address = f"127.0.0.1:{cluster.members[0].client_port}"
         async with opened(cluster) as store, opened(cluster) as second:
             await put(store, b"small", b"1")
             with pytest.raises(OutcomeUnknown, match="space"):
                 await fill(store)
             assert store.full
-            told = await second.status()  # it has not met the alarm itself
-            assert told.full
-            assert told.size_bytes >= told.in_use_bytes > 1_000_000
-            assert told.quota_bytes in (0, 8_000_000)  # told from etcd 3.6 on
+            reported = await second.status()  # it has not met the alarm itself
+            assert reported.full
+            assert reported.size_bytes >= reported.in_use_bytes > 1_000_000
+            assert reported.quota_bytes in (0, 8_000_000)  # reported since etcd 3.6
             assert second.batch_stats.reads > 0
             started = time.monotonic()
             for _ in range(50):
                 with pytest.raises(MetastoreFull):
                     await put(store, b"small", b"2")
-            assert time.monotonic() - started < 1  # etcd was hardly asked
+            assert time.monotonic() - started < 1  # etcd received almost no requests
             with pytest.raises(OutcomeUnknown, match="space"):
                 await asyncio.gather(*(put(second, b"s%d" % i) for i in range(4)))
             (kv,) = await store.get_many((b"small",))
@@ -338,11 +339,11 @@ def test_out_of_space_writes_are_refused_reads_go_on_and_room_ends_it() -> None:
             assert not store.full
 
     with closing(EtcdCluster(arguments=["--quota-backend-bytes", "8000000"])) as cluster:
-        run(scene(cluster))
+        run(scenario(cluster))
 
 
 def test_users_and_passwords() -> None:
-    async def scene(cluster: EtcdCluster) -> None:
+    async def scenario(cluster: EtcdCluster) -> None:
         address = f"127.0.0.1:{cluster.members[0].client_port}"
         async with opened(cluster) as before:
             await put(before, b"a")
@@ -359,7 +360,7 @@ def test_users_and_passwords() -> None:
             stream = store.watch(b"a")
             position = (await anext(stream)).revision
             last = await put(store, b"a", b"2")
-            await asyncio.sleep(2.5)  # tokens live for a second: another is asked for
+            await asyncio.sleep(2.5)  # tokens expire after a second and are renewed
             await asyncio.gather(*(put(store, b"k%d" % i) for i in range(20)))
             assert len((await store.range(Range(b"k", b"l"))).kvs) == 20
             await asyncio.sleep(2.5)
@@ -368,15 +369,15 @@ def test_users_and_passwords() -> None:
             cluster.members[0].kill()  # and with it all tokens
             cluster.members[0].start()
             after = await eventually(lambda: put(store, b"a", b"3"))
-            told: list[int] = []
-            while len(told) < 2:
-                told += [event.kv.mod_revision for event in (await anext(stream)).events]
-            assert told == [last, after]
+            reported: list[int] = []
+            while len(reported) < 2:
+                reported += [event.kv.mod_revision for event in (await anext(stream)).events]
+            assert reported == [last, after]
             assert position < last
             await stream.aclose()  # type: ignore[attr-defined]
 
     with closing(EtcdCluster(arguments=["--auth-token-ttl", "1"])) as cluster:
-        run(scene(cluster))
+        run(scenario(cluster))
 
 
 def client_files(folder: Path) -> TlsFiles:
@@ -389,7 +390,7 @@ def test_tls_with_certificates_of_both_sides(tmp_path: Path) -> None:
     other.mkdir()
     write_certificates(other)
 
-    async def scene(cluster: EtcdCluster) -> None:
+    async def scenario(cluster: EtcdCluster) -> None:
         own = client_files(tmp_path)
         async with opened(cluster, files=own) as store:
             revision = await put(store, b"a", b"1")
@@ -410,14 +411,14 @@ def test_tls_with_certificates_of_both_sides(tmp_path: Path) -> None:
             await open_etcd(EtcdOptions(plain, timeout_seconds=1))
 
     with closing(EtcdCluster(tls=tmp_path)) as cluster:
-        run(scene(cluster))
+        run(scenario(cluster))
 
 
-def test_certificates_that_are_renewed_count_without_a_restart(tmp_path: Path) -> None:
-    """All of them, with another authority: for calls, watches and leases."""
+def test_renewed_certificates_apply_without_a_restart(tmp_path: Path) -> None:
+    """Calls, watches and leases all switch to the certificates of a new CA."""
     write_certificates(tmp_path)
 
-    async def scene(cluster: EtcdCluster) -> None:
+    async def scenario(cluster: EtcdCluster) -> None:
         async with opened(cluster, files=client_files(tmp_path)) as store:
             stream = store.watch(b"a")
             await anext(stream)
@@ -433,17 +434,17 @@ def test_certificates_that_are_renewed_count_without_a_restart(tmp_path: Path) -
             await stream.aclose()  # type: ignore[attr-defined]
 
     with closing(EtcdCluster(tls=tmp_path)) as cluster:
-        run(scene(cluster))
+        run(scenario(cluster))
 
 
-def test_an_authority_of_the_systems_store_is_enough(
+def test_ca_in_the_system_trust_store_is_sufficient(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Calls, watches and leases trust the same authorities."""
     write_certificates(tmp_path)
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
 
-    async def scene(cluster: EtcdCluster) -> None:
+    async def scenario(cluster: EtcdCluster) -> None:
         async with opened(cluster, files=client_files(tmp_path)._replace(ca_file="")) as store:
             revision = await put(store, b"a", b"1")
             stream = store.watch(b"a", start_revision=revision)
@@ -452,17 +453,17 @@ def test_an_authority_of_the_systems_store_is_enough(
             await stream.aclose()  # type: ignore[attr-defined]
 
     with closing(EtcdCluster(tls=tmp_path)) as cluster:
-        run(scene(cluster))
+        run(scenario(cluster))
 
 
-def test_a_refused_member_of_a_batch_harms_no_other(one: EtcdCluster) -> None:
-    async def scene() -> None:
+def test_rejected_transaction_does_not_fail_its_batch(one: EtcdCluster) -> None:
+    async def scenario() -> None:
         async with opened(one, writes_in_flight=1) as store:
             dead = await store.lease_grant(60)
             await store.lease_revoke(dead)
             revision = await put(store, b"first")
             batches = store.batch_stats.write_batches
-            answers = await asyncio.gather(
+            results = await asyncio.gather(
                 put(store, b"a"),
                 store.txn(Txn(success=(Put(b"b", b"", dead),))),
                 store.txn(Txn((unchanged(b"first", revision),), (Put(b"c", b""),))),
@@ -470,14 +471,14 @@ def test_a_refused_member_of_a_batch_harms_no_other(one: EtcdCluster) -> None:
                 return_exceptions=True,
             )
             assert store.batch_stats.write_batches == batches + 1
-            assert isinstance(answers[1], LeaseNotFound)
-            assert isinstance(answers[2], TxnResult)
-            assert answers[2].succeeded
+            assert isinstance(results[1], LeaseNotFound)
+            assert isinstance(results[2], TxnResult)
+            assert results[2].succeeded
             assert await names(store) == [b"a", b"c", b"d", b"first"]
             with pytest.raises(DuplicateKey):
                 await store.txn(Txn(success=(Put(b"x", b""), Put(b"x", b""))))
 
-    run(scene())
+    run(scenario())
 
 
 async def names(store: EtcdMetastore) -> list[bytes]:

@@ -17,7 +17,7 @@ FAST = ("--heartbeat-interval=20", "--election-timeout=200")
 
 
 def test_status_covers_every_member_with_and_without_a_quorum(tmp_path):
-    async def scene(cluster):
+    async def scenario(cluster):
         files = TlsFiles(*(str(tmp_path / name) for name in ("ca.pem", "client.pem", "client.key")))
         etcd = await open_etcd(EtcdOptions(cluster.endpoints[:1], files=files, timeout_seconds=30))
         try:
@@ -50,11 +50,11 @@ def test_status_covers_every_member_with_and_without_a_quorum(tmp_path):
     write_certificates(tmp_path)
     arguments = (f"--quota-backend-bytes={QUOTA}",)
     with closing(EtcdCluster(3, tls=tmp_path, arguments=arguments)) as cluster:
-        asyncio.run(scene(cluster))
+        asyncio.run(scenario(cluster))
 
 
 def test_a_full_member_is_defragmented_and_its_alarm_disarmed():
-    async def scene(cluster):
+    async def scenario(cluster):
         etcd = await open_etcd(EtcdOptions(cluster.endpoints))
         try:
             with pytest.raises(MetastoreUnavailable):  # noqa: PT012
@@ -76,7 +76,7 @@ def test_a_full_member_is_defragmented_and_its_alarm_disarmed():
             await etcd.close()
 
     with closing(EtcdCluster(arguments=(f"--quota-backend-bytes={QUOTA}", *FAST))) as cluster:
-        asyncio.run(scene(cluster))
+        asyncio.run(scenario(cluster))
 
 
 def test_new_data_is_rejected_while_deletes_and_leases_still_have_room():
@@ -85,7 +85,7 @@ def test_new_data_is_rejected_while_deletes_and_leases_still_have_room():
             await etcd.txn(Txn((), (Put(b"o/%d" % number, bytes(3000)),)))
             await asyncio.sleep(0.004 if number > 400 else 0)
 
-    async def scene(cluster):
+    async def scenario(cluster):
         etcd = await open_etcd(EtcdOptions(cluster.endpoints, data_prefixes=(b"o/", b"v/")))
         try:
             with pytest.raises(MetastoreFull, match="reserved for deletes"):
@@ -107,11 +107,11 @@ def test_new_data_is_rejected_while_deletes_and_leases_still_have_room():
             await etcd.close()
 
     with closing(EtcdCluster(arguments=(f"--quota-backend-bytes={4 * QUOTA}", *FAST))) as cluster:
-        asyncio.run(scene(cluster))
+        asyncio.run(scenario(cluster))
 
 
 def test_a_status_timeout_does_not_abort_a_slow_defragmentation(etcd_cluster):
-    async def scene():
+    async def scenario():
         etcd = await open_etcd(EtcdOptions(etcd_cluster.endpoints))
         try:
             (status,) = await etcd.maintenance.statuses(30)
@@ -125,4 +125,4 @@ def test_a_status_timeout_does_not_abort_a_slow_defragmentation(etcd_cluster):
         finally:
             await etcd.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

@@ -14,7 +14,7 @@ from tests.support.local_cluster import free_ports
 
 
 def test_members_are_added_as_learners_and_removed(etcd_cluster: EtcdCluster) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         options = EtcdOptions(etcd_cluster.endpoints)
         etcd = await open_etcd(options, clock=SystemClock(), randomness=SystemRandomness())
         try:
@@ -32,11 +32,11 @@ def test_members_are_added_as_learners_and_removed(etcd_cluster: EtcdCluster) ->
         finally:
             await etcd.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_members_that_do_not_answer_are_named(etcd_cluster: EtcdCluster) -> None:
-    async def scene() -> None:
+def test_unresponsive_members_are_reported(etcd_cluster: EtcdCluster) -> None:
+    async def scenario() -> None:
         gone = f"http://127.0.0.1:{free_ports(1)[0]}"
         options = EtcdOptions((*etcd_cluster.endpoints, gone))
         etcd = await open_etcd(options, clock=SystemClock(), randomness=SystemRandomness())
@@ -45,13 +45,13 @@ def test_members_that_do_not_answer_are_named(etcd_cluster: EtcdCluster) -> None
         finally:
             await etcd.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_a_client_asks_the_members_that_are_listed_since_when_one_fails(
+def test_client_fails_over_to_newly_listed_members(
     etcd_cluster: EtcdCluster, tmp_path: Path
 ) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         members = tmp_path / "members"
         gone = f"http://127.0.0.1:{free_ports(1)[0]}"
         members.write_text("\n".join(etcd_cluster.endpoints))
@@ -62,4 +62,4 @@ def test_a_client_asks_the_members_that_are_listed_since_when_one_fails(
         finally:
             await etcd.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

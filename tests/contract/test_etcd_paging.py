@@ -13,12 +13,12 @@ from placement.metastore.interface import DeleteRange, KeyValue, Put, Range, Txn
 from tests.support.etcd_process import EtcdCluster
 
 
-def run(cluster: EtcdCluster, scene: Callable[[EtcdMetastore], Awaitable[None]]) -> None:
+def run(cluster: EtcdCluster, scenario: Callable[[EtcdMetastore], Awaitable[None]]) -> None:
     async def whole() -> None:
         async with asyncio.timeout(60):
             store = await open_etcd(EtcdOptions(cluster.endpoints))
             await store.txn(Txn(success=(DeleteRange(b"\x00", b"\x00"),)))
-            await scene(store)
+            await scenario(store)
             await store.close()
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
@@ -78,23 +78,24 @@ def scattered() -> list[bytes]:
 def test_a_listing_by_pages_is_whole_whatever_the_keys(
     etcd_cluster: EtcdCluster, names: Callable[[], list[bytes]], beside: bool
 ) -> None:
-    async def scene(store: EtcdMetastore) -> None:
+    async def scenario(store: EtcdMetastore) -> None:
         keys = names()
         await fill(store, [*keys, b"q/after"])
         for limit in (LIMIT_MIN, 100, len(keys) // 4, len(keys), len(keys) + 1):
             pages = await listed(store, b"p/", limit, beside=beside)
             assert [key for page in pages for key in page] == keys
 
-    run(etcd_cluster, scene)
+    run(etcd_cluster, scenario)
 
 
 def test_a_page_that_was_guessed_too_short_is_completed_at_its_revision(
     etcd_cluster: EtcdCluster,
 ) -> None:
-    async def scene(store: EtcdMetastore) -> None:
+    async def scenario(store: EtcdMetastore) -> None:
         await fill(store, numbered())
         end = prefix_end(b"p/")
-        await store.range(Range(b"p/", end, limit=50))  # teaches how close keys lie
+        # lets the client learn the density of the keys
+        await store.range(Range(b"p/", end, limit=50))
         gone = (DeleteRange(b"p/000000010", b"p/000002900"),)
         revision = (await store.txn(Txn(success=gone))).revision
         page = await store.range(Range(b"p/", end, limit=50))
@@ -107,7 +108,7 @@ def test_a_page_that_was_guessed_too_short_is_completed_at_its_revision(
         assert [kv.key for kv in last.kvs] == numbered()[-1:]
         assert (last.more, last.count) == (False, 1)
 
-    run(etcd_cluster, scene)
+    run(etcd_cluster, scenario)
 
 
 def page_of(keys: Sequence[bytes]) -> list[KeyValue]:

@@ -49,7 +49,7 @@ from placement.rpc.server import RpcServer
 from placement.runtime.clock import SystemClock
 from tests.support.etcd_process import EtcdCluster
 
-Scene = Callable[[Metastore], Awaitable[None]]
+Scenario = Callable[[Metastore], Awaitable[None]]
 
 
 @asynccontextmanager
@@ -95,8 +95,8 @@ KINDS = {"memory": memory, "sqlite": sqlite, "embedded": embedded}
 
 
 @pytest.fixture(params=[*KINDS, "etcd"])
-def play(request: pytest.FixtureRequest) -> Callable[[Scene], None]:
-    """Run a scene on a fresh store."""
+def play(request: pytest.FixtureRequest) -> Callable[[Scenario], None]:
+    """Run a scenario against a fresh store."""
     opened: Callable[[], AbstractAsyncContextManager[Metastore]]
     if request.param == "etcd":
         cluster: EtcdCluster = request.getfixturevalue("etcd_cluster")
@@ -104,10 +104,10 @@ def play(request: pytest.FixtureRequest) -> Callable[[Scene], None]:
     else:
         opened = KINDS[request.param]
 
-    def run(scene: Scene) -> None:
+    def run(scenario: Scenario) -> None:
         async def whole() -> None:
             async with asyncio.timeout(60), opened() as store:
-                await scene(store)
+                await scenario(store)
 
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             runner.run(whole())
@@ -115,7 +115,7 @@ def play(request: pytest.FixtureRequest) -> Callable[[Scene], None]:
     return run
 
 
-Play = Callable[[Scene], None]
+Play = Callable[[Scenario], None]
 
 
 async def put(store: Metastore, key: bytes, value: bytes = b"v", lease: int = 0) -> int:
@@ -131,7 +131,7 @@ async def keys(store: Metastore, key: bytes = b"\x00", end: bytes = b"\xff") -> 
 
 
 def test_a_put_counts_versions_and_revisions(play: Play) -> None:
-    async def scene(store: Metastore) -> None:
+    async def scenario(store: Metastore) -> None:
         first = await put(store, b"a", b"1")
         other = await put(store, b"b", b"x")
         second = await put(store, b"a", b"2")
@@ -142,11 +142,11 @@ def test_a_put_counts_versions_and_revisions(play: Play) -> None:
         third = await put(store, b"a", b"3")
         assert await get(store, b"a") == KeyValue(b"a", b"3", third, third, 1)
 
-    play(scene)
+    play(scenario)
 
 
-def test_get_many_answers_in_the_order_asked_with_repetition(play: Play) -> None:
-    async def scene(store: Metastore) -> None:
+def test_get_many_preserves_order_and_duplicates(play: Play) -> None:
+    async def scenario(store: Metastore) -> None:
         await put(store, b"a")
         await put(store, b"c")
         found = await store.get_many((b"c", b"b", b"a", b"c"))
@@ -156,11 +156,11 @@ def test_get_many_answers_in_the_order_asked_with_repetition(play: Play) -> None
         with pytest.raises(RequestTooLarge):
             await store.get_many([b"k"] * 129)
 
-    play(scene)
+    play(scenario)
 
 
-def test_a_guarded_read_tells_the_guards_revision(play: Play) -> None:
-    async def scene(store: Metastore) -> None:
+def test_guarded_read_returns_the_guard_revision(play: Play) -> None:
+    async def scenario(store: Metastore) -> None:
         if not isinstance(store, SyncMetastore):
             return  # what lies behind a network cannot be read without waiting
         read = store.get_guarded_now
@@ -174,11 +174,11 @@ def test_a_guarded_read_tells_the_guards_revision(play: Play) -> None:
         await store.txn(Txn(success=(DeleteRange(b"k"),)))
         assert read(b"k", b"guard") == (guard, None, None)
 
-    play(scene)
+    play(scenario)
 
 
-def test_a_guarded_scan_tells_the_guards_revision(play: Play) -> None:
-    async def scene(store: Metastore) -> None:
+def test_guarded_scan_returns_the_guard_revision(play: Play) -> None:
+    async def scenario(store: Metastore) -> None:
         if not isinstance(store, SyncMetastore):
             return
         scan = store.scan_guarded_now
@@ -190,11 +190,11 @@ def test_a_guarded_scan_tells_the_guards_revision(play: Play) -> None:
         assert scan(b"k2", b"l", 2, b"guard") == (guard, [b"k2", b"k3"], [b"vk2", b"vk3"], False)
         assert scan(b"m", b"n", 2, b"guard") == (guard, [], [], False)
 
-    play(scene)
+    play(scenario)
 
 
-def test_only_what_writes_raises_the_revision(play: Play) -> None:
-    async def scene(store: Metastore) -> None:
+def test_only_writes_raise_the_revision(play: Play) -> None:
+    async def scenario(store: Metastore) -> None:
         before = await put(store, b"a")
         nothing = await store.txn(Txn(success=(DeleteRange(b"zz"), Range(b"a"))))
         assert nothing.revision == before
@@ -209,11 +209,11 @@ def test_only_what_writes_raises_the_revision(play: Play) -> None:
         assert y is not None
         assert x.mod_revision == y.mod_revision == before + 1
 
-    play(scene)
+    play(scenario)
 
 
 def test_ranges_have_limits_ends_and_counts(play: Play) -> None:
-    async def scene(store: Metastore) -> None:
+    async def scenario(store: Metastore) -> None:
         names = [b"p/%02d" % i for i in range(10)]
         for name in reversed(names):
             await put(store, name, b"value")
@@ -243,28 +243,28 @@ def test_ranges_have_limits_ends_and_counts(play: Play) -> None:
         assert [kv.key for kv in single.kvs] == [b"p/04"]
         assert (await store.range(Range(b"p"))).kvs == ()
 
-    play(scene)
+    play(scenario)
 
 
 def test_keys_of_any_bytes_are_in_byte_order(play: Play) -> None:
-    async def scene(store: Metastore) -> None:
+    async def scenario(store: Metastore) -> None:
         names = [b"\x00", b"\x00\x00", b"\x01", b"a", b"a\x00", b"a\xff", "é".encode(), b"\xff\xff"]
         for name in names[::2] + names[1::2]:
             await put(store, name)
         assert [kv.key for kv in (await store.range(Range(b"\x00", b"\x00"))).kvs] == names
 
-    play(scene)
+    play(scenario)
 
 
 def test_several_ranges_are_read_at_one_revision(play: Play) -> None:
-    async def scene(store: Metastore) -> None:
+    async def scenario(store: Metastore) -> None:
         revision = await put(store, b"a")
         a, nothing = await store.read((Range(b"a"), Range(b"b", b"c")))
         assert [kv.key for kv in a.kvs] == [b"a"]
         assert nothing == RangeResult(revision, (), False, 0)
         assert a.revision == revision
 
-    play(scene)
+    play(scenario)
 
 
 @pytest.mark.parametrize(
@@ -293,18 +293,18 @@ def test_several_ranges_are_read_at_one_revision(play: Play) -> None:
         (Compare(b"c", Target.VALUE, Relation.NOT_EQUAL, b"x", b"d"), False),
     ],
 )
-def test_compares_mean_what_etcd_means(play: Play, compare: Compare, holds: bool) -> None:
-    async def scene(store: Metastore) -> None:
+def test_compares_follow_etcd_semantics(play: Play, compare: Compare, holds: bool) -> None:
+    async def scenario(store: Metastore) -> None:
         await put(store, b"a", b"one")
         await put(store, b"a", b"two")
         await put(store, b"b", b"bee")
         assert (await store.txn(Txn((compare,)))).succeeded is holds
 
-    play(scene)
+    play(scenario)
 
 
 def test_all_compares_are_evaluated_before_any_write(play: Play) -> None:
-    async def scene(store: Metastore) -> None:
+    async def scenario(store: Metastore) -> None:
         if_k_unchanged = Txn((absent(b"k"),), (Put(b"l", b"1"),))
         if_l_unchanged = Txn((absent(b"l"),), (Put(b"k", b"1"),))
         result = await store.txn(Txn(success=(if_k_unchanged, if_l_unchanged)))
@@ -314,11 +314,11 @@ def test_all_compares_are_evaluated_before_any_write(play: Play) -> None:
         ]
         assert await keys(store) == [b"k", b"l"]
 
-    play(scene)
+    play(scenario)
 
 
 def test_reads_in_a_transaction_see_its_earlier_puts(play: Play) -> None:
-    async def scene(store: Metastore) -> None:
+    async def scenario(store: Metastore) -> None:
         before = await put(store, b"a", b"old")
         result = await store.txn(
             Txn(success=(Range(b"a"), Put(b"a", b"new"), Range(b"a"), Range(b"a", revision=before)))
@@ -334,7 +334,7 @@ def test_reads_in_a_transaction_see_its_earlier_puts(play: Play) -> None:
         ]
         assert second.kvs[0].mod_revision == result.revision == before + 1
 
-    play(scene)
+    play(scenario)
 
 
 @pytest.mark.parametrize(
@@ -351,18 +351,18 @@ def test_reads_in_a_transaction_see_its_earlier_puts(play: Play) -> None:
 def test_a_key_put_twice_is_refused_and_nothing_applied(
     play: Play, operations: tuple[Operation, ...]
 ) -> None:
-    async def scene(store: Metastore) -> None:
+    async def scenario(store: Metastore) -> None:
         before = await put(store, b"other")
         with pytest.raises(DuplicateKey):
             await store.txn(Txn(success=(Put(b"x", b""), *operations)))
         assert await keys(store) == [b"other"]
         assert await put(store, b"other") == before + 1
 
-    play(scene)
+    play(scenario)
 
 
 def test_put_and_delete_in_siblings_and_put_in_both_branches_pass(play: Play) -> None:
-    async def scene(store: Metastore) -> None:
+    async def scenario(store: Metastore) -> None:
         result = await store.txn(
             Txn(success=(Txn(success=(Put(b"k", b"1"),)), Txn(success=(DeleteRange(b"k"),))))
         )
@@ -375,11 +375,11 @@ def test_put_and_delete_in_siblings_and_put_in_both_branches_pass(play: Play) ->
         assert kv is not None
         assert kv.value == b"2"
 
-    play(scene)
+    play(scenario)
 
 
 def test_the_limits_are_those_of_etcd(play: Play) -> None:
-    async def scene(store: Metastore) -> None:
+    async def scenario(store: Metastore) -> None:
         def puts(count: int, prefix: bytes = b"") -> tuple[Put, ...]:
             return tuple(Put(prefix + b"k%d" % i, b"") for i in range(count))
 
@@ -406,11 +406,11 @@ def test_the_limits_are_those_of_etcd(play: Play) -> None:
         assert kv is not None
         assert len(kv.value) == 1_500_000
 
-    play(scene)
+    play(scenario)
 
 
 def test_an_empty_key_is_a_bug_of_the_caller(play: Play) -> None:
-    async def scene(store: Metastore) -> None:
+    async def scenario(store: Metastore) -> None:
         for txn in (
             Txn(success=(Put(b"", b""),)),
             Txn((absent(b""),)),
@@ -421,11 +421,11 @@ def test_an_empty_key_is_a_bug_of_the_caller(play: Play) -> None:
                 await store.txn(txn)
         assert await put(store, b"a")
 
-    play(scene)
+    play(scenario)
 
 
 def test_the_past_can_be_read_until_it_is_compacted(play: Play) -> None:
-    async def scene(store: Metastore) -> None:
+    async def scenario(store: Metastore) -> None:
         one = await put(store, b"a", b"1")
         two = await put(store, b"b", b"1")
         three = await put(store, b"a", b"2")
@@ -459,7 +459,7 @@ def test_the_past_can_be_read_until_it_is_compacted(play: Play) -> None:
             await store.txn(Txn(success=(Put(b"e", b""), Range(b"a", revision=two))))
         assert await get(store, b"e") is None
 
-    play(scene)
+    play(scenario)
 
 
 async def follow(stream: AsyncIterator[WatchBatch], until: int) -> list[Event]:
@@ -471,8 +471,8 @@ async def follow(stream: AsyncIterator[WatchBatch], until: int) -> list[Event]:
     raise AssertionError("the watch ended")
 
 
-def test_a_watch_tells_every_change_of_its_range_and_no_other(play: Play) -> None:
-    async def scene(store: Metastore) -> None:
+def test_watch_reports_exactly_the_changes_in_its_range(play: Play) -> None:
+    async def scenario(store: Metastore) -> None:
         await put(store, b"p/old")
         stream = store.watch(b"p/", prefix_end(b"p/"))
         first = await anext(stream)
@@ -489,11 +489,11 @@ def test_a_watch_tells_every_change_of_its_range_and_no_other(play: Play) -> Non
         assert events[2].kv.version == 0
         await stream.aclose()  # type: ignore[attr-defined]
 
-    play(scene)
+    play(scenario)
 
 
-def test_a_watch_tells_what_was_there_before_when_asked(play: Play) -> None:
-    async def scene(store: Metastore) -> None:
+def test_watch_reports_previous_values_on_request(play: Play) -> None:
+    async def scenario(store: Metastore) -> None:
         old = await put(store, b"p/a", b"0")
         stream = store.watch(b"p/", prefix_end(b"p/"), previous=True)
         await anext(stream)
@@ -510,11 +510,11 @@ def test_a_watch_tells_what_was_there_before_when_asked(play: Play) -> None:
         assert events[0].previous.mod_revision == old
         await stream.aclose()  # type: ignore[attr-defined]
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_watch_resumes_without_gap_or_repetition(play: Play) -> None:
-    async def scene(store: Metastore) -> None:
+    async def scenario(store: Metastore) -> None:
         revision = await put(store, b"k", b"0")
         seen: list[bytes] = []
         written = 0
@@ -542,11 +542,11 @@ def test_a_watch_resumes_without_gap_or_repetition(play: Play) -> None:
         await writer
         assert seen == [b"%d" % i for i in range(1, 201)]
 
-    play(scene)
+    play(scenario)
 
 
-def test_a_watch_of_what_is_not_kept_is_refused(play: Play) -> None:
-    async def scene(store: Metastore) -> None:
+def test_watch_from_a_compacted_revision_is_rejected(play: Play) -> None:
+    async def scenario(store: Metastore) -> None:
         one = await put(store, b"k")
         two = await put(store, b"k")
         await store.compact(two)
@@ -559,11 +559,11 @@ def test_a_watch_of_what_is_not_kept_is_refused(play: Play) -> None:
         assert [e.kv.mod_revision for e in await follow(stream, three)] == [three]
         await stream.aclose()  # type: ignore[attr-defined]
 
-    play(scene)
+    play(scenario)
 
 
-def test_a_lease_that_is_revoked_takes_its_keys(play: Play) -> None:
-    async def scene(store: Metastore) -> None:
+def test_revoking_a_lease_deletes_its_keys(play: Play) -> None:
+    async def scenario(store: Metastore) -> None:
         lease = await store.lease_grant(60)
         other = await store.lease_grant(60)
         assert lease != other
@@ -595,11 +595,11 @@ def test_a_lease_that_is_revoked_takes_its_keys(play: Play) -> None:
         assert not (await store.txn(branch)).succeeded
         await stream.aclose()  # type: ignore[attr-defined]
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_lease_expires_unless_it_is_renewed(play: Play) -> None:
-    async def scene(store: Metastore) -> None:
+    async def scenario(store: Metastore) -> None:
         dying, kept = await store.lease_grant(1), await store.lease_grant(2)
         assert await store.lease_keep_alive(dying) == 2  # the least there is
         await put(store, b"dying", b"", dying)
@@ -611,11 +611,11 @@ def test_a_lease_expires_unless_it_is_renewed(play: Play) -> None:
         with pytest.raises(LeaseNotFound):
             await store.lease_keep_alive(dying)
 
-    play(scene)
+    play(scenario)
 
 
-def test_of_racing_transactions_exactly_one_wins(play: Play) -> None:
-    async def scene(store: Metastore) -> None:
+def test_exactly_one_racing_transaction_wins(play: Play) -> None:
+    async def scenario(store: Metastore) -> None:
         for round_ in range(20):
             kv = await get(store, b"k")
             seen = unchanged(b"k", kv.mod_revision if kv else 0)
@@ -631,14 +631,14 @@ def test_of_racing_transactions_exactly_one_wins(play: Play) -> None:
             assert kv is not None
             assert kv.value == b"%d" % winners[0]
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_closed_store_refuses(play: Play) -> None:
-    async def scene(store: Metastore) -> None:
+    async def scenario(store: Metastore) -> None:
         await put(store, b"k")
         await store.close()
         with pytest.raises(MetastoreUnavailable):
             await store.get_many((b"k",))
 
-    play(scene)
+    play(scenario)

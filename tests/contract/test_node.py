@@ -38,13 +38,13 @@ from tests.support.storage.nodes import (
     write,
 )
 
-Scene = Callable[[NodeClient, list[DriveId], Node], Awaitable[None]]
+Scenario = Callable[[NodeClient, list[DriveId], Node], Awaitable[None]]
 
 
 def play(
-    folder: Path, kind: type[NodeClient], scene: Scene, ids: list[DriveId] | None = None
+    folder: Path, kind: type[NodeClient], scenario: Scenario, ids: list[DriveId] | None = None
 ) -> list[DriveId]:
-    """Run a scene against a node behind a socket; the drives' ids."""
+    """Run a scenario against a node behind a socket, and return the IDs of its drives."""
 
     async def run() -> list[DriveId]:
         node = await Node.open(
@@ -56,7 +56,7 @@ def play(
         client = kind(await RpcClient.connect(path, name="test"))
         drives = [report.drive for report in node.reports()]
         try:
-            await scene(client, drives, node)
+            await scenario(client, drives, node)
         finally:
             await client.close()
             await server.close(drain_seconds=1)
@@ -82,7 +82,7 @@ async def store_file(
 
 
 def test_a_small_shard_reads_back_from_every_drive(tmp_path: Path, kind: type[NodeClient]) -> None:
-    async def scene(client: NodeClient, drives: list[DriveId], node: Node) -> None:
+    async def scenario(client: NodeClient, drives: list[DriveId], node: Node) -> None:
         blob, data = os.urandom(16), os.urandom(1000)
         body = body_of(data)
         outcomes = await client.put(copies(drives, blob, body, 1000), [body[:100], body[100:]])
@@ -97,28 +97,28 @@ def test_a_small_shard_reads_back_from_every_drive(tmp_path: Path, kind: type[No
             for drive in list(node._drives.values()):
                 await drive.index_writer.write_back()
 
-    play(tmp_path, kind, scene)
+    play(tmp_path, kind, scenario)
 
 
-def test_what_is_not_there_is_missing(tmp_path: Path, kind: type[NodeClient]) -> None:
-    async def scene(client: NodeClient, drives: list[DriveId], node: Node) -> None:
+def test_unknown_shard_is_reported_missing(tmp_path: Path, kind: type[NodeClient]) -> None:
+    async def scenario(client: NodeClient, drives: list[DriveId], node: Node) -> None:
         shard = ShardId(BlobId(bytes(16)), 0)
         assert await client.get([GetShard(drives[0], shard, 0, 5)]) == (Outcome.MISSING,)
         assert await client.stat([(drives[0], shard)]) == (Outcome.MISSING,)
         assert await client.delete([(drives[0], shard)]) == (Outcome.MISSING,)
-        stranger = DriveId(b"x" * 16)
-        assert await client.get([GetShard(stranger, shard, 0, 5)]) == (Outcome.DRIVE_FAILED,)
+        unknown = DriveId(b"x" * 16)
+        assert await client.get([GetShard(unknown, shard, 0, 5)]) == (Outcome.DRIVE_FAILED,)
         assert await client.put(
-            [PutShard(stranger, shard.blob, shard.index, b"e", 0, 1)], [b"x"]
+            [PutShard(unknown, shard.blob, shard.index, b"e", 0, 1)], [b"x"]
         ) == (Outcome.DRIVE_FAILED,)
-        assert await client.open([(stranger, shard)]) == (Outcome.DRIVE_FAILED,)
+        assert await client.open([(unknown, shard)]) == (Outcome.DRIVE_FAILED,)
         assert await client.locate([BlobId(bytes(16))]) == ((),)
 
-    play(tmp_path, kind, scene)
+    play(tmp_path, kind, scenario)
 
 
 def test_a_large_shard_is_a_file_with_its_envelope(tmp_path: Path, kind: type[NodeClient]) -> None:
-    async def scene(client: NodeClient, drives: list[DriveId], node: Node) -> None:
+    async def scenario(client: NodeClient, drives: list[DriveId], node: Node) -> None:
         blob = os.urandom(16)
         shard, body = ShardId(BlobId(blob), 1), body_of(os.urandom(1 << 20))
         envelope = envelope_of(blob, 1, 1 << 20)
@@ -133,7 +133,7 @@ def test_a_large_shard_is_a_file_with_its_envelope(tmp_path: Path, kind: type[No
         assert found.shard == shard
         assert os.listdir(tmp_path / "drive1/tmp") == []
 
-    play(tmp_path, kind, scene)
+    play(tmp_path, kind, scenario)
 
 
 def test_shards_are_there_after_a_restart(tmp_path: Path, kind: type[NodeClient]) -> None:
@@ -162,12 +162,14 @@ def test_shards_are_there_after_a_restart(tmp_path: Path, kind: type[NodeClient]
     play(tmp_path, kind, lambda c, d, n: _when_up(c, d, n, second), ids)
 
 
-async def _when_up(client: NodeClient, drives: list[DriveId], node: Node, scene: Scene) -> None:
+async def _when_up(
+    client: NodeClient, drives: list[DriveId], node: Node, scenario: Scenario
+) -> None:
     async def up() -> bool:
         return all(r.condition is DriveCondition.UP for r in await client.reports())
 
     await until(up)
-    await scene(client, drives, node)
+    await scenario(client, drives, node)
 
 
 def test_deleted_shards_are_gone_also_after_a_restart(
@@ -201,7 +203,7 @@ def test_deleted_shards_are_gone_also_after_a_restart(
 def test_damage_is_verified_quarantined_and_ends_with_a_new_put(
     tmp_path: Path, kind: type[NodeClient]
 ) -> None:
-    async def scene(client: NodeClient, drives: list[DriveId], node: Node) -> None:
+    async def scenario(client: NodeClient, drives: list[DriveId], node: Node) -> None:
         blob, data = os.urandom(16), os.urandom(1000)
         body = body_of(data)
         shard = ShardId(BlobId(blob), 0)
@@ -221,11 +223,11 @@ def test_damage_is_verified_quarantined_and_ends_with_a_new_put(
         (got,) = await client.get([GetShard(drives[0], shard, 0, len(body))])
         assert bytes(got) == body  # type: ignore[arg-type]
 
-    play(tmp_path, kind, scene)
+    play(tmp_path, kind, scenario)
 
 
 def test_listing_goes_through_all_shards_in_order(tmp_path: Path, kind: type[NodeClient]) -> None:
-    async def scene(client: NodeClient, drives: list[DriveId], node: Node) -> None:
+    async def scenario(client: NodeClient, drives: list[DriveId], node: Node) -> None:
         blobs = sorted(os.urandom(16) for _ in range(25))
         body = body_of(b"abc")
         for blob in blobs:
@@ -238,13 +240,13 @@ def test_listing_goes_through_all_shards_in_order(tmp_path: Path, kind: type[Nod
         assert [info.shard.blob for info in seen] == blobs
         assert all(info.envelope == envelope_of(info.shard.blob, 0, 3) for info in seen)
 
-    play(tmp_path, kind, scene)
+    play(tmp_path, kind, scenario)
 
 
 def test_a_vanished_drive_costs_only_itself_and_comes_back_empty_under_a_new_identity(
     tmp_path: Path, kind: type[NodeClient]
 ) -> None:
-    async def scene(client: NodeClient, drives: list[DriveId], node: Node) -> None:
+    async def scenario(client: NodeClient, drives: list[DriveId], node: Node) -> None:
         (tmp_path / "drive1").rename(tmp_path / "away")
         blob, body = os.urandom(16), body_of(b"z" * 10)
         outcomes = await client.put(copies(drives, blob, body, 10), [body])
@@ -268,14 +270,14 @@ def test_a_vanished_drive_costs_only_itself_and_comes_back_empty_under_a_new_ide
         (got,) = await client.get([GetShard(fresh, ShardId(BlobId(blob), 0), 0, 100)])
         assert bytes(got) == body  # type: ignore[arg-type]
 
-    play(tmp_path, kind, scene)
+    play(tmp_path, kind, scenario)
 
 
 @pytest.mark.parametrize("piece", [100_000, 300_001])
 def test_appending_over_the_wire_and_aborting(
     tmp_path: Path, kind: type[NodeClient], piece: int
 ) -> None:
-    async def scene(client: NodeClient, drives: list[DriveId], node: Node) -> None:
+    async def scenario(client: NodeClient, drives: list[DriveId], node: Node) -> None:
         blob, plain_size = os.urandom(16), 3 * piece - 1000
         shard, body = ShardId(BlobId(blob), 0), body_of(os.urandom(plain_size))
         first, second = await client.open([(drives[0], shard), (drives[0], shard)])
@@ -296,13 +298,13 @@ def test_appending_over_the_wire_and_aborting(
         assert not isinstance(got, Outcome)
         assert bytes(got) == body
 
-    play(tmp_path, kind, scene)
+    play(tmp_path, kind, scenario)
 
 
 def test_a_staged_shard_of_another_length_is_not_committed(
     tmp_path: Path, kind: type[NodeClient]
 ) -> None:
-    async def scene(client: NodeClient, drives: list[DriveId], node: Node) -> None:
+    async def scenario(client: NodeClient, drives: list[DriveId], node: Node) -> None:
         shard = ShardId(BlobId(os.urandom(16)), 0)
         (staged,) = await client.open([(drives[0], shard)])
         assert isinstance(staged, StagedShard)
@@ -312,13 +314,13 @@ def test_a_staged_shard_of_another_length_is_not_committed(
         )
         assert os.listdir(tmp_path / "drive1/tmp") == []
 
-    play(tmp_path, kind, scene)
+    play(tmp_path, kind, scenario)
 
 
-def test_what_a_lost_connection_had_staged_is_removed(
+def test_staged_shards_are_removed_when_the_connection_is_lost(
     tmp_path: Path, kind: type[NodeClient]
 ) -> None:
-    async def scene(client: NodeClient, drives: list[DriveId], node: Node) -> None:
+    async def scenario(client: NodeClient, drives: list[DriveId], node: Node) -> None:
         other = NodeClient(await RpcClient.connect(str(tmp_path / "s"), name="other"))
         await other.open([(drives[0], ShardId(BlobId(os.urandom(16)), 0))])
         assert len(os.listdir(tmp_path / "drive1/tmp")) == 1
@@ -329,11 +331,11 @@ def test_what_a_lost_connection_had_staged_is_removed(
 
         await until(empty)
 
-    play(tmp_path, kind, scene)
+    play(tmp_path, kind, scenario)
 
 
 def test_a_delete_of_an_earlier_term_is_refused(tmp_path: Path, kind: type[NodeClient]) -> None:
-    async def scene(client: NodeClient, drives: list[DriveId], node: Node) -> None:
+    async def scenario(client: NodeClient, drives: list[DriveId], node: Node) -> None:
         blob, body = os.urandom(16), body_of(b"x")
         shards = [(drive, ShardId(BlobId(blob), index)) for index, drive in enumerate(drives)]
         await client.put(copies(drives, blob, body, 1), [body])
@@ -348,15 +350,15 @@ def test_a_delete_of_an_earlier_term_is_refused(tmp_path: Path, kind: type[NodeC
         assert found[:2] == (Outcome.MISSING, Outcome.MISSING)
         assert isinstance(found[2], ShardInfo)
 
-    play(tmp_path, kind, scene)
+    play(tmp_path, kind, scenario)
 
 
 def test_a_term_begins_when_deletes_of_earlier_ones_are_over(
     tmp_path: Path, kind: type[NodeClient]
 ) -> None:
-    """What is told afterwards of the node's shards does not change by them."""
+    """Later reports about the node's shards are not affected by those deletes."""
 
-    async def scene(client: NodeClient, drives: list[DriveId], node: Node) -> None:
+    async def scenario(client: NodeClient, drives: list[DriveId], node: Node) -> None:
         blob, body = os.urandom(16), body_of(b"x")
         shards = [(drive, ShardId(BlobId(blob), index)) for index, drive in enumerate(drives)]
         await client.put(copies(drives, blob, body, 1), [body])
@@ -366,13 +368,11 @@ def test_a_term_begins_when_deletes_of_earlier_ones_are_over(
         assert await client.stat(shards) == (Outcome.MISSING,) * 3
         assert await deleting == (Outcome.DONE,) * 3
 
-    play(tmp_path, kind, scene)
+    play(tmp_path, kind, scenario)
 
 
-def test_a_node_of_an_earlier_version_keeps_what_is_surplus(
-    tmp_path: Path, kind: type[NodeClient]
-) -> None:
-    async def scene(client: NodeClient, drives: list[DriveId], node: Node) -> None:
+def test_older_node_keeps_surplus_shards(tmp_path: Path, kind: type[NodeClient]) -> None:
+    async def scenario(client: NodeClient, drives: list[DriveId], node: Node) -> None:
         real = client._rpc.call
 
         async def call(verb: int, *arguments: Any, **options: Any) -> Reply:
@@ -384,13 +384,15 @@ def test_a_node_of_an_earlier_version_keeps_what_is_surplus(
         with pytest.raises(PeerUnavailable, match="unknown verb"):
             await client.delete_surplus(5, [(drives[0], ShardId(BlobId(os.urandom(16)), 0))])
 
-    play(tmp_path, kind, scene)
+    play(tmp_path, kind, scenario)
 
 
-def test_holders_are_the_drives_of_what_is_located(tmp_path: Path, kind: type[NodeClient]) -> None:
-    """Whatever is written back to the indexes, and of a node of an earlier version, too."""
+def test_holders_agrees_with_locate(tmp_path: Path, kind: type[NodeClient]) -> None:
+    """This holds whether or not the indexes were written back, and for nodes of an earlier
+    version.
+    """
 
-    async def scene(client: NodeClient, drives: list[DriveId], node: Node) -> None:
+    async def scenario(client: NodeClient, drives: list[DriveId], node: Node) -> None:
         blobs, body = [BlobId(os.urandom(16)) for _ in range(140)], body_of(b"x")
         for blob in blobs[:-1]:
             await client.put(copies(drives, blob, body, 1), [body])
@@ -399,11 +401,11 @@ def test_holders_are_the_drives_of_what_is_located(tmp_path: Path, kind: type[No
         await client.delete([(drives[1], ShardId(blobs[3], 1)), (drives[0], ShardId(blobs[4], 0))])
         await client.put(copies(drives, blobs[-1], body, 1), [body])
 
-        async def same(asked: list[BlobId]) -> None:
-            located = await client.locate(asked)
+        async def same(requested: list[BlobId]) -> None:
+            located = await client.locate(requested)
             expected = [{(info.drive, info.shard.index) for info in infos} for infos in located]
-            assert [set(holders) for holders in await client.holders(asked)] == expected
-            assert sum(map(len, expected)) == 3 * len(asked) - 2
+            assert [set(holders) for holders in await client.holders(requested)] == expected
+            assert sum(map(len, expected)) == 3 * len(requested) - 2
 
         await same(blobs)
         await same(blobs[3:5])
@@ -415,13 +417,13 @@ def test_holders_are_the_drives_of_what_is_located(tmp_path: Path, kind: type[No
         client._rpc.call = call  # type: ignore[method-assign, assignment]
         await same(blobs)
 
-    play(tmp_path, kind, scene)
+    play(tmp_path, kind, scenario)
 
 
 def test_a_background_client_marks_its_work_and_nothing_that_status_needs(
     tmp_path: Path, kind: type[NodeClient]
 ) -> None:
-    async def scene(client: NodeClient, drives: list[DriveId], node: Node) -> None:
+    async def scenario(client: NodeClient, drives: list[DriveId], node: Node) -> None:
         seen: dict[int, bool] = {}
         real = client._rpc.call
 
@@ -458,4 +460,4 @@ def test_a_background_client_marks_its_work_and_nothing_that_status_needs(
             assert not seen[NodeVerb.REPORTS]
             assert not seen[NodeVerb.STATS]
 
-    play(tmp_path, kind, scene)
+    play(tmp_path, kind, scenario)

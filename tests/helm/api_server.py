@@ -1,7 +1,6 @@
-"""A real kube-apiserver on loopback, over an etcd of its own, for the optional tests of the chart.
+"""Runs a real kube-apiserver on loopback, with its own etcd, for the optional chart tests.
 
-There is no kubelet, no scheduler and no controller: objects are taken, validated and kept, and no
-pod ever runs.
+Without a kubelet, scheduler or controllers, objects are validated and stored but no pod runs.
 """
 
 import json
@@ -24,7 +23,7 @@ START_SECONDS = 120
 
 
 class ApiServer:
-    """One server. `binary`: kube-apiserver."""
+    """One kube-apiserver process. `binary` is the path of the program."""
 
     def __init__(self, binary: str, folder: Path) -> None:
         self._binary, self._folder = binary, folder
@@ -38,7 +37,7 @@ class ApiServer:
         self._context.verify_mode = ssl.CERT_NONE
 
     def start(self) -> float:
-        """Start it and wait until it is ready; the seconds that this took."""
+        """Start the server, wait until it is ready, and return the seconds that this took."""
         key = rsa.generate_private_key(65537, 2048)
         pem, plain = serialization.Encoding.PEM, serialization.NoEncryption()
         own = self._folder / "accounts.key"
@@ -66,12 +65,11 @@ class ApiServer:
 
     def _ready(self) -> bool:
         try:
-            return bool(self.ask("GET", "/readyz") == "ok")
+            return bool(self.request("GET", "/readyz") == "ok")
         except OSError:
             return False
 
     def close(self) -> None:
-        """End it and its etcd."""
         if self._process is not None:
             self._process.kill()
             self._process.wait()
@@ -79,7 +77,7 @@ class ApiServer:
             self._etcd.close()
 
     def kubeconfig(self) -> str:
-        """As kubectl and Helm read it."""
+        """Return a kubeconfig for kubectl and Helm."""
         server = {"server": self.url, "insecure-skip-tls-verify": True}
         return json.dumps(
             {
@@ -92,8 +90,10 @@ class ApiServer:
             }
         )
 
-    def ask(self, method: str, path: str, document: Any = None) -> Any:
-        """A request as the administrator. Raises HTTPError with the server's words as its reason."""
+    def request(self, method: str, path: str, document: Any = None) -> Any:
+        """Send a request as the administrator. Raise HTTPError with the server's message on
+        failure.
+        """
         request = urllib.request.Request(
             self.url + path,
             None if document is None else json.dumps(document).encode(),
@@ -101,8 +101,8 @@ class ApiServer:
             method=method,
         )
         try:
-            with urllib.request.urlopen(request, timeout=30, context=self._context) as answer:
-                text = answer.read().decode()
+            with urllib.request.urlopen(request, timeout=30, context=self._context) as response:
+                text = response.read().decode()
         except urllib.error.HTTPError as refused:
             refused.msg = refused.read().decode()
             raise

@@ -5,7 +5,7 @@ from pathlib import Path
 
 
 def make_certificate(folder: Path, name: str = "IP:127.0.0.1") -> tuple[Path, Path]:
-    """For that name or address: the files of the certificate and of its key."""
+    """Write a certificate and key for a host name or address, and return their paths."""
     certificate, key = folder / "ca.crt", folder / "server.key"
     subprocess.run(
         [

@@ -36,7 +36,7 @@ FREE_MAPS = {
 
 
 def _named(properties: dict[str, Any]) -> dict[str, Any]:
-    """A list of things to provide, each with a name and nothing but these properties."""
+    """Return the schema of a list of named items that may have only these properties."""
     return {
         "items": {
             "type": "object",
@@ -147,7 +147,9 @@ class Value:
 
 
 def documented(text: str) -> dict[str, str]:
-    """Dotted name → comment, read from the lines, because YAML forgets comments."""
+    """Map dotted value names to their comments. The text is parsed by line because YAML drops
+    comments.
+    """
     comments: dict[str, str] = {}
     path: list[str] = []
     pending: list[str] = []
@@ -176,7 +178,7 @@ def values() -> Iterator[Value]:
 
 
 def schema() -> dict[str, Any]:
-    """JSON schema: nothing but what values.yaml knows, each of its kind."""
+    """Return a JSON schema that allows only the values in values.yaml, each with its type."""
     text = (CHART / "values.yaml").read_text()
     made = _schema_of("", yaml.safe_load(text), documented(text))
     made["properties"]["global"] = {

@@ -29,7 +29,7 @@ def schema_name(thing: dict[str, Any]) -> str:
 
 @cache
 def definitions(version: str) -> Any:
-    """What the schemas of a version of Kubernetes refer to."""
+    """Return the shared definitions of a Kubernetes version's schemas."""
     path = BUNDLED / f"v{version}.0-local-strict" / "_definitions.json"
     resource = referencing.Resource.from_contents(json.loads(path.read_text()))
     return resource @ referencing.Registry()
@@ -37,7 +37,7 @@ def definitions(version: str) -> Any:
 
 @cache
 def validator(version: str, name: str) -> Any:
-    """None when that version has no such object."""
+    """Return the validator of an object type, or None if that Kubernetes version lacks the type."""
     path = BUNDLED / f"v{version}.0-local-strict" / name
     if not path.exists():
         return None
@@ -48,12 +48,12 @@ def validator(version: str, name: str) -> Any:
 
 @cache
 def custom_validator(path: Path) -> Any:
-    """The published definition of a custom resource; None when there is none here."""
+    """Return the validator of a custom resource, or None if its schema is not available."""
     return jsonschema.Draft202012Validator(json.loads(path.read_text())) if path.exists() else None
 
 
 def faults(thing: dict[str, Any], versions: list[str], schemas: Path) -> list[str]:
-    """Everything wrong with an object, in any of the versions."""
+    """Return the validation errors of an object in all of the given versions."""
     called = f"{thing['kind']} {thing['metadata'].get('name')}"
     group = thing["apiVersion"].partition("/")[0]
     if ("." in group and not group.endswith("k8s.io")) or group.startswith("gateway."):
@@ -78,7 +78,6 @@ def faults(thing: dict[str, Any], versions: list[str], schemas: Path) -> list[st
 
 
 def render(chart: Any, path: str, values: dict[str, Any], request: dict[str, Any]) -> Any:
-    """One set of values."""
     result: dict[str, Any] = {"lint": [], "error": "", "objects": [], "notes": "", "invalid": []}
     try:
         chart.validate_schema(values)
@@ -100,14 +99,13 @@ def render(chart: Any, path: str, values: dict[str, Any], request: dict[str, Any
 
 
 def main() -> None:
-    """Read the request, write the answer."""
     request = json.load(sys.stdin)
     with helm_python.Chart.load(request["chart"]) as chart:
-        answer = {
+        response = {
             name: render(chart, request["chart"], values, request)
             for name, values in request["sets"].items()
         }
-    json.dump(answer, sys.stdout)
+    json.dump(response, sys.stdout)
 
 
 if __name__ == "__main__":

@@ -15,24 +15,24 @@ import helm_python  # type: ignore[import-not-found]
 RELEASE = "pots"
 
 
-def step(request: dict[str, Any], asked: dict[str, Any]) -> dict[str, Any]:
-    """One action of Helm."""
+def step(request: dict[str, Any], action: dict[str, Any]) -> dict[str, Any]:
+    """Run one Helm action."""
     began = time.monotonic()
     error = ""
     with helm_python.Config(
-        kubeconfig_content=request["kubeconfig"], namespace=asked["namespace"]
+        kubeconfig_content=request["kubeconfig"], namespace=action["namespace"]
     ) as config:
         try:
-            if asked["do"] == "uninstall":
+            if action["do"] == "uninstall":
                 config.uninstall(RELEASE)
             else:
-                act = config.install if asked["do"] == "install" else config.upgrade
+                act = config.install if action["do"] == "install" else config.upgrade
                 act(
                     request["chart"],
                     RELEASE,
-                    asked["values"],
-                    namespace=asked["namespace"],
-                    dry_run="server" if asked.get("dry_run") else None,
+                    action["values"],
+                    namespace=action["namespace"],
+                    dry_run="server" if action.get("dry_run") else None,
                 )
         except helm_python.HelmError as failed:
             error = str(failed)
@@ -40,9 +40,8 @@ def step(request: dict[str, Any], asked: dict[str, Any]) -> dict[str, Any]:
 
 
 def main() -> None:
-    """Read the request, write the answer."""
     request = json.load(sys.stdin)
-    json.dump([step(request, asked) for asked in request["steps"]], sys.stdout)
+    json.dump([step(request, action) for action in request["steps"]], sys.stdout)
 
 
 if __name__ == "__main__":

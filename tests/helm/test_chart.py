@@ -30,10 +30,9 @@ pytestmark = pytest.mark.timeout(400)  # the tools may have to be fetched first
 
 @pytest.fixture(scope="module")
 def rendered() -> dict[str, Any]:
-    """Every set of values, rendered once."""
     toolbox_or_skip()
     sets = {**ACCEPTED, **{name: values for name, (values, _) in REFUSED.items()}}
-    answer: dict[str, Any] = run_helm(
+    response: dict[str, Any] = run_helm(
         {
             "chart": str(CHART),
             "sets": sets,
@@ -41,7 +40,7 @@ def rendered() -> dict[str, Any]:
             "schemas": str(Path(__file__).parent / "schemas"),
         }
     )
-    return answer
+    return response
 
 
 def pods(rendered: dict[str, Any]) -> Iterator[tuple[str, Manifest]]:
@@ -58,7 +57,7 @@ def own_containers(pod: Manifest) -> list[Manifest]:
 
 
 @pytest.mark.parametrize("name", ACCEPTED)
-def test_the_chart_renders_without_a_word_of_lint(rendered: dict[str, Any], name: str) -> None:
+def test_chart_renders_without_lint_warnings(rendered: dict[str, Any], name: str) -> None:
     assert rendered[name]["error"] == ""
     assert rendered[name]["lint"] == []
     assert len(rendered[name]["objects"]) > 8
@@ -70,7 +69,7 @@ def test_every_object_is_valid_in_three_versions(rendered: dict[str, Any], name:
 
 
 @pytest.mark.parametrize("name", REFUSED)
-def test_nonsense_is_refused_with_a_reason(rendered: dict[str, Any], name: str) -> None:
+def test_invalid_values_are_rejected_with_a_reason(rendered: dict[str, Any], name: str) -> None:
     assert REFUSED[name][1] in rendered[name]["error"]
 
 
@@ -84,7 +83,7 @@ def test_names_are_unique_and_objects_stay_in_their_namespace(rendered: dict[str
 
 
 def test_names_leave_room_for_what_kubernetes_appends(rendered: dict[str, Any]) -> None:
-    """It refuses longer ones, or the pods that it would make."""
+    """Kubernetes rejects longer names, either for the object or for the pods that it creates."""
     longest = {"CronJob": 52, "StatefulSet": 52, "Job": 63, "Service": 63}
     for name in ACCEPTED:
         for thing in manifests_of(rendered, name):
@@ -93,7 +92,6 @@ def test_names_leave_room_for_what_kubernetes_appends(rendered: dict[str, Any]) 
 
 
 def test_no_pod_has_any_privilege(rendered: dict[str, Any]) -> None:
-    """The restricted pod security standard, and more."""
     for name, pod in pods(rendered):
         assert pod["automountServiceAccountToken"] is False, name
         security = pod["securityContext"]
@@ -129,8 +127,8 @@ def test_only_the_init_container_that_reads_the_zone_has_a_token(rendered: dict[
             )
         ]
         has_node = any(container["name"] == "node" for container in pod["containers"])
-        asks = has_node and ACCEPTED[name.partition(":")[0]].get("node", {}).get("zone") is None
-        assert bearers == (["zone"] if asks else []), name
+        probes = has_node and ACCEPTED[name.partition(":")[0]].get("node", {}).get("zone") is None
+        assert bearers == (["zone"] if probes else []), name
     (role,) = manifests_of(rendered, "cluster", "ClusterRole")
     assert role["rules"] == [{"apiGroups": [""], "resources": ["nodes"], "verbs": ["get"]}]
     assert manifests_of(rendered, "single", "ClusterRole") == []
@@ -200,10 +198,10 @@ def test_mounts_have_volumes_and_secrets_exist(rendered: dict[str, Any]) -> None
                         assert source["secret"]["name"] in made | given, (name, source)
 
 
-def test_the_keys_of_provisioned_users_are_mounted_where_the_job_looks(
+def test_provisioning_job_mounts_the_keys_of_its_users(
     rendered: dict[str, Any],
 ) -> None:
-    """Users of two accounts may have the same name; keys come from secrets alone."""
+    """Users of different accounts may share a name, and keys come only from Secrets."""
     job = named_manifest(rendered, "cluster-full", "Job", "pots-ostraka-provision")
     (volume,) = [v for v in pod_of(job)["volumes"] if v["name"] == "users"]
     mounted = {
@@ -277,8 +275,8 @@ def test_etcd_never_loses_its_quorum_to_a_drain(rendered: dict[str, Any]) -> Non
         assert ready[1]["exec"]["command"][-1] == pod_of(etcd)["containers"][1]["args"][1]
 
 
-def test_to_add_members_restarts_none(rendered: dict[str, Any]) -> None:
-    """The pods of three members and of five are alike."""
+def test_adding_etcd_members_restarts_no_member(rendered: dict[str, Any]) -> None:
+    """The pod template is the same for three and for five members."""
     small, large = (
         named_manifest(rendered, name, "StatefulSet", "pots-ostraka-etcd")["spec"]["template"]
         for name in ("cluster", "cluster-wide")
@@ -300,7 +298,7 @@ def test_pods_are_spread_over_hosts_and_zones(rendered: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize("name", ["single", "cluster"])
-def test_readiness_and_liveness_are_asked_apart(rendered: dict[str, Any], name: str) -> None:
+def test_readiness_and_liveness_use_separate_probes(rendered: dict[str, Any], name: str) -> None:
     kind, component = ("StatefulSet", "store") if name == "single" else ("Deployment", "gateway")
     pod = pod_of(named_manifest(rendered, name, kind, f"pots-ostraka-{component}"))
     container = pod["containers"][0]
@@ -313,8 +311,9 @@ def test_readiness_and_liveness_are_asked_apart(rendered: dict[str, Any], name: 
 
 
 def test_a_store_is_not_restarted_while_it_opens_its_metadata(rendered: dict[str, Any]) -> None:
-    """Until then its admin port does not answer. To upgrade millions of records, or to make them anew from the
-    drives, takes longer than other starts, and a restart begins it again."""
+    """The admin port does not respond until the metadata is open. Upgrading or rebuilding millions
+    of records takes long, and a restart would begin again.
+    """
     store = pod_of(named_manifest(rendered, "single", "StatefulSet", "pots-ostraka-store"))[
         "containers"
     ][0]
@@ -325,7 +324,7 @@ def test_a_store_is_not_restarted_while_it_opens_its_metadata(rendered: dict[str
 
 
 def test_a_job_that_runs_something_else_has_another_name(rendered: dict[str, Any]) -> None:
-    """Kubernetes lets no job be changed, and to Argo CD each upgrade is the first revision."""
+    """Jobs are immutable, and Argo CD renders every upgrade as the first revision."""
     first, second = (
         next(
             job
@@ -339,14 +338,14 @@ def test_a_job_that_runs_something_else_has_another_name(rendered: dict[str, Any
     assert first["metadata"]["name"].startswith("pots-ostraka-init-1-")
 
 
-def test_no_job_vanishes_by_itself(rendered: dict[str, Any]) -> None:
-    """Argo CD would call the release out of sync from then on."""
+def test_jobs_are_not_deleted_automatically(rendered: dict[str, Any]) -> None:
+    """Argo CD would report the release as out of sync once a job was gone."""
     for name in ACCEPTED:
         for job in manifests_of(rendered, name, "Job"):
             assert "ttlSecondsAfterFinished" not in job["spec"], job["metadata"]["name"]
 
 
-def test_a_snapshot_of_etcd_finds_room_and_is_filed(rendered: dict[str, Any]) -> None:
+def test_etcd_snapshot_job_frees_space_and_stores_the_snapshot(rendered: dict[str, Any]) -> None:
     pod = pod_of(named_manifest(rendered, "cluster", "CronJob", "pots-ostraka-etcd-snapshots"))
     room, save = pod["initContainers"]
     (file,) = pod["containers"]
@@ -355,8 +354,8 @@ def test_a_snapshot_of_etcd_finds_room_and_is_filed(rendered: dict[str, Any]) ->
     assert file["args"] == ["/snapshots", "48"]
 
 
-def test_with_tls_the_admin_port_is_asked_over_tls(rendered: dict[str, Any]) -> None:
-    """The program serves it with the same certificate."""
+def test_probes_use_tls_when_tls_is_enabled(rendered: dict[str, Any]) -> None:
+    """The admin port uses the same certificate as the S3 port."""
     for name, kind, called in (
         ("single-secured", "StatefulSet", "pots-ostraka-store"),
         ("cluster-full", "Deployment", "pots-ostraka-gateway"),
@@ -400,7 +399,7 @@ def test_with_tls_the_admin_port_is_asked_over_tls(rendered: dict[str, Any]) -> 
 
 
 def test_nodes_are_probed_and_scraped_on_their_admin_port(rendered: dict[str, Any]) -> None:
-    """Ready once registered; what gateways dial is told before that, else nobody would be."""
+    """A node is ready once it has registered. Its address must be published before that."""
     node = named_manifest(rendered, "cluster-full", "StatefulSet", "pots-ostraka-node")
     (container,) = [c for c in pod_of(node)["containers"] if c["name"] == "node"]
     ports = {port["name"]: port["containerPort"] for port in container["ports"]}
@@ -489,7 +488,7 @@ def test_only_nodes_hold_the_private_key_of_nodes(rendered: dict[str, Any]) -> N
 
 
 def test_websites_have_a_port_a_service_and_a_route_of_their_own(rendered: dict[str, Any]) -> None:
-    """And nothing of them is there unless they are asked for."""
+    """None of these objects exists unless websites are enabled."""
     for name, kind, component, routed in (
         ("single-secured", "StatefulSet", "store", "Ingress"),
         ("cluster-full", "Deployment", "gateway", "HTTPRoute"),
@@ -513,8 +512,8 @@ def test_websites_have_a_port_a_service_and_a_route_of_their_own(rendered: dict[
     assert "website" not in str(rendered["cluster"]["objects"]).lower()
 
 
-def test_the_console_is_the_stores_own_or_a_deployment(rendered: dict[str, Any]) -> None:
-    """And nothing of it is there unless it is asked for."""
+def test_console_runs_in_the_store_or_as_a_deployment(rendered: dict[str, Any]) -> None:
+    """None of these objects exists unless the console is enabled."""
     for name, kind, called, container_name in (
         ("single-secured", "StatefulSet", "pots-ostraka-store", "store"),
         ("cluster-full", "Deployment", "pots-ostraka-console", "console"),
@@ -556,7 +555,9 @@ def test_people_sign_in_to_the_console_with_a_provider(rendered: dict[str, Any])
 
 
 def test_a_console_of_its_own_holds_no_key_of_the_store(rendered: dict[str, Any]) -> None:
-    """What it asks is signed by who has signed in; the gateways let it in, whoever else they refuse."""
+    """The console signs requests with the user's credentials, and network policies let it
+    through.
+    """
     thing = named_manifest(rendered, "cluster-full", "Deployment", "pots-ostraka-console")
     pod = pod_of(thing)
     secrets = {volume["secret"]["secretName"] for volume in pod["volumes"]}
@@ -564,8 +565,8 @@ def test_a_console_of_its_own_holds_no_key_of_the_store(rendered: dict[str, Any]
     (container,) = pod["containers"]
     assert [entry["name"] for entry in container["env"]] == ["SSL_CERT_FILE"]
     for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
-        asked = {"path": "/health/live", "port": "console", "scheme": "HTTPS"}
-        assert container[probe]["httpGet"] == asked
+        probed = {"path": "/health/live", "port": "console", "scheme": "HTTPS"}
+        assert container[probe]["httpGet"] == probed
     secret = named_manifest(rendered, "cluster-full", "Secret", "pots-ostraka-console")
     assert len(base64.b64decode(secret["data"]["session.key"])) == 32
     names = named_manifest(rendered, "cluster-full", "Certificate", "pots-ostraka-tls")["spec"][
@@ -581,7 +582,7 @@ def test_a_console_of_its_own_holds_no_key_of_the_store(rendered: dict[str, Any]
     assert selector in gateway["ingress"][0]["from"]
 
 
-def test_our_own_jobs_may_use_s3_whoever_else_may(rendered: dict[str, Any]) -> None:
+def test_network_policy_admits_the_chart_jobs(rendered: dict[str, Any]) -> None:
     gateway = named_manifest(rendered, "cluster-full", "NetworkPolicy", "pots-ostraka-gateway")[
         "spec"
     ]
@@ -592,7 +593,7 @@ def test_our_own_jobs_may_use_s3_whoever_else_may(rendered: dict[str, Any]) -> N
     assert any(wanted.items() <= labels.items() for wanted in let_in)
 
 
-def test_an_ingress_is_told_that_its_backend_speaks_tls(rendered: dict[str, Any]) -> None:
+def test_ingress_is_annotated_for_a_tls_backend(rendered: dict[str, Any]) -> None:
     for name in ("single-secured", "cluster-full"):
         for ingress in manifests_of(rendered, name, "Ingress"):
             annotations = ingress["metadata"]["annotations"]
@@ -621,7 +622,7 @@ def test_the_notes_name_secrets_and_services_that_exist(rendered: dict[str, Any]
 
 
 def command_of(*path: str) -> Any:
-    """A command of the program as click sees it; None where it has no such command."""
+    """Return the click command with this path, or None if there is none."""
     from ops.cli.admin.main import admin
     from ops.cli.main import app
 
@@ -637,7 +638,7 @@ def command_of(*path: str) -> Any:
 def test_the_arguments_of_every_container_are_understood(
     rendered: dict[str, Any], component: str
 ) -> None:
-    """Parsed by the program's own parser: an option that it does not have is an error here."""
+    """The arguments are checked with the program's own parser."""
     path = {"store": ("serve",), "init": ("admin", "init")}.get(component, (component,))
     command = command_of(*path)
     assert command is not None, f"the chart runs `ostraka {' '.join(path)}`, which does not exist"
@@ -660,7 +661,7 @@ def test_the_arguments_of_every_container_are_understood(
 
 
 def test_the_program_knows_every_variable_that_it_is_given(rendered: dict[str, Any]) -> None:
-    """An unknown name that begins like ours is refused at start."""
+    """The program rejects unknown variables with the prefix OSTRAKA_."""
     for name, pod in pods(rendered):
         for container in own_containers(pod):
             for entry in container.get("env", []):

@@ -15,18 +15,20 @@ pytestmark = pytest.mark.timeout(400)  # the tools may have to be fetched first
 
 @pytest.fixture(scope="module")
 def rendered() -> dict[str, Any]:
-    """Some sets of values; whether the objects are valid is not asked here."""
+    """Render a few sets of values without validating the objects."""
     toolbox_or_skip()
     sets = {name: ACCEPTED[name] for name in NAMES}
     request = {"chart": str(CHART), "sets": sets, "versions": [], "schemas": ""}
-    answer: dict[str, Any] = run_helm(request)
-    return answer
+    response: dict[str, Any] = run_helm(request)
+    return response
 
 
-def test_who_is_kept_from_the_metrics_is_told(rendered: dict[str, Any]) -> None:
-    """Prometheus mostly runs in a namespace of its own, and what it never saw raises no alert."""
-    for name, is_told in (("cluster", False), ("cluster-wide", True), ("cluster-full", False)):
-        assert ("networkPolicy.adminFrom" in rendered[name]["notes"]) == is_told
+def test_notes_warn_when_prometheus_cannot_scrape(rendered: dict[str, Any]) -> None:
+    """Prometheus usually runs in another namespace, and a target that it never saw raises no
+    alert.
+    """
+    for name, has_warning in (("cluster", False), ("cluster-wide", True), ("cluster-full", False)):
+        assert ("networkPolicy.adminFrom" in rendered[name]["notes"]) == has_warning
 
 
 def test_keepers_have_the_tls_and_audit_log_of_the_gateways(rendered):
@@ -49,7 +51,7 @@ def test_keepers_have_the_tls_and_audit_log_of_the_gateways(rendered):
 
 
 def test_etcd_is_scraped_without_the_operator_too(rendered: dict[str, Any]) -> None:
-    """Else nobody would hear of it before it is full."""
+    """Without scraping, no alert would fire before etcd is full."""
     template = named_manifest(rendered, "cluster-full", "StatefulSet", "pots-ostraka-etcd")["spec"][
         "template"
     ]

@@ -32,7 +32,7 @@ PLACES = ("/opt/ostraka", "/opt/data", "/src")
 
 @dataclass(frozen=True)
 class Step:
-    """One instruction and its words."""
+    """One Dockerfile instruction with its arguments."""
 
     name: str
     words: str
@@ -55,12 +55,12 @@ def stages() -> list[list[Step]]:
 
 
 def words_of(name: str) -> list[str]:
-    """The words of every such instruction of the last stage."""
+    """Return the arguments of each instruction with this name in the last stage."""
     return [step.words for step in stages()[-1] if step.name == name]
 
 
 def copied_sources() -> set[str]:
-    """What the first stage takes from the repository."""
+    """Return the repository paths that the first stage copies."""
     copies = [step.words.split(" ") for step in stages()[0] if step.name == "COPY"]
     return {source for words in copies for source in words[:-1]}
 
@@ -93,7 +93,7 @@ def test_only_what_is_copied_may_reach_the_builder() -> None:
 
 
 def test_all_that_the_package_holds_reaches_the_builder() -> None:
-    """What is missing there ends the build."""
+    """A file that is missing from the build context fails the build."""
     packaged = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["setuptools"]
     files = {path.split("/")[0] for paths in packaged["data-files"].values() for path in paths}
     copied = {source.split("/")[0] for source in copied_sources()}
@@ -102,8 +102,9 @@ def test_all_that_the_package_holds_reaches_the_builder() -> None:
 
 @pytest.fixture(scope="module")
 def image() -> Iterator[Path]:
-    """The folder in which the steps of the first stage have run."""
-    folder = Path(tempfile.mkdtemp(prefix="ostraka-image-"))  # pytest's own are closed to others
+    """The directory in which the steps of the first stage have run."""
+    # other users cannot enter pytest's directories
+    folder = Path(tempfile.mkdtemp(prefix="ostraka-image-"))
     folder.chmod(0o755)
     python = folder / "python"
     python.mkdir()
@@ -148,7 +149,7 @@ def build(folder: Path) -> None:
 
 
 def interpreter() -> str:
-    """One that every user may run, if there is one that Ostraka runs on; else the one we are."""
+    """Return a supported interpreter that every user may run, or else the current one."""
     for path in (sys.executable, "/usr/bin/python3"):
         wanted = "import ensurepip, sys; sys.exit(not (3, 11) <= sys.version_info < (3, 14))"
         usable = subprocess.run([path, "-c", wanted], capture_output=True, check=False)
@@ -158,7 +159,7 @@ def interpreter() -> str:
 
 
 def open_to_all(path: str) -> bool:
-    """May every user reach it? Root's own folder is closed, and pyenv may live there."""
+    """Return whether every user can reach a path. pyenv may be in root's private home directory."""
     real = Path(os.path.realpath(path))
     return all(parent.stat().st_mode & 0o001 for parent in (real, *real.parents))
 
@@ -172,7 +173,9 @@ def _copy(source: Path, target: Path, *, into: bool) -> None:
 
 
 def as_its_user(image: Path) -> list[str]:
-    """Words before a command that run it as the image's user; none where we may not."""
+    """Return a command prefix that switches to the image's user, or nothing if that is not
+    permitted.
+    """
     if os.getuid() != 0 or not open_to_all(str(image / "python" / "python")):
         return []
     user, group = words_of("USER")[0].split(":")
@@ -193,12 +196,13 @@ done
 shift 3
 exec "$@"
 """
-"""In a mount namespace of its own: all is read-only but the data and a folder for temporary files."""
+"""A script that makes everything read-only except the data and a temporary directory."""
 
 
 def in_a_read_only_root(image: Path, data: Path) -> list[str]:
-    """Words before a command that run it with nothing writable but its data and /tmp; none where
-    we may not make namespaces."""
+    """Return a command prefix that leaves only the data and /tmp writable, if namespaces are
+    permitted.
+    """
     temporary = image / "tmp"
     temporary.mkdir(exist_ok=True)
     temporary.chmod(0o1777)
@@ -212,7 +216,7 @@ def in_a_read_only_root(image: Path, data: Path) -> list[str]:
 def serving(
     image: Path, data: Path, before: list[str], *more: str
 ) -> Iterator[tuple[StoreProcess, int]]:
-    """The image's command over that folder: the store and its admin port."""
+    """Run the image's command on a directory, and yield the store and its admin port."""
     command, directory, *options = json.loads(words_of("CMD")[0])
     assert (command, directory) == ("serve", "/var/lib/ostraka")
     program = [*before, *as_its_user(image), str(image / "opt" / "ostraka" / "bin" / "ostraka")]
@@ -250,7 +254,7 @@ def serving(
 
 
 def is_healthy(image: Path, port: int) -> bool:
-    """What the image's health check finds, asked of that port."""
+    """Run the image's health check against a port."""
     check = json.loads(words_of("HEALTHCHECK")[0].partition("CMD ")[2])
     python = str(image / "opt" / "ostraka" / "bin" / check[0])
     words = [word.replace("9001", str(port)) for word in check[1:]]
@@ -260,7 +264,7 @@ def is_healthy(image: Path, port: int) -> bool:
 @pytest.mark.soak
 @pytest.mark.timeout(900)
 def test_the_steps_make_a_program_that_serves_and_writes_nothing_but_its_data(image: Path) -> None:
-    """From the image's own files only, as its user where we are root; then its health check."""
+    """The store runs from the image's files only, as the image's user if the test runs as root."""
     data = image / "opt" / "data"
     before = in_a_read_only_root(image, data)
     with serving(image, data, before) as (store, port):
@@ -282,7 +286,7 @@ def test_the_steps_make_a_program_that_serves_and_writes_nothing_but_its_data(im
 @pytest.mark.soak
 @pytest.mark.timeout(900)
 def test_the_health_check_understands_tls(image: Path) -> None:
-    """Whatever name the certificate is for."""
+    """The check passes whatever name the certificate has."""
     data = image / "opt" / "secured"
     certificate, key = make_certificate(image, "DNS:s3.example.org")
     key.chmod(0o644)  # made for this test alone
@@ -300,7 +304,6 @@ def test_the_health_check_understands_tls(image: Path) -> None:
 @pytest.mark.soak
 @pytest.mark.timeout(900)
 def test_the_same_sources_give_the_same_files(image: Path) -> None:
-    """Compiled ones too."""
     first = digests(image / "opt" / "ostraka")
     shutil.rmtree(image / "opt" / "ostraka")
     build(image)
@@ -310,7 +313,7 @@ def test_the_same_sources_give_the_same_files(image: Path) -> None:
 
 
 def digests(folder: Path) -> dict[str, str]:
-    """Every file below it, by its name there."""
+    """Return the digest of every file below a directory, by relative path."""
     return {
         str(path.relative_to(folder)): hashlib.sha256(path.read_bytes()).hexdigest()
         for path in folder.rglob("*")

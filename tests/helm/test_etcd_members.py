@@ -1,4 +1,6 @@
-"""etcd's pods as the chart starts them, as processes: how a cluster begins, grows and replaces a member."""
+"""Runs the chart's etcd pods as processes, to test how a cluster starts, grows and replaces
+members.
+"""
 
 import base64
 import json
@@ -29,7 +31,6 @@ SECONDS_MAX = 60
 
 
 def address_of(number: int) -> str:
-    """Of a pod."""
     return f"127.0.1{number}.1"
 
 
@@ -47,7 +48,7 @@ class Pods:
         self.environments: dict[int, dict[str, str]] = {}
 
     def scale(self, count: int) -> None:
-        """To so many pods; those that are gone are killed."""
+        """Scale to `count` pods, killing the surplus ones."""
         (self.folder / "members").write_text(f"{count}\n")
         for number in [number for number in self.running if number >= count]:
             self.kill(number)
@@ -56,7 +57,7 @@ class Pods:
                 self.start(number)
 
     def start(self, number: int) -> None:
-        """The init container; what follows it is started by `settle`."""
+        """Start a pod's init container. `step` starts the other containers."""
         address = address_of(number)
         config: dict[str, Any] = {
             "data-dir": str(self.volume(number) / "data"),
@@ -110,7 +111,9 @@ class Pods:
             )
 
     def step(self) -> None:
-        """As a kubelet: containers follow when the init container has ended well."""
+        """Start the containers of each pod whose init container has succeeded, as a kubelet
+        does.
+        """
         for number, processes in self.running.items():
             if len(processes) == 1 and processes[0].poll() is not None:
                 assert processes[0].returncode == 0, self.log(number)
@@ -139,7 +142,7 @@ class Pods:
             process.wait()
 
     def ctl(self, *arguments: str, at: int = 0) -> Any:
-        """What etcdctl says."""
+        """Run etcdctl and return its output."""
         binary = Path(etcd_binary()).with_name("etcdctl")
         command = [str(binary), "--endpoints", f"{self.scheme}://{address_of(at)}:{self.client}"]
         if self.tls:
@@ -156,12 +159,12 @@ class Pods:
         return json.loads(done.stdout)
 
     def members(self, at: int = 0) -> dict[str, bool]:
-        """Names, and whether each votes."""
+        """Map member names to whether they vote."""
         found = self.ctl("member", "list", at=at)["members"]
         return {member.get("name", ""): not member.get("isLearner") for member in found}
 
     def removed(self, number: int) -> bool:
-        """Whether etcd lets that member go."""
+        """Try to remove a member, and return whether etcd allowed it."""
         found = self.ctl("member", "list")["members"]
         (member,) = [one["ID"] for one in found if one["name"] == f"pots-etcd-{number}"]
         try:
@@ -171,7 +174,7 @@ class Pods:
         return True
 
     def put(self) -> str:
-        """Something to keep."""
+        """Write a value that must survive."""
         self.ctl("put", "kept", "1")
         return self.value(0)
 
@@ -199,7 +202,7 @@ def voting(count: int) -> dict[str, bool]:
 
 @pytest.mark.parametrize("pods", [False], indirect=True)
 def test_another_pod_joins_the_cluster_that_is_there(pods: Pods) -> None:
-    """Also while the first one, which alone knows of it, restarts."""
+    """This also holds while the first pod, the only one that knows the cluster, restarts."""
     pods.scale(1)
     pods.until(pods.settled)
     value = pods.put()
@@ -215,7 +218,7 @@ def test_another_pod_joins_the_cluster_that_is_there(pods: Pods) -> None:
 
 @pytest.mark.slow
 def test_members_come_go_and_lose_their_volumes(pods: Pods) -> None:
-    """One cluster all the time, which keeps what it holds."""
+    """The cluster keeps its identity and its data throughout."""
     pods.scale(3)  # the first start of three
     pods.until(pods.settled)
     assert pods.members() == voting(3)
@@ -242,7 +245,9 @@ def test_members_come_go_and_lose_their_volumes(pods: Pods) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("pods", [False], indirect=True)
 def test_a_release_of_the_former_chart_grows_as_it_is_upgraded(pods: Pods) -> None:
-    """Its member was started by flags. As a StatefulSet does it: new pods first, then the old one anew."""
+    """The old chart started its member with flags. New pods start first, and then the old one
+    restarts.
+    """
     client, peer = (f"http://{address_of(0)}:{port}" for port in (pods.client, pods.peer))
     command = [
         etcd_binary(), "--name=pots-etcd-0", f"--data-dir={pods.volume(0) / 'data'}",
@@ -269,7 +274,7 @@ def test_a_release_of_the_former_chart_grows_as_it_is_upgraded(pods: Pods) -> No
 @pytest.mark.slow
 @pytest.mark.parametrize("pods", [False], indirect=True)
 def test_tls_is_switched_on_pod_by_pod(pods: Pods) -> None:
-    """As a StatefulSet does it: the next one once the last one is ready."""
+    """Each pod is restarted once the previous one is ready, as in a StatefulSet."""
     write_certificates(pods.folder, ["127.0.0.1", *map(address_of, range(3))])
     pods.scale(3)
     pods.until(pods.settled)
@@ -283,7 +288,9 @@ def test_tls_is_switched_on_pod_by_pod(pods: Pods) -> None:
 
 
 def test_nobody_founds_a_cluster_while_another_pod_may_hold_it(pods: Pods) -> None:
-    """The first pod, its volume lost, waits for one that is away, and others wait for the first."""
+    """After losing its volume, the first pod waits for an offline pod, and the others wait for the
+    first.
+    """
     (pods.folder / "members").write_text("3\n")
     for number in (0, 1):
         pods.start(number)
@@ -293,8 +300,9 @@ def test_nobody_founds_a_cluster_while_another_pod_may_hold_it(pods: Pods) -> No
 
 
 def test_a_full_etcd_is_alive_and_ready(tmp_path: Path) -> None:
-    """It serves reads, and no restart makes room. The probes are asked of a real one, which the chart's
-    configuration starts."""
+    """A full etcd still serves reads, and a restart frees no space. The probes run against a real
+    etcd with the chart's configuration.
+    """
     toolbox_or_skip()
     sets = {"sets": {"cluster": CLUSTER}, "versions": [], "schemas": ""}
     rendered = run_helm({"chart": str(CHART), **sets})
@@ -310,8 +318,8 @@ def test_a_full_etcd_is_alive_and_ready(tmp_path: Path) -> None:
 
     def status(path: str) -> int:
         try:
-            with urllib.request.urlopen(metrics + path, timeout=5) as answer:
-                return int(answer.status)
+            with urllib.request.urlopen(metrics + path, timeout=5) as response:
+                return int(response.status)
         except urllib.error.HTTPError as error:
             return error.code
         except OSError:

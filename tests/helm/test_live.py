@@ -34,7 +34,7 @@ Thing = dict[str, Any]
 
 
 def structural(schema: Any) -> Any:
-    """A published schema as an API server takes it: every value has a type, or is left open."""
+    """Make a published schema structural: every value has a type or is marked as unrestricted."""
     if not isinstance(schema, dict):
         return schema
     if "type" not in schema or not isinstance(schema["type"], str):
@@ -86,21 +86,23 @@ def definition(path: Path) -> Thing:
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ApiServer]:
-    """With the definitions of custom resources, and what the sets of values take for granted."""
+    """An API server with the custom resource definitions and the objects that the value sets refer
+    to.
+    """
     toolbox_or_skip()
     running = ApiServer(BINARY, tmp_path_factory.mktemp("kubernetes"))
     try:
         running.start()
         crds = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
         for path in sorted(SCHEMAS.glob("*.json")):
-            running.ask("POST", crds, definition(path))
+            running.request("POST", crds, definition(path))
         end = time.monotonic() + 60
-        while not all(_established(crd) for crd in running.ask("GET", crds)["items"]):
+        while not all(_established(crd) for crd in running.request("GET", crds)["items"]):
             assert time.monotonic() < end, "custom resources are not served"
             time.sleep(0.2)
         priority: Thing = {"kind": "PriorityClass", "metadata": {"name": "high"}, "value": 1000}
         priorities = "/apis/scheduling.k8s.io/v1/priorityclasses"
-        running.ask("POST", priorities, {"apiVersion": "scheduling.k8s.io/v1", **priority})
+        running.request("POST", priorities, {"apiVersion": "scheduling.k8s.io/v1", **priority})
         yield running
     finally:
         running.close()
@@ -119,33 +121,33 @@ def make_namespace(server: ApiServer, name: str) -> None:
         "kind": "Namespace",
         "metadata": {"name": name, "labels": labels},
     }
-    server.ask("POST", "/api/v1/namespaces", document)
+    server.request("POST", "/api/v1/namespaces", document)
 
 
 def make_account(server: ApiServer, namespace: str, name: str) -> None:
     """A service account that is there before the release."""
     account = {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": name}}
-    server.ask("POST", f"/api/v1/namespaces/{namespace}/serviceaccounts", account)
+    server.request("POST", f"/api/v1/namespaces/{namespace}/serviceaccounts", account)
 
 
 def secrets(server: ApiServer, namespace: str) -> dict[str, Any]:
-    """Those of the chart, by name: what they hold."""
-    found = server.ask("GET", f"/api/v1/namespaces/{namespace}/secrets")["items"]
+    """Return the contents of the chart's Secrets by name."""
+    found = server.request("GET", f"/api/v1/namespaces/{namespace}/secrets")["items"]
     return {s["metadata"]["name"]: s["data"] for s in found if s["type"] == "Opaque"}
 
 
 def helm(server: ApiServer, *steps: dict[str, Any]) -> None:
-    """Carry out steps, none of which may fail."""
+    """Run Helm actions, all of which must succeed."""
     request = {
         "chart": str(generate.CHART), "kubeconfig": server.kubeconfig(), "steps": list(steps),
     }  # fmt: skip
-    for step, told in zip(steps, run_live(request), strict=True):
-        assert told["error"] == "", (step["do"], step["namespace"])
+    for step, results in zip(steps, run_live(request), strict=True):
+        assert results["error"] == "", (step["do"], step["namespace"])
 
 
 @pytest.mark.parametrize("name", ACCEPTED)
 def test_a_release_is_installed_upgraded_and_uninstalled(server: ApiServer, name: str) -> None:
-    """Random secrets are those of the first install, over upgrades and a second install too."""
+    """Generated secrets stay the same across upgrades and a reinstall."""
     make_namespace(server, name)
     account = ACCEPTED[name].get("serviceAccount", {})
     if account.get("create") is False:
@@ -161,20 +163,20 @@ def test_a_release_is_installed_upgraded_and_uninstalled(server: ApiServer, name
     newer = {**values, "image": {**values.get("image", {}), "tag": "9.9.9"}}
     helm(server, {"do": "upgrade", "values": newer, **at})
     assert secrets(server, name) == first
-    kinds = server.ask("GET", f"/apis/apps/v1/namespaces/{name}/statefulsets")["items"]
+    kinds = server.request("GET", f"/apis/apps/v1/namespaces/{name}/statefulsets")["items"]
     assert kinds
     pods_fit(server, name, kinds)
-    deployments = server.ask("GET", f"/apis/apps/v1/namespaces/{name}/deployments")["items"]
+    deployments = server.request("GET", f"/apis/apps/v1/namespaces/{name}/deployments")["items"]
     pods_fit(server, name, deployments)
     helm(server, {"do": "uninstall", **at})
     assert secrets(server, name) == first, "they are kept"
-    assert not server.ask("GET", f"/apis/apps/v1/namespaces/{name}/statefulsets")["items"]
+    assert not server.request("GET", f"/apis/apps/v1/namespaces/{name}/statefulsets")["items"]
     helm(server, {"do": "install", "values": values, **at}, {"do": "uninstall", **at})
     assert secrets(server, name) == first
 
 
 def pods_fit(server: ApiServer, namespace: str, workloads: list[Thing]) -> None:
-    """The server would take their pods: they are valid, and fit the restricted standard."""
+    """Check that the server accepts the workloads' pods under the restricted security standard."""
     for workload in workloads:
         assert workload.get("kind", "StatefulSet") in POD_KINDS
         spec = pod_of({"kind": "StatefulSet", **workload})
@@ -187,7 +189,7 @@ def pods_fit(server: ApiServer, namespace: str, workloads: list[Thing]) -> None:
         metadata = {"name": "one", "labels": workload["spec"]["template"]["metadata"]["labels"]}
         # Copied by Kubernetes from the node that a pod is put on.
         pod = {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}
-        server.ask("POST", f"/api/v1/namespaces/{namespace}/pods?dryRun=All", pod)
+        server.request("POST", f"/api/v1/namespaces/{namespace}/pods?dryRun=All", pod)
 
 
 def test_a_pod_with_privileges_is_refused_there(server: ApiServer) -> None:
@@ -201,4 +203,4 @@ def test_a_pod_with_privileges_is_refused_there(server: ApiServer) -> None:
         "spec": {"containers": [{"name": "c", "image": "i"}]},
     }
     with pytest.raises(OSError, match="restricted"):
-        server.ask("POST", "/api/v1/namespaces/strict/pods?dryRun=All", pod)
+        server.request("POST", "/api/v1/namespaces/strict/pods?dryRun=All", pod)

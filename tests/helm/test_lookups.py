@@ -1,4 +1,4 @@
-"""What the chart makes of what runs already, which it looks up."""
+"""Tests how the chart reacts to objects that already run, which it finds with `lookup`."""
 
 import http.server
 import json
@@ -10,8 +10,9 @@ from tests.helm.toolbox import run_live, toolbox_or_skip
 
 
 class Running(http.server.BaseHTTPRequestHandler):
-    """As much of Kubernetes as Helm needs to look at what runs: three members of etcd, eight nodes, five
-    gateways, and beside them a store that never became ready."""
+    """A fake Kubernetes API with three etcd members, eight nodes, five gateways and an unready
+    store.
+    """
 
     NAMES = "/apis/apps/v1/namespaces/clay"
     ANSWERS: ClassVar[dict[str, Any]] = {
@@ -92,12 +93,11 @@ class Running(http.server.BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(body)
 
-    def log_message(self, *_: Any) -> None:
-        """Silence."""
+    def log_message(self, *_: Any) -> None: ...
 
 
-def told(*sets: dict[str, Any], namespace: str = "clay") -> list[str]:
-    """What Helm says to each set of values. Nothing is installed: that would need more of Kubernetes."""
+def helm_messages(*sets: dict[str, Any], namespace: str = "clay") -> list[str]:
+    """Return Helm's message for each set of values. Nothing is installed."""
     toolbox_or_skip()
     server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Running)
     threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
@@ -115,17 +115,18 @@ def told(*sets: dict[str, Any], namespace: str = "clay") -> list[str]:
         }
         for values in sets
     ]  # fmt: skip
-    answer = run_live({"chart": str(CHART), "kubeconfig": json.dumps(config), "steps": steps})
+    response = run_live({"chart": str(CHART), "kubeconfig": json.dumps(config), "steps": steps})
     server.shutdown()
     server.server_close()
-    return [step["error"] for step in answer]
+    return [step["error"] for step in response]
 
 
-def test_what_runs_is_neither_cut_off_nor_scaled_down() -> None:
-    """Pods of etcd do not go while the cluster counts on them, and to switch autoscaling on leaves the
-    gateways as they are."""
+def test_upgrade_keeps_running_members_and_gateways() -> None:
+    """etcd pods are not removed while they are members, and enabling autoscaling keeps the gateway
+    count.
+    """
     show = ['{{ fail (printf "%s gateways" (include "ostraka.gatewayReplicas" .)) }}']
-    fewer, same, more, kept, raised, fixed = told(
+    fewer, same, more, kept, raised, fixed = helm_messages(
         *({"etcd": {"replicas": count}} for count in (1, 3, 5)),
         {"gateway": {"autoscaling": {"enabled": True}}, "extraObjects": show},
         {"gateway": {"autoscaling": {"enabled": True, "minReplicas": 6}}, "extraObjects": show},
@@ -139,24 +140,27 @@ def test_what_runs_is_neither_cut_off_nor_scaled_down() -> None:
     assert "2 gateways" in fixed
 
 
-def test_a_forgotten_value_ends_no_store() -> None:
-    """An upgrade with `--set` alone goes back to the chart's values: one pod with empty drives instead of the
-    cluster, or another name, whose volumes are empty, too."""
-    single, renamed, same = told(
+def test_upgrade_without_previous_values_is_rejected() -> None:
+    """An upgrade with only `--set` reverts to the defaults, which would replace the store with an
+    empty one.
+    """
+    single, renamed, same = helm_messages(
         {"mode": "single", "fullnameOverride": "bowl"}, {}, {"fullnameOverride": "bowl"},
         namespace="kiln",
     )  # fmt: skip
     assert "bowl-node holds data and would be replaced by bowl-store" in single
     assert "bowl-node holds data and would be replaced by pots-ostraka-node" in renamed
     assert "openapi" in same
-    (fewer,) = told({"node": {"replicas": 6}})
+    (fewer,) = helm_messages({"node": {"replicas": 6}})
     assert "openapi" in fewer, "nodes that were emptied may go"
 
 
 def test_the_volume_for_snapshots_is_made_at_once() -> None:
-    """Many storage classes wait for a pod that wants it, and `helm install --wait` for the volume."""
+    """Many storage classes bind a volume only once a pod uses it, and `helm install --wait` waits
+    for that.
+    """
     show = ['{{ fail (include "ostraka.snapshotsClaim" . | default "nothing") }}']
-    absent, pending, bound = told(
+    absent, pending, bound = helm_messages(
         *(
             {"fullnameOverride": name, "etcd": {"tls": {"enabled": True}}, "extraObjects": show}
             for name in ("jar-of-snapshots", "urn", "pots-ostraka")
@@ -168,16 +172,16 @@ def test_the_volume_for_snapshots_is_made_at_once() -> None:
 
 
 def test_etcd_keeps_its_tls() -> None:
-    plain, secure = told(
+    plain, secure = helm_messages(
         *({"fullnameOverride": "urn", "etcd": {"tls": {"enabled": on}}} for on in (False, True))
     )
     assert "etcd runs with TLS" in plain
     assert "openapi" in secure
 
 
-def test_who_mends_a_store_that_never_started_is_told_to_delete_its_pod() -> None:
+def test_upgrade_of_a_stuck_store_advises_deleting_its_pod() -> None:
     show = ['{{ fail (include "ostraka.stuckStore" . | default "nothing") }}']
-    stuck, absent = told(
+    stuck, absent = helm_messages(
         *(
             {"mode": "single", "fullnameOverride": name, "extraObjects": show}
             for name in ("jar", "urn")

@@ -45,13 +45,13 @@ WANTED: dict[str, list[dict[str, Any]]] = {
 
 
 def may(action: str) -> dict[str, Any]:
-    """A policy of a user or group."""
+    """Return a policy that allows one action."""
     statement = {"Effect": "Allow", "Action": f"s3:{action}", "Resource": "*"}
     return {"Version": "2012-10-17", "Statement": [statement]}
 
 
 def lets(call: Any, **arguments: Any) -> bool:
-    """Whether the policies of now let that be done."""
+    """Return whether the current policies allow a call."""
     try:
         call(**arguments)
     except ClientError:
@@ -103,9 +103,7 @@ def keys(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def test_provisioning_makes_what_is_missing_and_nothing_twice(
-    store: StoreProcess, keys: Path
-) -> None:
+def test_provisioning_is_idempotent(store: StoreProcess, keys: Path) -> None:
     document = keys / "wanted.json"
     document.write_text(json.dumps(WANTED))
     environment = {**environment_of(store), "ACCOUNTS_FOLDER": str(keys)}
@@ -130,7 +128,7 @@ def test_provisioning_makes_what_is_missing_and_nothing_twice(
 def test_users_groups_and_policies_are_made_once_and_policies_follow(
     store: StoreProcess, tmp_path: Path
 ) -> None:
-    """Users of the store's root account and of one of the list; what is no longer listed stays."""
+    """This covers users of the root account and of a listed account. Unlisted users are kept."""
     files = (
         tmp_path / "accounts" / "mimir",
         tmp_path / "users/mimir/ann",
@@ -182,9 +180,7 @@ def test_users_groups_and_policies_are_made_once_and_policies_follow(
     assert code == "AccessDenied", "the key of a user who is no longer listed still signs"
 
 
-def test_what_iam_refuses_is_told_with_the_name_of_the_user(
-    store: StoreProcess, tmp_path: Path
-) -> None:
+def test_iam_errors_name_the_user(store: StoreProcess, tmp_path: Path) -> None:
     folder = tmp_path / "root" / "bob"
     folder.mkdir(parents=True)
     document = tmp_path / "wanted.json"
@@ -209,7 +205,7 @@ def test_what_iam_refuses_is_told_with_the_name_of_the_user(
 
 
 def test_an_account_with_other_keys_is_left_alone(store: StoreProcess, keys: Path) -> None:
-    """A secret that was lost and made anew must not pass unnoticed."""
+    """A Secret that was lost and regenerated must be noticed."""
     document = keys / "wanted.json"
     document.write_text(json.dumps({"accounts": [{"name": "thanos"}], "buckets": []}))
     (keys / "thanos").mkdir()
@@ -230,7 +226,7 @@ def test_an_account_with_other_keys_is_left_alone(store: StoreProcess, keys: Pat
     assert done.returncode == 0, done.stderr
 
 
-def test_provisioning_says_when_nobody_answers(tmp_path: Path, store: StoreProcess) -> None:
+def test_provisioning_reports_an_unreachable_store(tmp_path: Path, store: StoreProcess) -> None:
     document = tmp_path / "wanted.json"
     document.write_text(json.dumps({"accounts": None, "buckets": None}))
     environment = {**environment_of(store), "ADMIN_ENDPOINT": "http://127.0.0.1:9"}
@@ -248,7 +244,7 @@ def test_the_round_trip_leaves_nothing_behind(store: StoreProcess) -> None:
 
 
 def test_provisioning_and_the_round_trip_work_over_tls(tmp_path: Path) -> None:
-    """Both ports have the certificate; its authority is the file that the chart mounts."""
+    """Both ports use the certificate, whose CA is in the file that the chart mounts."""
     certificate, key = make_certificate(tmp_path)
     store = StoreProcess(
         tmp_path / "data",
@@ -267,10 +263,10 @@ def test_provisioning_and_the_round_trip_work_over_tls(tmp_path: Path) -> None:
         assert done.returncode == 0, done.stderr
         done = run("round_trip.py", **environment, CA_FILE=str(certificate))
         assert done.returncode == 0, done.stderr
-        stranger = run(
+        outsider = run(
             "provision.py", str(document), **environment, CA_FILE="/none", WAIT_SECONDS="0"
         )
-        assert "CERTIFICATE_VERIFY_FAILED" in stranger.stderr
+        assert "CERTIFICATE_VERIFY_FAILED" in outsider.stderr
     finally:
         store.kill()
 
@@ -289,7 +285,7 @@ def test_the_newest_snapshots_are_kept(tmp_path: Path) -> None:
 
 
 def test_the_oldest_snapshots_make_room_for_the_next(tmp_path: Path) -> None:
-    """As large as they grow: on a full volume no other would ever be written."""
+    """Otherwise no snapshot could ever be written to a full volume."""
     make_room = runpy.run_path(str(FILES / "snapshots.py"))["make_room"]
     for day in range(1, 7):
         (tmp_path / f"etcd-2026010{day}T000000Z.db").write_bytes(b"old")
@@ -325,7 +321,7 @@ ssl.create_default_context = create
 
 
 class ApiServer(http.server.BaseHTTPRequestHandler):
-    """As much of Kubernetes as the init container asks."""
+    """The part of the Kubernetes API that the init container uses."""
 
     def do_GET(self) -> None:
         assert self.headers["Authorization"] == "Bearer token-of-the-pod"
@@ -335,13 +331,12 @@ class ApiServer(http.server.BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(json.dumps({"metadata": {"labels": labels}}).encode())
 
-    def log_message(self, *_: Any) -> None:
-        """Silence."""
+    def log_message(self, *_: Any) -> None: ...
 
 
 @pytest.fixture
 def api(tmp_path: Path) -> Iterator[dict[str, str]]:
-    """A server with a certificate that the pod's identity trusts; the pod's environment."""
+    """Start a server whose certificate the pod trusts, and yield the pod's environment."""
     write_certificates(tmp_path)
     (tmp_path / "ca.pem").rename(tmp_path / "ca.crt")
     (tmp_path / "token").write_text("token-of-the-pod\n")
@@ -365,8 +360,9 @@ def api(tmp_path: Path) -> Iterator[dict[str, str]]:
 def test_the_zone_comes_from_the_label_of_the_machine(
     api: dict[str, str], tmp_path: Path, node: str, zone: str
 ) -> None:
-    """A machine without the label is in the zone that the program takes by default. Authorities of
-    Kubernetes lack what Python asks for by default since 3.13."""
+    """A machine without the label gets the default zone. Kubernetes CAs lack extensions that Python
+    3.13 requires by default.
+    """
     (tmp_path / "sitecustomize.py").write_text(STRICT)
     file = tmp_path / "zone"
     environment = {**api, "NODE_NAME": node, "PYTHONPATH": str(tmp_path)}

@@ -78,7 +78,7 @@ class Killer:
                 member = self._cluster.members[next(self._victims)]
                 member.kill()
                 self.killed.append(member.name)
-                # Whatever happens, it is started again: only one is away at a time.
+                # Always restart the process, so that only one is down at a time.
                 time.sleep(self._away_seconds)
                 start_again(self._cluster, member)
                 self._stop.wait(self._away_seconds)

@@ -46,7 +46,7 @@ pytestmark = [
 
 @pytest.fixture
 def six(tmp_path: Path) -> Iterator[LocalCluster]:
-    """Six nodes of two drives; a node that is away for five seconds is out."""
+    """Six nodes with two drives each. A node that is offline for five seconds is marked out."""
     running = LocalCluster(
         tmp_path / "cluster",
         etcd_members=1,
@@ -74,7 +74,7 @@ def fill(s3: Any) -> list[str]:
 
 
 def whole(cluster: LocalCluster, keys: Sequence[str]) -> bool:
-    """Every shard of these objects is at home, and healthy."""
+    """Return whether every shard of these objects is healthy and on its preferred drive."""
 
     async def work(clients: ClusterClients) -> bool:
         shards = ShardLocator(clients, lambda: cluster_reports(clients))
@@ -100,20 +100,21 @@ def settled(cluster: LocalCluster) -> bool:
 
 
 def moved_bytes(cluster: LocalCluster) -> int:
-    """What the leader of repairs has moved so far. It tells every other second, or later where etcd is
-    slow: what counts is what it tells when it has looked at all shards under the newest map."""
+    """Return the bytes that repair has moved, once it has scanned all shards under the newest
+    map.
+    """
 
     async def work(clients: ClusterClients) -> dict[str, Any]:
         repair = (await read_job_statuses(clients.metastore)).repair
         return msgspec.structs.asdict(repair or RepairStatus())
 
     def is_whole() -> bool:
-        told.update(asyncio.run(inside(cluster, work)))
-        return not told["due"] and told["epoch"] == look(cluster)[0].epoch
+        progress.update(asyncio.run(inside(cluster, work)))
+        return not progress["due"] and progress["epoch"] == look(cluster)[0].epoch
 
-    told: dict[str, Any] = {}
+    progress: dict[str, Any] = {}
     eventually(is_whole, 60)
-    return int(told["moved_bytes"])
+    return int(progress["moved_bytes"])
 
 
 def stored_bytes(s3: Any) -> int:
@@ -223,7 +224,7 @@ def three(tmp_path: Path) -> Iterator[LocalCluster]:
 
 
 def drive_at(cluster: LocalCluster, path: Path) -> list[str]:
-    """The conditions of what is registered from that folder."""
+    """Return the conditions of the drives that are registered at a path."""
     return [drive.condition for drive in look(cluster)[1] if drive.path == str(path)]
 
 

@@ -55,8 +55,8 @@ def leader_of(cluster: LocalCluster) -> str | None:
     for number, url in enumerate(cluster.etcd_urls, 1):
         request = urllib.request.Request(f"{url}/v3/maintenance/status", b"{}")
         try:
-            with urllib.request.urlopen(request, timeout=2) as answer:
-                status = json.loads(answer.read())
+            with urllib.request.urlopen(request, timeout=2) as response:
+                status = json.loads(response.read())
         except OSError:
             continue
         if status.get("leader") == status["header"]["member_id"]:
@@ -142,7 +142,7 @@ class Writers:
         return hashlib.sha256(body).hexdigest()
 
 
-def test_writes_go_on_after_the_leader_of_etcd_is_killed_and_none_is_lost(
+def test_killing_the_etcd_leader_loses_no_write(
     cluster: LocalCluster,
 ) -> None:
     writers = Writers(cluster)

@@ -43,15 +43,15 @@ def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
 
 
 def in_use_bytes(cluster: LocalCluster) -> float:
-    """Of etcd's file, as etcd tells it."""
-    with urllib.request.urlopen(f"{cluster.etcd_urls[0]}/metrics", timeout=5) as answer:
-        for line in answer.read().decode().splitlines():
+    """Return the bytes in use in etcd's file, as etcd reports them."""
+    with urllib.request.urlopen(f"{cluster.etcd_urls[0]}/metrics", timeout=5) as response:
+        for line in response.read().decode().splitlines():
             if line.startswith("etcd_mvcc_db_total_size_in_use_in_bytes "):
                 return float(line.split()[1])
     raise AssertionError("etcd does not tell its size")
 
 
-def test_an_object_takes_in_etcd_what_operators_are_told(cluster: LocalCluster) -> None:
+def test_metadata_size_per_object_matches_the_documentation(cluster: LocalCluster) -> None:
     s3 = client_of(cluster)
     s3.create_bucket(Bucket="sized")
 
@@ -67,5 +67,5 @@ def test_an_object_takes_in_etcd_what_operators_are_told(cluster: LocalCluster) 
         f"\n{each:.0f} bytes an object of {OBJECTS}; 8 GiB hold"
         f" {QUOTA_BYTES / each / 1e6:.1f} million; told: {OBJECT_SIZE_BYTES} bytes"
     )
-    # What operators are told is on the safe side, and not by much.
+    # The documented figure is conservative, but not by much.
     assert OBJECT_SIZE_BYTES / 2 < each < OBJECT_SIZE_BYTES

@@ -35,7 +35,7 @@ pytestmark = [
 
 
 def real_tree(root: Path, count: int) -> Path:
-    """So many of the files that Python and its packages consist of, evenly from all of them."""
+    """Copy `count` files, sampled evenly from Python and its packages."""
     folders = [Path(sysconfig.get_path(name)) for name in ("stdlib", "platlib")]
     found = sorted(
         (path, number)
@@ -52,7 +52,7 @@ def real_tree(root: Path, count: int) -> Path:
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
-    """Three members of etcd, six nodes, two gateways and a keeper; gateways tell every request."""
+    """Three etcd members, six nodes, two gateways with access logs, and a keeper."""
     running = LocalCluster(
         tmp_path / "cluster",
         scheme="4+2",
@@ -66,7 +66,9 @@ def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
 
 
 class Door:
-    """What clients talk to: a load balancer, else the first gateway, which is not killed then."""
+    """The clients' endpoint: a load balancer if there is one, or else the first gateway, which is
+    spared.
+    """
 
     def __init__(self, cluster: LocalCluster) -> None:
         port, counts = free_ports(2)
@@ -94,7 +96,7 @@ class Door:
         eventually(lambda: answers(self.url), 30)
 
     def failures(self) -> str:
-        """What clients got of a load balancer instead of a gateway's answer, and had to try again."""
+        """Describe the errors that the load balancer itself returned to clients."""
         if not self._counts_url:
             return "not counted"
         lines = fetch(self._counts_url)[1].decode().splitlines()
@@ -105,8 +107,8 @@ class Door:
         return f"{front['hrsp_5xx']} with 5xx, {back['eresp']} whose gateway was gone"
 
 
-def answers_of(cluster: LocalCluster) -> Counter[str]:
-    """How many requests were answered with each status, by the gateways' access logs."""
+def count_responses(cluster: LocalCluster) -> Counter[str]:
+    """Count the responses in the gateways' access logs by status."""
     counts: Counter[str] = Counter()
     for member in cluster.members.values():
         if member.kind == "gateway":
@@ -118,7 +120,7 @@ def answers_of(cluster: LocalCluster) -> Counter[str]:
 
 
 def differing(one: Path, other: Path) -> str:
-    """What `diff -r` prints: nothing for equal trees."""
+    """Return the output of `diff -r`, which is empty for equal trees."""
     done = subprocess.run(
         ["diff", "-r", "-q", str(one), str(other)], capture_output=True, text=True, check=False
     )
@@ -187,7 +189,7 @@ def test_a_tree_goes_up_and_comes_down_whole_while_processes_are_killed(
         page["KeyCount"] for page in s3.get_paginator("list_objects_v2").paginate(Bucket="tree")
     )
     s3.close()
-    statuses = answers_of(cluster)
+    statuses = count_responses(cluster)
     failures = sum(count for status, count in statuses.items() if status.startswith("5"))
     print(
         f"\n{client}: {rounds} x {len(files)} files, {size_bytes / 1e6:.0f} MB, up and down in"

@@ -24,7 +24,6 @@ class Rule:
 
 
 def rules() -> list[Rule]:
-    """Every alert there is."""
     document = yaml.safe_load(ALERTS.read_text())
     return [
         Rule(group["name"], rule["alert"], rule["expr"], rule["annotations"], rule["labels"]["severity"])

@@ -25,8 +25,8 @@ class Series:
     points: tuple[tuple[float, float], ...]
 
 
-def shown(value: float, unit: str) -> str:
-    """A number as people read it."""
+def format_value(value: float, unit: str) -> str:
+    """Format a number with its unit."""
     if unit == "percentunit":
         return f"{value * 100:.3g} %"
     for size, prefix in PREFIXES:
@@ -45,7 +45,6 @@ def legend(template: str, labels: dict[str, str]) -> str:
 
 
 def draw(dashboard: Dashboard, prometheus: Prometheus, seconds: float) -> str:
-    """The whole page."""
     parts: list[str] = []
     bottom = 0.0
     for placed, panel in zip(_places(dashboard), dashboard.panels(), strict=True):
@@ -107,7 +106,7 @@ def _content(panel: Panel, series: Sequence[Series], w: int, h: int) -> Iterator
     elif panel.kind is PanelType.NUMBER and len(series) > 1:
         step = w / len(series)
         for number, one in enumerate(series):
-            x, amount = (number + 0.5) * step, shown(one.points[-1][1], panel.unit)
+            x, amount = (number + 0.5) * step, format_value(one.points[-1][1], panel.unit)
             yield f'<text x="{x}" y="{h / 2 + 10}" font-size="20" text-anchor="middle">{amount}</text>'
             yield f'<text x="{x}" y="{h / 2 + 34}" text-anchor="middle">{html.escape(one.name)}</text>'
     elif panel.kind is PanelType.NUMBER:
@@ -119,7 +118,7 @@ def _content(panel: Panel, series: Sequence[Series], w: int, h: int) -> Iterator
         colour = {"green": COLOURS[0], "orange": COLOURS[3], "red": COLOURS[5]}[colour]
         yield (
             f'<text x="{w / 2}" y="{h / 2 + 22}" font-size="36" text-anchor="middle"'
-            f' fill="{colour}">{shown(value, panel.unit)}</text>'
+            f' fill="{colour}">{format_value(value, panel.unit)}</text>'
         )
     elif panel.kind is PanelType.BARS:
         yield from _bars(panel, series, w, h)
@@ -138,7 +137,7 @@ def _bars(panel: Panel, series: Sequence[Series], w: int, h: int) -> Iterator[st
             f'<rect x="70" y="{y + 3:.0f}" width="{length:.0f}" height="{max(2, step - 6):.0f}"'
             f' fill="{COLOURS[0]}"/>'
         )
-        words = shown(value, panel.unit)
+        words = format_value(value, panel.unit)
         yield f'<text x="{w - 8}" y="{y + step / 2 + 4:.0f}" text-anchor="end">{words}</text>'
 
 
@@ -151,7 +150,7 @@ def _lines(panel: Panel, series: Sequence[Series], w: int, h: int) -> Iterator[s
     for share in (0, 0.5, 1):
         y = low - (low - high) * share
         yield f'<path d="M{left} {y:.0f}H{right}" stroke="#2c3235"/>'
-        yield f'<text x="{left - 4}" y="{y + 4:.0f}" text-anchor="end" font-size="10">{shown(top * share, panel.unit)}</text>'
+        yield f'<text x="{left - 4}" y="{y + 4:.0f}" text-anchor="end" font-size="10">{format_value(top * share, panel.unit)}</text>'
     below: dict[float, float] = {}
     for number, one in enumerate(series):
         path = []

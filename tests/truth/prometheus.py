@@ -39,8 +39,8 @@ def binary(name: str) -> str:
             if not path.exists():
                 _fetch(cache)
     except (OSError, subprocess.SubprocessError) as error:
-        said = str(getattr(error, "stderr", "") or error).strip().splitlines()
-        raise PrometheusMissing(f"no {name} here, and apt cannot fetch it: {said[-1]}") from error
+        lines = str(getattr(error, "stderr", "") or error).strip().splitlines()
+        raise PrometheusMissing(f"no {name} here, and apt cannot fetch it: {lines[-1]}") from error
     return str(path)
 
 
@@ -114,7 +114,6 @@ class Prometheus:
                 time.sleep(0.1)
 
     def stop(self) -> None:
-        """End it."""
         if self.process is not None:
             self.process.kill()
             self.process.wait()
@@ -123,13 +122,13 @@ class Prometheus:
     def _get(self, path: str, **parameters: str) -> Any:
         query = urllib.parse.urlencode(parameters)
         try:
-            with urllib.request.urlopen(f"{self.url}{path}?{query}", timeout=10) as answer:
-                return json.load(answer)["data"]
+            with urllib.request.urlopen(f"{self.url}{path}?{query}", timeout=10) as response:
+                return json.load(response)["data"]
         except urllib.error.HTTPError as error:
             raise AssertionError(f"{parameters}: {error.read().decode()}") from error
 
     def query(self, expression: str) -> list[tuple[dict[str, str], float]]:
-        """Labels and value of every series now."""
+        """Return the current labels and value of every series."""
         found = self._get("/api/v1/query", query=expression)["result"]
         return [(series["metric"], float(series["value"][1])) for series in found]
 
@@ -158,7 +157,7 @@ class Prometheus:
             time.sleep(0.2)
 
     def wait_for(self, name: str, *, fires: bool, seconds: float = 30) -> float:
-        """Until the alert fires, or does no more; how long that took."""
+        """Wait until an alert fires or resolves, and return the seconds that this took."""
         start = time.monotonic()
         while (name in self.firing()) is not fires:
             word = "fire" if fires else "clear"

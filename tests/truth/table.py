@@ -26,7 +26,6 @@ def rows(prometheus: Prometheus, fired: Seconds, cleared: Seconds) -> Iterator[S
 
 
 def table(prometheus: Prometheus, fired: Seconds, cleared: Seconds) -> str:
-    """Markdown."""
     head = [("panel or alert", "series", "fired after", "cleared after"), ("---",) * 4]
     lines = [*head, *rows(prometheus, fired, cleared)]
     return "\n".join(f"| {' | '.join(line)} |" for line in lines) + "\n"

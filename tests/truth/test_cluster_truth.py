@@ -29,7 +29,7 @@ pytestmark = [pytest.mark.soak, pytest.mark.timeout(240)]
 
 
 def load(cluster: LocalCluster, arn: str, stop: threading.Event) -> None:
-    """Writes, reads, listings and a miss, again and again; the writes are told to a destination."""
+    """Write, read, list and miss objects in a loop. The writes send events to a destination."""
     access_key, secret_key = cluster.credentials
     s3: Any = SESSION.client(
         "s3",
@@ -60,7 +60,7 @@ def at_the_port(cluster: LocalCluster, *arguments: str) -> Any:
 
 
 def succeeds(cluster: LocalCluster, *arguments: str) -> bool:
-    """Whether a command is carried out now: the load makes its bucket at its own time."""
+    """Return whether a command succeeds. It may fail until the load has created its bucket."""
     try:
         cluster.admin(*arguments)
     except ClusterFailed:
@@ -70,7 +70,9 @@ def succeeds(cluster: LocalCluster, *arguments: str) -> bool:
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    """One etcd, three nodes of two drives, one gateway, a keeper that puts nobody out."""
+    """One etcd member, three nodes with two drives each, a gateway, and a keeper that marks no
+    drive out.
+    """
     try:
         binary("prometheus")
         etcd_binary()
@@ -126,10 +128,10 @@ def prometheus(
         server.stop()
 
 
-def test_a_dead_node_is_seen_to_go_and_to_come(
+def test_metrics_show_a_node_failing_and_recovering(
     cluster: LocalCluster, prometheus: Prometheus, tmp_path: Path
 ) -> None:
-    """And every one of its drives is told apart: no two series have one name."""
+    """Each drive of the node has its own series."""
     for name in ("OstrakaNodeDead", "OstrakaDriveDead", "OstrakaToleranceGone"):
         prometheus.wait_for(name, fires=False)
     # What was written since the keeper's first inventory is counted within little more than a minute.
@@ -150,9 +152,9 @@ def test_a_dead_node_is_seen_to_go_and_to_come(
     cluster.members["node3"].start()
     prometheus.wait_until('max(ostraka_stored_blobs{tolerance=~"lost|0|1"}) == 0', seconds=60)
     cleared = {name: prometheus.wait_for(name, fires=False, seconds=60) for name in fired}
-    told = table(prometheus, fired, cleared)
-    (Path(os.environ.get("PICTURES") or tmp_path) / "cluster.md").write_text(told)
-    assert "| OstrakaNodeDead |" in told
+    reported = table(prometheus, fired, cleared)
+    (Path(os.environ.get("PICTURES") or tmp_path) / "cluster.md").write_text(reported)
+    assert "| OstrakaNodeDead |" in reported
 
 
 def without_range(name: str) -> str:
@@ -174,12 +176,12 @@ def test_panels_return_series_on_a_cluster_too(prometheus: Prometheus) -> None:
 def test_a_keeper_counts_what_buckets_hold(prometheus: Prometheus) -> None:
     """Twenty keys, overwritten again and again."""
     for metric, value in (("objects", 20), ("size_bytes", 20 * 3000), ("quota_objects", 1000)):
-        told = f'ostraka_bucket_{metric}{{bucket="load"}}'
-        prometheus.wait_until(f"min({told}) == {value} and max({told}) == {value}")
+        reported = f'ostraka_bucket_{metric}{{bucket="load"}}'
+        prometheus.wait_until(f"min({reported}) == {value} and max({reported}) == {value}")
 
 
 def test_alerts_return_series_on_a_cluster_too(prometheus: Prometheus) -> None:
-    """Save for what has not happened: no node is away any more, and no request has failed."""
+    """The exceptions are alerts about events that have not happened, such as failed requests."""
 
     def returns_series(side: str) -> bool:
         return bool(values(prometheus.query(side)))
@@ -188,13 +190,13 @@ def test_alerts_return_series_on_a_cluster_too(prometheus: Prometheus) -> None:
         if rule.name in ("OstrakaNodeDead", "OstrakaErrorRateHigh"):
             continue
         for side in without_thresholds(rule.expression):
-            if "ostraka_metadata_quota_bytes" in side:  # told by etcd 3.6 and newer
+            if "ostraka_metadata_quota_bytes" in side:  # reported by etcd 3.6 and newer
                 continue
             # What grows shows in the second scrape.
             eventually(partial(returns_series, side), 60, f"{rule.name}: {side}")
 
 
-def test_nodes_tell_of_their_drives_under_the_names_that_gateways_use(
+def test_nodes_and_gateways_use_the_same_drive_labels(
     cluster: LocalCluster, prometheus: Prometheus
 ) -> None:
     states = prometheus.query('sum by (node) (ostraka_node_drives{state="up"})')
@@ -204,13 +206,13 @@ def test_nodes_tell_of_their_drives_under_the_names_that_gateways_use(
         'ostraka_shard_operations_total{operation="flush"} > 0 and on (drive)'
         " group by (drive) (ostraka_shard_operation_seconds_total > 0)"
     )
-    # A node that was away before is written to again, soon.
+    # A node that was offline soon receives writes again.
     prometheus.wait_until(f"count({flushed}) == 6", seconds=60)
     assert {labels["drive"] for labels, _ in prometheus.query(flushed)} <= known
     assert min(values(prometheus.query('ostraka_commits_total{kind="shards"}'))) > 0
 
 
-def test_etcd_is_told_of_as_the_gateways_see_it(prometheus: Prometheus) -> None:
+def test_gateways_export_etcd_metrics(prometheus: Prometheus) -> None:
     (full,) = values(prometheus.query("max(ostraka_metadata_full)"))
     assert full == 0.0
 
@@ -229,7 +231,7 @@ def test_etcd_is_told_of_as_the_gateways_see_it(prometheus: Prometheus) -> None:
     assert values(written)[0] > 10
 
 
-def test_gauges_of_the_whole_are_told_alike_by_gateway_and_keeper(prometheus: Prometheus) -> None:
+def test_gateway_and_keeper_export_the_same_cluster_gauges(prometheus: Prometheus) -> None:
     for metric in (
         "ostraka_scheme_shards",
         "ostraka_write_quorum",
@@ -237,6 +239,6 @@ def test_gauges_of_the_whole_are_told_alike_by_gateway_and_keeper(prometheus: Pr
         "ostraka_stored_blobs",
         "ostraka_map_epoch",
     ):
-        told = prometheus.query(f"count by (instance) ({metric})")
-        assert len(told) == 2, metric
-        assert len(set(values(told))) == 1, metric
+        reported = prometheus.query(f"count by (instance) ({metric})")
+        assert len(reported) == 2, metric
+        assert len(set(values(reported))) == 1, metric

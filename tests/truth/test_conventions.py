@@ -45,7 +45,7 @@ def test_labels_are_a_closed_set() -> None:
     ],
     ids=lambda value: value.name if isinstance(value, Path) else "",
 )
-def test_what_is_generated_is_fresh(path: Path, content: str, how: str) -> None:
+def test_generated_files_are_up_to_date(path: Path, content: str, how: str) -> None:
     assert path.read_text() == content, f"run `python -m {how}`"
 
 
@@ -65,8 +65,8 @@ def test_expressions_name_only_metrics_that_exist() -> None:
             assert name in series, expression
 
 
-def test_what_every_gateway_and_keeper_tells_is_not_added_up() -> None:
-    """They tell alike of the whole store: a sum grows with their number."""
+def test_cluster_wide_gauges_are_not_summed() -> None:
+    """Every process reports the same store-wide value, so a sum would grow with their number."""
     alike = (
         r"ostraka_(?:drive|repairs|scrub|lifecycle|events|replication|snapshot|stored|bucket)_\w+"
     )
@@ -75,7 +75,7 @@ def test_what_every_gateway_and_keeper_tells_is_not_added_up() -> None:
         assert not re.search(rf"sum by \([^)]*\) \((?:\w+\()?{alike}", expression), expression
 
 
-def test_every_metric_is_shown_somewhere() -> None:
+def test_every_metric_is_used_by_a_panel_or_alert() -> None:
     text = " ".join(expression for _, _, expression in panel_expressions())
     assert [name for name in FAMILIES if name not in text] == []
 
@@ -97,8 +97,10 @@ def test_panels_have_titles_and_explain_themselves() -> None:
         assert all(x < 24 for x, _ in cells)
 
 
-def test_bars_show_what_is_now() -> None:
-    """Asked for a range, Grafana would show the last value of what has left the largest five."""
+def test_bar_panels_use_instant_queries() -> None:
+    """With a range query, Grafana would show the last value of series that have left the top
+    five.
+    """
     bars = [
         panel
         for dashboard in dashboards.DASHBOARDS

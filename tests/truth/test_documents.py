@@ -28,7 +28,7 @@ COMMANDS = dict(commands())
 
 
 def test_the_reference_lists_every_variable_that_is_known() -> None:
-    """What it does not list is refused, it says."""
+    """The reference says that unlisted variables are rejected."""
     assert set(variables()) == KNOWN_VARIABLES
 
 
@@ -48,7 +48,7 @@ def nothing_from_outside(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("unit", UNITS, ids=lambda path: path.name)
-def test_units_start_what_the_program_understands(unit: Path) -> None:
+def test_systemd_units_use_valid_commands(unit: Path) -> None:
     (line,) = re.findall(r"^ExecStart=(.*)$", unit.read_text(), re.MULTILINE)
     program, *words = shlex.split(line)
     command, arguments = command_of([Path(program).name, *words])
@@ -69,7 +69,7 @@ def blocks(page: str, word: str) -> list[str]:
 
 
 def test_upgrades_of_the_chart_take_its_new_values() -> None:
-    """With those of the chart before, etcd would stay at a version with known faults."""
+    """Reusing the old chart's values would keep etcd at a version with known bugs."""
     commands = [*blocks("upgrade.md", "helm"), *blocks("kubernetes.md", "helm")]
     upgrades = [line for text in commands for line in text.splitlines() if " upgrade " in line]
     assert len(upgrades) == 2
@@ -78,7 +78,7 @@ def test_upgrades_of_the_chart_take_its_new_values() -> None:
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="there is no systemd")
 def test_systemd_has_no_complaint_about_the_units(tmp_path: Path) -> None:
-    """Save that the program lies where a test can put it."""
+    """Only the path of the program is changed for the test."""
     program = tmp_path / "program"
     program.write_text("#!/bin/sh\n")
     program.chmod(0o755)
@@ -100,7 +100,7 @@ def test_systemd_has_no_complaint_about_the_units(tmp_path: Path) -> None:
     ("program", "wanted"),
     [("haproxy", "    server m2 m2:9000 port 9001\n"), ("nginx", "        server m2:9000;\n")],
 )
-def test_what_fills_in_the_load_balancers_files_leaves_nothing_open(
+def test_documented_commands_fill_in_every_load_balancer_placeholder(
     tmp_path: Path, program: str, wanted: str
 ) -> None:
     (block,) = blocks("by-hand.md", f"ops/load_balancing/{program}")
@@ -117,8 +117,8 @@ def test_what_fills_in_the_load_balancers_files_leaves_nothing_open(
         assert done.returncode == 0, done.stdout + done.stderr
 
 
-def spoken() -> Iterator[tuple[str, str]]:
-    """Every `ostraka …` that a page tells to type, in blocks and in backquotes."""
+def documented_commands() -> Iterator[tuple[str, str]]:
+    """Yield every `ostraka` command in the documentation, from code blocks and inline code."""
     for page in PAGES:
         text = page.read_text()
         if page.name == "configuration.md":
@@ -134,7 +134,7 @@ def spoken() -> Iterator[tuple[str, str]]:
 
 
 def test_commands_that_pages_name_exist() -> None:
-    for page, line in spoken():
+    for page, line in documented_commands():
         words = shlex.split(line.replace("…", " "))
         if any(name.startswith(f"{' '.join(words)} ") for name in COMMANDS):
             continue  # a group of commands, named as such
@@ -143,8 +143,8 @@ def test_commands_that_pages_name_exist() -> None:
         assert {word for word in rest if word.startswith("--")} <= known | {"--help"}, (page, line)
 
 
-def test_there_are_commands_to_look_at() -> None:
-    assert len(list(spoken())) > 15
+def test_documented_commands_are_found() -> None:
+    assert len(list(documented_commands())) > 15
     with pytest.raises(AssertionError):
         command_of(["ostraka", "admin", "drive", "paint"])
 
@@ -172,5 +172,5 @@ def test_the_table_of_failure_domains_adds_up() -> None:
     assert len(rows) >= 5
     for row in rows:
         hosts, *borne = map(int, row)
-        for (k, m), shown in zip(((2, 1), (4, 2), (8, 3), (10, 4)), borne, strict=True):
-            assert shown == m // -(-(k + m) // hosts), (hosts, k, m)
+        for (k, m), documented in zip(((2, 1), (4, 2), (8, 3), (10, 4)), borne, strict=True):
+            assert documented == m // -(-(k + m) // hosts), (hosts, k, m)

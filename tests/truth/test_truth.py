@@ -36,13 +36,13 @@ ETCD_QUOTA_BYTES = 36 << 20
 
 @dataclass
 class Scene:
-    """A store of six drives with an etcd beside it, watched, and under load."""
+    """A store with six drives and a separate etcd, under load and scraped by Prometheus."""
 
     store: StoreProcess
     prometheus: Prometheus
     etcd_url: str
     webhook: WebhookServer
-    """Told of every object that the load deletes."""
+    """Receives an event for every object that the load deletes."""
     disk: Path | None
     """A drive of the store with a small filesystem of its own, where one could be mounted."""
     began: float = field(default_factory=time.monotonic)
@@ -50,18 +50,18 @@ class Scene:
     cleared: dict[str, float] = field(default_factory=dict)
 
     def wait_for(self, name: str, *, fires: bool, seconds: float = 30) -> None:
-        """Until the alert fires, or does no more; what that took is kept for the table."""
+        """Wait until an alert fires or resolves, and record the time for the table."""
         took = self.prometheus.wait_for(name, fires=fires, seconds=seconds)
         (self.fired if fires else self.cleared)[name] = took
 
     def take_away(self, *numbers: int) -> None:
-        """As if the mounts of these drives were gone."""
+        """Make these drives disappear, as if they were unmounted."""
         for number in numbers:
             drive = self.store.directory / f"drive{number}"
             drive.rename(drive.with_name(f"away{number}"))
 
     def bring_back(self, *numbers: int) -> None:
-        """They are there again, as they were."""
+        """Restore these drives unchanged."""
         for number in numbers:
             drive = self.store.directory / f"drive{number}"
             with contextlib.suppress(OSError):
@@ -70,7 +70,7 @@ class Scene:
 
 
 def load(store: StoreProcess, stop: threading.Event) -> None:
-    """A few requests of all kinds, again and again, whatever the answers are."""
+    """Send a mix of requests in a loop, ignoring the responses."""
     s3, chance = store.client(), random.Random(7)
     s3.create_bucket(Bucket="load")
     small, large = chance.randbytes(2_000), chance.randbytes(1_500_000)
@@ -92,11 +92,11 @@ def load(store: StoreProcess, stop: threading.Event) -> None:
     s3.close()
 
 
-def ask_etcd(url: str, verb: str, **document: Any) -> Any:
+def call_etcd_json(url: str, verb: str, **document: Any) -> Any:
     """One call of etcd's JSON gateway."""
     body = json.dumps(document).encode()
-    with urllib.request.urlopen(f"{url}/v3/{verb}", body, timeout=60) as answer:
-        return json.load(answer)
+    with urllib.request.urlopen(f"{url}/v3/{verb}", body, timeout=60) as response:
+        return json.load(response)
 
 
 def text(value: bytes) -> str:
@@ -107,7 +107,7 @@ def write_to_etcd(url: str, stop: threading.Event) -> None:
     """Ten small writes a second, but for what etcd refuses or is too slow for while it is defragmented."""
     while not stop.wait(0.1):
         with contextlib.suppress(OSError):
-            ask_etcd(url, "kv/put", key=text(b"key"), value=text(b"value"))
+            call_etcd_json(url, "kv/put", key=text(b"key"), value=text(b"value"))
 
 
 @pytest.fixture(scope="module")
@@ -168,8 +168,10 @@ def values(found: list[tuple[dict[str, str], float]]) -> list[float]:
 
 
 def without_series(scene: Scene, named: list[tuple[str, str]]) -> list[tuple[str, str]]:
-    """Those of (name, expression) that return none. Rates look at ten seconds, in which an idle etcd may do
-    nothing and a busy machine may be late."""
+    """Return the (name, expression) pairs that yield no series.
+
+    Rates cover ten seconds, in which an idle etcd may do nothing and a busy machine may be late.
+    """
 
     def is_silent(each: tuple[str, str]) -> bool:
         return not values(scene.prometheus.query(each[1]))
@@ -200,8 +202,8 @@ def test_alerts_fire_and_clear(scene: Scene) -> None:
         scene.wait_for(name, fires=False, seconds=60)
 
 
-def test_a_full_drive_is_noticed_and_so_is_its_relief(scene: Scene) -> None:
-    """Somebody else's file takes the last byte of it, and goes; clients notice nothing."""
+def test_drive_full_alert_fires_and_resolves(scene: Scene) -> None:
+    """An unrelated file fills the drive and is then deleted. Clients are not affected."""
     if scene.disk is None:
         pytest.skip("a filesystem cannot be mounted here")
     assert "OstrakaDriveFull" not in scene.prometheus.firing()
@@ -212,27 +214,27 @@ def test_a_full_drive_is_noticed_and_so_is_its_relief(scene: Scene) -> None:
     scene.wait_for("OstrakaDriveFull", fires=False, seconds=90)
 
 
-def test_etcd_that_fills_up_is_noticed_and_so_is_its_relief(scene: Scene) -> None:
+def test_etcd_space_alert_fires_and_resolves(scene: Scene) -> None:
     """Its file, which grows in large steps, nears the quota; then it is compacted and defragmented."""
     prometheus, url = scene.prometheus, scene.etcd_url
     assert "OstrakaEtcdHeadroom" not in prometheus.firing()
     large = text(bytes(1 << 20))
     for number in range(40):
-        if int(ask_etcd(url, "maintenance/status")["dbSize"]) > 0.85 * ETCD_QUOTA_BYTES:
+        if int(call_etcd_json(url, "maintenance/status")["dbSize"]) > 0.85 * ETCD_QUOTA_BYTES:
             break
-        ask_etcd(url, "kv/put", key=text(b"large%d" % number), value=large)
+        call_etcd_json(url, "kv/put", key=text(b"large%d" % number), value=large)
     scene.wait_for("OstrakaEtcdHeadroom", fires=True)
-    gone = ask_etcd(url, "kv/deleterange", key=text(b"large"), range_end=text(b"larg\xff"))
-    ask_etcd(url, "kv/compaction", revision=gone["header"]["revision"], physical=True)
-    ask_etcd(url, "maintenance/defragment")
-    for alarm in ask_etcd(url, "maintenance/alarm", action="GET").get("alarms", ()):
+    gone = call_etcd_json(url, "kv/deleterange", key=text(b"large"), range_end=text(b"larg\xff"))
+    call_etcd_json(url, "kv/compaction", revision=gone["header"]["revision"], physical=True)
+    call_etcd_json(url, "maintenance/defragment")
+    for alarm in call_etcd_json(url, "maintenance/alarm", action="GET").get("alarms", ()):
         # The file may have grown beyond the quota at once: etcd takes no writes until somebody says so.
-        ask_etcd(url, "maintenance/alarm", action="DEACTIVATE", **alarm)
+        call_etcd_json(url, "maintenance/alarm", action="DEACTIVATE", **alarm)
     scene.wait_for("OstrakaEtcdHeadroom", fires=False)
     assert "OstrakaEtcdNoLeader" not in prometheus.firing()
 
 
-def test_a_webhook_that_takes_nothing_is_noticed_and_so_is_its_return(scene: Scene) -> None:
+def test_event_delivery_alert_fires_and_resolves(scene: Scene) -> None:
     assert "OstrakaEventsNotTaken" not in scene.prometheus.firing()
     scene.webhook.status = 503
     scene.wait_for("OstrakaEventsNotTaken", fires=True, seconds=60)
@@ -242,7 +244,7 @@ def test_a_webhook_that_takes_nothing_is_noticed_and_so_is_its_return(scene: Sce
 
 def test_every_expression_of_every_panel_returns_series(scene: Scene) -> None:
     """After the faults above, so that errors and repairs have happened."""
-    named = [(f"{page}: {panel}", asked) for page, panel, asked in panel_expressions()]
+    named = [(f"{page}: {panel}", request) for page, panel, request in panel_expressions()]
     assert without_series(scene, named) == []
 
 
@@ -292,15 +294,15 @@ def test_the_store_shows_no_metric_that_the_reference_lacks(scene: Scene) -> Non
     assert labels <= set(LABELS)
 
 
-def test_the_truth_is_told_in_a_table(scene: Scene, tmp_path: Path) -> None:
-    """And the dashboards drawn; PICTURES names a folder where a person wants to see them."""
+def test_print_summary_table_and_draw_dashboards(scene: Scene, tmp_path: Path) -> None:
+    """Also draws the dashboards. The variable PICTURES names a directory in which to keep them."""
     folder = Path(os.environ.get("PICTURES") or tmp_path)
-    told = table(scene.prometheus, scene.fired, scene.cleared)
-    (folder / "store.md").write_text(told)
+    reported = table(scene.prometheus, scene.fired, scene.cleared)
+    (folder / "store.md").write_text(reported)
     for name in scene.fired:
-        assert re.search(rf"^\| {name} \| \d+ \| [\d.]+ s \| [\d.]+ s \|$", told, re.MULTILINE), (
-            told
-        )
+        assert re.search(
+            rf"^\| {name} \| \d+ \| [\d.]+ s \| [\d.]+ s \|$", reported, re.MULTILINE
+        ), reported
     for dashboard in DASHBOARDS:
         picture = draw(dashboard, scene.prometheus, time.monotonic() - scene.began)
         assert "no data" not in picture

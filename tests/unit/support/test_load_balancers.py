@@ -12,7 +12,7 @@ ENDPOINTS = ["http://127.0.0.1:9000", "http://127.0.0.1:9010"]
 ADMIN_URLS = ["http://127.0.0.1:9001", "http://127.0.0.1:9011"]
 
 
-def test_haproxy_asks_the_admin_port_of_each_gateway() -> None:
+def test_haproxy_checks_the_admin_port_of_each_gateway() -> None:
     text = haproxy_configuration(8000, ENDPOINTS, ADMIN_URLS)
     assert "bind 127.0.0.1:8000" in text
     assert "server gateway1 127.0.0.1:9000 port 9001" in text

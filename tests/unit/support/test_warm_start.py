@@ -35,7 +35,7 @@ def test_one_that_runs_can_be_waited_for_and_ended(tmp_path: Path) -> None:
     started.terminate()  # its id may be another's by now
 
 
-def test_what_was_started_ends_with_who_asked_for_it(tmp_path: Path) -> None:
+def test_commands_exit_with_the_process_that_started_them(tmp_path: Path) -> None:
     program = f"""
 import os
 from ops import warm_start
