@@ -69,7 +69,7 @@ def test_some_operations_need_a_signature_whatever_is_granted(
         assert error_of(call, Bucket=bucket, **more) == DENIED, call.__name__
 
 
-def test_a_bucket_is_its_owners_alone(s3: Any, other_s3: Any, nobody: Any, bucket: str) -> None:
+def test_bucket_is_private_by_default(s3: Any, other_s3: Any, nobody: Any, bucket: str) -> None:
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
     for client in (other_s3, nobody):
         for call, more in (
@@ -92,7 +92,9 @@ def test_a_bucket_is_its_owners_alone(s3: Any, other_s3: Any, nobody: Any, bucke
     assert error_of(nobody.list_objects_v2, Bucket="no-such-bucket") == ("NoSuchBucket", 404)
 
 
-def test_a_policy_opens_what_it_says(s3: Any, other_s3: Any, nobody: Any, bucket: str) -> None:
+def test_policy_grants_only_its_actions_and_resources(
+    s3: Any, other_s3: Any, nobody: Any, bucket: str
+) -> None:
     s3.put_object(Bucket=bucket, Key="pub/k", Body=b"x")
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
     text = allow(bucket, "s3:GetObject", "/pub/*")
@@ -115,7 +117,7 @@ def test_a_policy_opens_what_it_says(s3: Any, other_s3: Any, nobody: Any, bucket
     assert error_of(nobody.list_objects_v2, Bucket=bucket) == DENIED
 
 
-def test_a_deny_holds_for_the_owner_but_not_over_the_policy(s3: Any, bucket: str) -> None:
+def test_deny_applies_to_the_owner_except_for_policy_operations(s3: Any, bucket: str) -> None:
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
     policy = json.loads(allow(bucket, "s3:*"))
     statement = policy["Statement"][0]
@@ -144,13 +146,13 @@ def test_another_account_cannot_change_a_policy_whatever_it_grants(
     assert s3.get_bucket_policy(Bucket=bucket)["Policy"] == text
 
 
-def test_a_policy_that_breaks_a_rule_is_refused(s3: Any, bucket: str) -> None:
+def test_malformed_policy_is_rejected(s3: Any, bucket: str) -> None:
     for text in ("{", allow("other", "s3:GetObject"), allow(bucket, "GetObject"), "x" * 30_000):
         refused = error_of(s3.put_bucket_policy, Bucket=bucket, Policy=text)
         assert refused == ("MalformedPolicy", 400)
 
 
-def test_a_policy_says_only_what_can_apply(s3: Any, bucket: str) -> None:
+def test_policy_with_inapplicable_actions_or_conditions_is_rejected(s3: Any, bucket: str) -> None:
     """Actions must match resources, and conditions must match actions. The messages are S3's."""
     prefix: dict[str, Any] = {"Condition": {"StringLike": {"s3:prefix": "a*"}}}
     for text, message in (
@@ -209,7 +211,7 @@ def test_each_key_and_each_source_needs_its_own_permission(
     assert [(each["Key"], each["Code"]) for each in done["Errors"]] == [("b/1", "AccessDenied")]
 
 
-def test_lists_let_in_groups_and_accounts(
+def test_acls_grant_access_to_groups_and_accounts(
     s3: Any, other_s3: Any, nobody: Any, bucket: str, other_account: dict[str, str]
 ) -> None:
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", ACL="public-read")
@@ -239,7 +241,7 @@ def test_lists_let_in_groups_and_accounts(
     assert s3.get_object(Bucket=bucket, Key="theirs")["Body"].read() == b"y"
 
 
-def test_lists_that_break_a_rule_are_refused(s3: Any, bucket: str) -> None:
+def test_invalid_acls_are_rejected(s3: Any, bucket: str) -> None:
     for grant, code in (
         ("id=nobody", "InvalidArgument"),
         ("emailAddress=no@example.org", "UnresolvableGrantByEmailAddress"),
@@ -251,7 +253,9 @@ def test_lists_that_break_a_rule_are_refused(s3: Any, bucket: str) -> None:
     assert both == ("InvalidRequest", 400)
 
 
-def test_ownership_decides_whose_objects_are(s3: Any, other_s3: Any, other_account: Any) -> None:
+def test_ownership_setting_determines_the_object_owner(
+    s3: Any, other_s3: Any, other_account: Any
+) -> None:
     for ownership, theirs in (
         ("BucketOwnerEnforced", False),
         ("BucketOwnerPreferred", False),
@@ -266,7 +270,7 @@ def test_ownership_decides_whose_objects_are(s3: Any, other_s3: Any, other_accou
         empty_and_delete(s3, name)
 
 
-def test_what_nobody_in_particular_uploaded_is_the_bucket_owners(
+def test_anonymous_uploads_belong_to_the_bucket_owner(
     s3: Any, other_s3: Any, nobody: Any, bucket: str
 ) -> None:
     s3.put_bucket_policy(Bucket=bucket, Policy=allow(bucket, "s3:PutObject", "/up/*"))
@@ -300,7 +304,7 @@ def test_what_nobody_in_particular_uploaded_is_the_bucket_owners(
     assert error_of(s3.get_object, Bucket=bucket, Key="up/theirs") == DENIED
 
 
-def test_enforced_ownership_knows_no_lists(s3: Any, bucket: str) -> None:
+def test_enforced_ownership_disables_acls(s3: Any, bucket: str) -> None:
     rules = {"Rules": [{"ObjectOwnership": "BucketOwnerEnforced"}]}
     s3.put_bucket_acl(Bucket=bucket, ACL="public-read")
     refused = error_of(s3.put_bucket_ownership_controls, Bucket=bucket, OwnershipControls=rules)
@@ -316,7 +320,7 @@ def test_enforced_ownership_knows_no_lists(s3: Any, bucket: str) -> None:
     assert error_of(s3.get_bucket_ownership_controls, Bucket=bucket) == gone
 
 
-def test_public_access_blocks_mean_what_they_say(s3: Any, nobody: Any, bucket: str) -> None:
+def test_public_access_block_settings_take_effect(s3: Any, nobody: Any, bucket: str) -> None:
     names = ("BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets")
 
     def block(*on: str) -> None:
@@ -342,7 +346,9 @@ def test_public_access_blocks_mean_what_they_say(s3: Any, nobody: Any, bucket: s
     assert s3.get_object(Bucket=bucket, Key="k")["Body"].read() == b"x"
 
 
-def test_the_owner_can_be_expected(s3: Any, bucket: str, other_account: dict[str, str]) -> None:
+def test_wrong_expected_bucket_owner_is_denied(
+    s3: Any, bucket: str, other_account: dict[str, str]
+) -> None:
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", ExpectedBucketOwner="000000000000")
     wrong = other_account["account_id"]
     for call, more in (
@@ -360,20 +366,22 @@ def test_the_owner_can_be_expected(s3: Any, bucket: str, other_account: dict[str
     assert s3.get_object(Bucket=bucket, Key="k")["Body"].read() == b"x"
 
 
-def test_making_ones_bucket_again_does_not_open_it(s3: Any, bucket: str) -> None:
+def test_recreating_a_bucket_does_not_change_its_acl(s3: Any, bucket: str) -> None:
     taken = ("BucketAlreadyExists", 409)
     assert error_of(s3.create_bucket, Bucket=bucket, ACL="public-read") == taken
     s3.create_bucket(Bucket=bucket)
     assert len(s3.get_bucket_acl(Bucket=bucket)["Grants"]) == 1
 
 
-def test_nobody_may_not_shape_answers(s3: Any, nobody: Any, bucket: str) -> None:
+def test_anonymous_requests_cannot_override_response_headers(
+    s3: Any, nobody: Any, bucket: str
+) -> None:
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", ACL="public-read")
     refused = error_of(nobody.get_object, Bucket=bucket, Key="k", ResponseContentType="text/html")
     assert refused == ("InvalidRequest", 400)
 
 
-def test_bodies_that_nobody_signed_are_read_as_they_are_sent(
+def test_anonymous_upload_bodies_are_decoded_and_verified(
     store: StoreProcess, s3: Any, bucket: str
 ) -> None:
     """The JavaScript SDK uses aws-chunked encoding for streams even without credentials."""

@@ -17,12 +17,12 @@ from tests.support.store_process import StoreProcess
     "url",
     ["", "127.0.0.1:9001", "ftp://x", "http://x:99999", "http://x:y", "http://[::1", "http://x/y"],
 )
-def test_an_address_that_cannot_be_is_refused(store: StoreProcess, url: str) -> None:
+def test_invalid_url_is_rejected(store: StoreProcess, url: str) -> None:
     with pytest.raises(ConfigError, match=r"^--url [^\n]+$"):
         call(url, store.directory, "GET", "/api/v1/accounts")
 
 
-def test_whoever_is_no_admin_port_is_told_so(store: StoreProcess) -> None:
+def test_url_that_is_not_an_admin_port_is_reported(store: StoreProcess) -> None:
     with pytest.raises(AdminRequestError, match="no admin port"):
         call(store.endpoint, store.directory, "GET", "/api/v1/accounts")
     with pytest.raises(AdminRequestError, match="cannot be reached"):
@@ -30,19 +30,19 @@ def test_whoever_is_no_admin_port_is_told_so(store: StoreProcess) -> None:
 
 
 @pytest.mark.parametrize("name", ["", "a%2Fb"])
-def test_what_cannot_be_a_name_is_not_deleted_in_words(store: StoreProcess, name: str) -> None:
+def test_deleting_an_invalid_account_name_reports_not_found(store: StoreProcess, name: str) -> None:
     with pytest.raises(AdminRequestError, match="nothing with that name exists"):
         call(store.admin_url, store.directory, "DELETE", f"/api/v1/accounts/{name}")
 
 
-def test_a_value_that_is_refused_is_named_in_one_sentence_without_it(store: StoreProcess) -> None:
+def test_validation_error_names_the_field_but_not_its_value(store: StoreProcess) -> None:
     document = {"name": "x", "access_key": "operator", "secret_key": "short"}
     with pytest.raises(AdminRequestError, match=r"^secret_key: [^\n{]+$") as refused:
         call(store.admin_url, store.directory, "POST", "/api/v1/accounts", document)
     assert "'short'" not in str(refused.value)
 
 
-def test_a_file_that_cannot_be_read_is_named(tmp_path: Path) -> None:
+def test_unreadable_file_is_named_in_the_error(tmp_path: Path) -> None:
     garbled = tmp_path / "garbled"
     garbled.write_bytes(b"\xff")
     for file, reason in ((tmp_path / "none", "No such file"), (garbled, "is not UTF-8 text")):
@@ -53,14 +53,14 @@ def test_a_file_that_cannot_be_read_is_named(tmp_path: Path) -> None:
         assert reason in done.stderr
 
 
-def test_drives_to_be_added_are_named_or_all() -> None:
+def test_drive_add_requires_either_drives_or_all() -> None:
     for words in ([], ["--all", "3083e3ea"]):
         done = CliRunner().invoke(admin, ["drive", "add", *words])
         assert done.exit_code == 2
         assert "name the drives to add, or use --all" in done.stderr
 
 
-def test_a_store_of_this_machine_is_asked_where_it_listens(store: StoreProcess) -> None:
+def test_local_store_is_found_by_its_directory(store: StoreProcess) -> None:
     """The store's admin port is not the default, 9001."""
     done = CliRunner().invoke(admin, ["status", "--dir", str(store.directory), "--json"])
     assert done.exit_code == 0, done.output
@@ -68,7 +68,7 @@ def test_a_store_of_this_machine_is_asked_where_it_listens(store: StoreProcess) 
     assert store.directory in find_running_stores()
 
 
-def test_nodes_of_a_cluster_are_not_asked_of_serve(
+def test_node_list_without_a_cluster_suggests_status(
     store: StoreProcess, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setenv("OSTRAKA_DIR", str(tmp_path))
@@ -77,7 +77,7 @@ def test_nodes_of_a_cluster_are_not_asked_of_serve(
     assert "`ostraka admin status` shows its drives" in done.stderr
 
 
-def test_a_backup_goes_into_a_folder_that_is_there(tmp_path: Path) -> None:
+def test_backup_into_a_missing_directory_fails(tmp_path: Path) -> None:
     done = CliRunner().invoke(admin, ["backup", "create", str(tmp_path / "none" / "b.tar")])
     assert done.exit_code == 1
     assert (

@@ -122,7 +122,7 @@ def apt(request: pytest.FixtureRequest, store: StoreProcess, tmp_path: Path) -> 
     return running
 
 
-def test_lists_that_are_still_the_same_are_not_sent_again(apt: Apt) -> None:
+def test_unchanged_package_lists_are_not_downloaded_again(apt: Apt) -> None:
     said = apt("update")
     assert "If-Modified-Since" in said
     assert "304 Not Modified" in said
@@ -130,7 +130,7 @@ def test_lists_that_are_still_the_same_are_not_sent_again(apt: Apt) -> None:
 
 
 @pytest.mark.parametrize("changed", [False, True])
-def test_an_interrupted_download_goes_on(store: StoreProcess, apt: Apt, changed: bool) -> None:
+def test_interrupted_download_is_resumed(store: StoreProcess, apt: Apt, changed: bool) -> None:
     stored = store.client().get_object(Bucket=BUCKET, Key=PACKAGE)
     package = stored["Body"].read()
     name = Path(PACKAGE).name

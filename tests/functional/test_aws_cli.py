@@ -69,7 +69,7 @@ def source_tree(root: Path, files: int) -> Path:
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-def test_a_day_with_the_aws_cli(aws: Aws, tmp_path: Path) -> None:
+def test_high_level_s3_commands(aws: Aws, tmp_path: Path) -> None:
     aws("s3", "mb", "s3://cli-bucket")
     big = tmp_path / "big.bin"
     big.write_bytes(random.Random(1).randbytes(17_000_000))

@@ -52,7 +52,7 @@ def assert_in_order(records: list[dict[str, Any]]) -> None:
 @pytest.mark.parametrize(
     "kind", [RedisServer, NatsServer, MosquittoServer, RabbitServer, KafkaServer]
 )
-def test_a_broker_gets_every_event_and_those_of_its_absence(
+def test_broker_receives_every_event_even_after_an_outage(
     kind: type[BrokerServer], tmp_path: Path
 ) -> None:
     folder = tmp_path / "broker"

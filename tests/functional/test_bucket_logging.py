@@ -39,7 +39,7 @@ def store(tmp_path: Path) -> Iterator[StoreProcess]:
         running.kill()
 
 
-def test_requests_are_told_with_all_their_fields(store: StoreProcess) -> None:
+def test_requests_are_logged_with_all_fields(store: StoreProcess) -> None:
     s3 = store.client()
     for name in ("source", "logs"):
         s3.create_bucket(Bucket=name)
@@ -90,7 +90,7 @@ def test_requests_are_told_with_all_their_fields(store: StoreProcess) -> None:
     assert store.metrics()["ostraka_access_log_lost_lines_total"] == 0
 
 
-def test_a_target_that_is_gone_costs_nothing_but_the_log(store: StoreProcess) -> None:
+def test_deleted_log_target_does_not_affect_the_source_bucket(store: StoreProcess) -> None:
     s3 = store.client()
     for name in ("source", "logs"):
         s3.create_bucket(Bucket=name)

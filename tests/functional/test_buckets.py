@@ -12,7 +12,7 @@ from tests.support.aws_session import SESSION
 from tests.support.store_process import StoreProcess
 
 
-def test_a_bucket_is_made_found_and_deleted(s3: Any) -> None:
+def test_bucket_is_created_listed_and_deleted(s3: Any) -> None:
     s3.create_bucket(Bucket="made-and-gone")
     head = s3.head_bucket(Bucket="made-and-gone")
     assert head["BucketRegion"] == "us-east-1"
@@ -22,18 +22,18 @@ def test_a_bucket_is_made_found_and_deleted(s3: Any) -> None:
     assert error_of(s3.delete_bucket, Bucket="made-and-gone") == ("NoSuchBucket", 404)
 
 
-def test_making_ones_own_bucket_again_succeeds_and_keeps_its_objects(s3: Any, bucket: str) -> None:
+def test_recreating_an_owned_bucket_succeeds_and_keeps_its_objects(s3: Any, bucket: str) -> None:
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
     s3.create_bucket(Bucket=bucket)
     assert s3.get_object(Bucket=bucket, Key="k")["Body"].read() == b"x"
 
 
 @pytest.mark.parametrize("name", ["UPPER", "ab", "192.168.5.4", "a..b", "xn--a", "a_b"])
-def test_names_against_the_rules_are_refused(s3: Any, name: str) -> None:
+def test_invalid_bucket_names_are_rejected(s3: Any, name: str) -> None:
     assert error_of(s3.create_bucket, Bucket=name) == ("InvalidBucketName", 400)
 
 
-def test_an_accounts_regional_names_are_its_own(
+def test_account_regional_names_are_reserved_for_their_account(
     s3: Any, other_s3: Any, other_account: dict[str, str]
 ) -> None:
     own = f"mine-{other_account['account_id']}-us-east-1-an"
@@ -49,7 +49,7 @@ def test_an_accounts_regional_names_are_its_own(
     other_s3.delete_bucket(Bucket=own)
 
 
-def test_a_location_elsewhere_is_refused(s3: Any) -> None:
+def test_location_constraint_of_another_region_is_rejected(s3: Any) -> None:
     code, status = error_of(
         s3.create_bucket,
         Bucket="elsewhere",
@@ -58,7 +58,7 @@ def test_a_location_elsewhere_is_refused(s3: Any) -> None:
     assert (code, status) == ("InvalidLocationConstraint", 400)
 
 
-def test_location_and_versioning_have_their_empty_answers(s3: Any, bucket: str) -> None:
+def test_location_and_versioning_are_empty_by_default(s3: Any, bucket: str) -> None:
     assert s3.get_bucket_location(Bucket=bucket)["LocationConstraint"] is None
     assert "Status" not in s3.get_bucket_versioning(Bucket=bucket)
 
@@ -104,7 +104,7 @@ def test_another_account_is_kept_out(s3: Any, other_s3: Any, bucket: str) -> Non
     assert bucket not in [each["Name"] for each in other_s3.list_buckets()["Buckets"]]
 
 
-def test_each_account_owns_what_it_makes(
+def test_bucket_belongs_to_the_account_that_created_it(
     s3: Any, other_s3: Any, other_account: dict[str, str]
 ) -> None:
     other_s3.create_bucket(Bucket="of-the-other")
@@ -116,7 +116,7 @@ def test_each_account_owns_what_it_makes(
         other_s3.delete_bucket(Bucket="of-the-other")
 
 
-def test_acls_are_the_owners_full_control_and_may_be_put_back(s3: Any, bucket: str) -> None:
+def test_default_acl_is_owner_full_control_and_round_trips(s3: Any, bucket: str) -> None:
     s3.put_object(Bucket=bucket, Key="k", Body=b"")
     for get, put, extra in (
         (s3.get_bucket_acl, s3.put_bucket_acl, {}),
@@ -134,7 +134,7 @@ def test_acls_are_the_owners_full_control_and_may_be_put_back(s3: Any, bucket: s
     assert error_of(s3.get_object_acl, Bucket=bucket, Key="none") == ("NoSuchKey", 404)
 
 
-def test_of_racing_creations_by_two_accounts_one_wins(s3: Any, other_s3: Any) -> None:
+def test_one_of_two_accounts_wins_a_bucket_creation_race(s3: Any, other_s3: Any) -> None:
     def attempt(client: Any) -> Any | None:
         try:
             client.create_bucket(Bucket="contested")
@@ -150,7 +150,7 @@ def test_of_racing_creations_by_two_accounts_one_wins(s3: Any, other_s3: Any) ->
     next(iter(winners.values())).delete_bucket(Bucket="contested")
 
 
-def test_a_bucket_made_again_is_empty_at_once_through_every_worker(s3: Any) -> None:
+def test_recreated_bucket_is_immediately_empty_on_every_worker(s3: Any) -> None:
     for _ in range(5):
         s3.create_bucket(Bucket="again-and-again")
         s3.put_object(Bucket="again-and-again", Key="k", Body=b"x")
@@ -161,7 +161,7 @@ def test_a_bucket_made_again_is_empty_at_once_through_every_worker(s3: Any) -> N
         assert gone == ("NoSuchBucket", 404)
 
 
-def test_a_bucket_is_made_with_tags(s3: Any) -> None:
+def test_bucket_is_created_with_tags(s3: Any) -> None:
     tags = [{"Key": "a", "Value": "1"}, {"Key": "b", "Value": ""}]
     s3.create_bucket(Bucket="with-tags", CreateBucketConfiguration={"Tags": tags})
     assert s3.get_bucket_tagging(Bucket="with-tags")["TagSet"] == tags
@@ -182,7 +182,7 @@ def test_a_bucket_is_made_with_tags(s3: Any) -> None:
     assert error_of(s3.head_bucket, Bucket="with-tags") == ("404", 404)
 
 
-def test_clients_learn_a_buckets_region_from_refusals(
+def test_error_responses_include_the_bucket_region(
     store: StoreProcess, s3: Any, other_s3: Any, bucket: str
 ) -> None:
     """SDKs send a request without permission or for another region, and read a response header."""

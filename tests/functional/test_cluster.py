@@ -192,7 +192,7 @@ def test_objects_of_all_sizes_go_through_nodes_and_etcd(cluster: LocalCluster, s
     assert max(map(hosts.count, hosts)) <= 2
 
 
-def test_operators_see_the_cluster(cluster: LocalCluster, s3: Any) -> None:
+def test_admin_commands_show_drives_nodes_and_the_map(cluster: LocalCluster, s3: Any) -> None:
     drives = admin(cluster, "drive", "list")
     assert [drive["state"] for drive in drives] == ["up"] * 8
     assert {drive["condition"] for drive in drives} == {"up"}
@@ -215,7 +215,7 @@ def test_operators_see_the_cluster(cluster: LocalCluster, s3: Any) -> None:
     assert {p["kind"] for p in document["processes"]} == {"etcd", "node", "gateway", "keeper"}
 
 
-def test_nodes_tell_their_health_and_what_their_drives_did(cluster: LocalCluster, s3: Any) -> None:
+def test_nodes_serve_health_checks_and_drive_metrics(cluster: LocalCluster, s3: Any) -> None:
     s3.put_object(Bucket=BUCKET, Key="told", Body=b"x" * 1000)
     for number, url in enumerate(cluster.node_urls, 1):
         assert fetch(f"{url}/health/live")[0] == 200
@@ -234,7 +234,7 @@ def test_nodes_tell_their_health_and_what_their_drives_did(cluster: LocalCluster
         assert "ostraka_drive_capacity_bytes" not in page  # only gateways export this metric
 
 
-def test_a_node_is_alive_but_not_ready_before_the_cluster_answers(tmp_path: Path) -> None:
+def test_node_is_live_but_not_ready_while_etcd_is_unreachable(tmp_path: Path) -> None:
     """Kubernetes must neither restart a node that waits for etcd nor treat it as ready."""
     key = tmp_path / "key"
     key.write_bytes(bytes(32))
@@ -264,9 +264,7 @@ def answers(url: str) -> bool:
         return False
 
 
-def test_a_node_is_killed_and_comes_back_while_clients_go_on(
-    cluster: LocalCluster, s3: Any
-) -> None:
+def test_killed_and_restarted_node_causes_no_client_errors(cluster: LocalCluster, s3: Any) -> None:
     node = cluster.members["node2"]
     with Clients(s3, "killed") as clients:
         clients.go_on()
@@ -285,7 +283,7 @@ def test_a_node_is_killed_and_comes_back_while_clients_go_on(
     eventually(lambda: metric(cluster, "ostraka_repairs_pending") == 0, 60)
 
 
-def test_a_node_that_stands_still_holds_nobody_up_for_long(cluster: LocalCluster, s3: Any) -> None:
+def test_hung_node_causes_no_client_errors(cluster: LocalCluster, s3: Any) -> None:
     node = cluster.members["node3"]
     with Clients(s3, "stopped") as clients:
         clients.go_on()
@@ -300,7 +298,7 @@ def test_a_node_that_stands_still_holds_nobody_up_for_long(cluster: LocalCluster
         check(s3, key, digest)
 
 
-def test_without_etcd_requests_are_refused_and_nobody_is_put_out(
+def test_etcd_outage_returns_503_and_evicts_no_node(
     cluster: LocalCluster, s3: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     body = b"before"
@@ -335,7 +333,7 @@ def test_without_etcd_requests_are_refused_and_nobody_is_put_out(
     assert admin(cluster, "map", "show")["epoch"] == 1
 
 
-def test_a_gateway_keeps_nothing_and_drains(cluster: LocalCluster, s3: Any) -> None:
+def test_gateway_is_stateless_and_drains_on_sigterm(cluster: LocalCluster, s3: Any) -> None:
     s3.put_object(Bucket=BUCKET, Key="gateway/kept", Body=b"kept")
     gateway = cluster.members["gateway1"]
     gateway.kill()
@@ -380,7 +378,9 @@ def test_a_gateway_keeps_nothing_and_drains(cluster: LocalCluster, s3: Any) -> N
     assert s3.head_object(Bucket=BUCKET, Key="gateway/slow")["ContentLength"] == size
 
 
-def test_strangers_are_refused_in_one_sentence(cluster: LocalCluster, tmp_path: Path) -> None:
+def test_node_with_wrong_key_or_drives_exits_with_a_one_line_error(
+    cluster: LocalCluster, tmp_path: Path
+) -> None:
     def refused(*options: str, key: Path) -> str:
         where = ("--listen", "127.0.0.1:0", "--etcd", cluster.etcd_urls[0])
         words = ["node", *where, "--cluster-key-file", str(key), *options]
@@ -463,7 +463,7 @@ def test_a_storage_class_and_a_bucket_have_schemes_of_their_own(
         admin(cluster, "scheme", "class", "set", "COLD", "32+8", *root)
 
 
-def test_what_nodes_that_are_away_make_unreadable_is_listed_with_their_drives(
+def test_objects_unreadable_due_to_offline_nodes_are_listed_with_drives(
     cluster: LocalCluster, s3: Any
 ) -> None:
     root = ("--url", cluster.admin_urls[0], "--dir", str(cluster.directory))
@@ -496,7 +496,7 @@ def requests_on(page: str) -> int:
     return sum(value != "0/s" for value in values)
 
 
-def test_root_empties_and_replaces_drives_in_the_console(cluster: LocalCluster, s3: Any) -> None:
+def test_root_drains_and_replaces_drives_in_the_console(cluster: LocalCluster, s3: Any) -> None:
     """This test must run last, because it changes the cluster map."""
     place = StoreEndpoints(cluster.endpoints[0], cluster.admin_urls[0], "us-east-1")
     form = dict(zip(("access_key", "secret_key"), cluster.credentials, strict=True))

@@ -39,7 +39,7 @@ def keeps_objects(cluster: LocalCluster) -> None:
     s3.close()
 
 
-def test_the_wire_may_be_encrypted_and_files_on_the_same_host_are_reached_directly(
+def test_nodes_use_tls_and_require_clients_to_have_the_ca(
     tmp_path: Path,
 ) -> None:
     certificate, key = certificate_for_loopback(tmp_path)
@@ -61,7 +61,7 @@ def test_the_wire_may_be_encrypted_and_files_on_the_same_host_are_reached_direct
         cluster.stop()
 
 
-def test_etcd_may_ask_every_client_for_its_certificate(tmp_path: Path) -> None:
+def test_cluster_works_with_etcd_that_requires_client_certificates(tmp_path: Path) -> None:
     documented_certificates(tmp_path)
     for made, wanted in (("ca.crt", "ca.pem"), ("localhost.crt", "server.pem")):
         (tmp_path / made).rename(tmp_path / wanted)

@@ -43,7 +43,7 @@ REQUEST = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
         (19, [19, 16], 1),
     ],
 )
-def test_who_has_fewer_connections_takes_the_next(
+def test_worker_with_fewer_connections_takes_the_next(
     held: int, counts: list[int], taker: int | None
 ) -> None:
     assert choose_worker(held, counts) == taker
@@ -88,7 +88,7 @@ async def served_by(
     return answers
 
 
-def test_connections_that_all_meet_one_worker_are_shared_out(tmp_path: Path) -> None:
+def test_connections_accepted_by_one_worker_are_balanced(tmp_path: Path) -> None:
     async def scene() -> None:
         async with workers(tmp_path) as (one, other):
             assert await served_by(one, 4) == {"0": 2, "1": 2}
@@ -98,7 +98,7 @@ def test_connections_that_all_meet_one_worker_are_shared_out(tmp_path: Path) -> 
     asyncio.run(scene())
 
 
-def test_connections_over_tls_are_shared_out(
+def test_tls_connections_are_balanced(
     tmp_path: Path,
     certificate: tuple[Path, Path],  # noqa: F811
 ) -> None:
@@ -110,7 +110,7 @@ def test_connections_over_tls_are_shared_out(
     asyncio.run(scene())
 
 
-def test_a_worker_that_is_gone_is_given_nothing(tmp_path: Path) -> None:
+def test_stopped_worker_receives_no_connections(tmp_path: Path) -> None:
     async def scene() -> None:
         async with workers(tmp_path) as (one, other):
             other.shutdown.set()
@@ -120,7 +120,7 @@ def test_a_worker_that_is_gone_is_given_nothing(tmp_path: Path) -> None:
     asyncio.run(scene())
 
 
-def test_what_waits_for_a_worker_that_is_away_is_accepted_by_another(tmp_path: Path) -> None:
+def test_connections_queued_for_an_offline_worker_are_accepted_by_another(tmp_path: Path) -> None:
     async def scene() -> None:
         counts = create_shared_counts(2)
         waits = socket.create_server(("127.0.0.1", 0))

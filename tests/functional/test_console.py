@@ -66,9 +66,7 @@ def s3(store: StoreProcess) -> Any:
     return store.client()
 
 
-def test_nobody_sees_anything_without_signing_in(
-    store: StoreProcess, browser: httpx.Client
-) -> None:
+def test_pages_require_sign_in(store: StoreProcess, browser: httpx.Client) -> None:
     access_key, secret_key = store.credentials
     with visitor(store) as client:
         for page in ("/", "/objects?bucket=pictures", "/settings?bucket=pictures", "/store"):
@@ -83,7 +81,7 @@ def test_nobody_sees_anything_without_signing_in(
         assert client.get("/").url.path == "/login"
 
 
-def test_the_cookie_is_for_this_site_alone(store: StoreProcess) -> None:
+def test_session_cookie_is_httponly_and_samesite_strict(store: StoreProcess) -> None:
     with visitor(store) as client:
         client.follow_redirects = False
         said = sign_in(client, *store.credentials).headers["set-cookie"].lower()
@@ -92,12 +90,12 @@ def test_the_cookie_is_for_this_site_alone(store: StoreProcess) -> None:
 
 
 @pytest.mark.parametrize("access_key", ["", "a\r\nx-more: 1", "é€", "a" * 5000, "\0", "a/b,c=d"])
-def test_what_is_no_access_key_is_refused(store: StoreProcess, access_key: str) -> None:
+def test_malformed_access_key_is_rejected(store: StoreProcess, access_key: str) -> None:
     with visitor(store) as client:
         assert sign_in(client, access_key, "é€").status_code in (400, 403)
 
 
-def test_forms_of_other_sites_are_refused(browser: httpx.Client) -> None:
+def test_cross_site_form_posts_are_rejected(browser: httpx.Client) -> None:
     form = {"bucket": "pictures"}
     for headers in (
         {"sec-fetch-site": "cross-site"},
@@ -115,14 +113,14 @@ def test_forms_of_other_sites_are_refused(browser: httpx.Client) -> None:
     assert page.headers["referrer-policy"] == "same-origin"
 
 
-def test_what_has_become_of_a_form_is_said_once_and_by_nobody_else(browser: httpx.Client) -> None:
+def test_flash_message_is_shown_once_and_cannot_be_forged(browser: httpx.Client) -> None:
     form = {"bucket": "pictures", "key": quote("<b>\r\n;é")}
     assert "Deleted &lt;b&gt;\r\n;é." in browser.post("/objects/delete", data=form).text
     assert "Deleted &lt;" not in browser.get("/objects?bucket=pictures").text
     assert 'role="status"' not in browser.get("/?note=Call+me").text
 
 
-def test_files_go_up_are_shown_and_come_down(browser: httpx.Client, s3: Any) -> None:
+def test_file_is_uploaded_listed_and_downloaded(browser: httpx.Client, s3: Any) -> None:
     body = bytes(range(256)) * 20_000
     sent = browser.put(
         "/objects",
@@ -148,7 +146,7 @@ def test_files_go_up_are_shown_and_come_down(browser: httpx.Client, s3: Any) -> 
     assert down.headers["content-disposition"] == "attachment"
 
 
-def test_nothing_is_replaced_unasked(browser: httpx.Client, s3: Any) -> None:
+def test_conditional_upload_does_not_overwrite(browser: httpx.Client, s3: Any) -> None:
     """The page first uploads with If-None-Match, and asks for confirmation before it overwrites."""
     asked = {"bucket": "pictures", "key": "same"}
     only_new = {"if-none-match": "*"}
@@ -159,7 +157,7 @@ def test_nothing_is_replaced_unasked(browser: httpx.Client, s3: Any) -> None:
     assert s3.get_object(Bucket="pictures", Key="same")["Body"].read() == b"2"
 
 
-def test_an_upload_that_breaks_off_leaves_nothing(
+def test_interrupted_upload_leaves_no_object(
     store: StoreProcess, browser: httpx.Client, s3: Any
 ) -> None:
     (cookie,) = browser.cookies.jar
@@ -176,7 +174,7 @@ def test_an_upload_that_breaks_off_leaves_nothing(
     assert "Contents" not in s3.list_objects_v2(Bucket="pictures", Prefix="broken")
 
 
-def test_a_link_is_good_for_anybody(browser: httpx.Client, s3: Any) -> None:
+def test_share_link_works_without_credentials(browser: httpx.Client, s3: Any) -> None:
     s3.put_object(Bucket="pictures", Key=ODD, Body=b"shared")
     form = {"bucket": "pictures", "key": quote(ODD), "term": "day"}
     page = browser.post("/link", data=form).text
@@ -187,7 +185,7 @@ def test_a_link_is_good_for_anybody(browser: httpx.Client, s3: Any) -> None:
     assert (refused.status_code, "Browsers cannot" in refused.text) == (400, True)
 
 
-def test_versions_are_shown_and_deleted_one_by_one(browser: httpx.Client, s3: Any) -> None:
+def test_versions_are_listed_and_deleted_individually(browser: httpx.Client, s3: Any) -> None:
     made = [s3.put_object(Bucket="pictures", Key="v", Body=b"x" * n)["VersionId"] for n in (1, 2)]
     s3.put_object(Bucket="pictures", Key="v2", Body=b"another")
     page = browser.get("/object", params={"bucket": "pictures", "key": "v"}).text
@@ -201,7 +199,7 @@ def test_versions_are_shown_and_deleted_one_by_one(browser: httpx.Client, s3: An
     assert "2 deleted." in browser.post("/objects/delete", data=form).text
 
 
-def test_what_is_deleted_still_shows_its_versions(browser: httpx.Client, s3: Any) -> None:
+def test_deleted_object_still_lists_its_versions(browser: httpx.Client, s3: Any) -> None:
     for _ in range(201):
         s3.put_object(Bucket="pictures", Key="gone", Body=b"was here")
     marker = s3.delete_object(Bucket="pictures", Key="gone")["VersionId"]
@@ -219,7 +217,7 @@ def test_what_is_deleted_still_shows_its_versions(browser: httpx.Client, s3: Any
     assert s3.get_object(Bucket="pictures", Key="gone")["Body"].read() == b"was here"
 
 
-def test_a_bucket_is_made_as_it_was_asked_for(browser: httpx.Client, s3: Any) -> None:
+def test_bucket_is_created_with_the_form_settings(browser: httpx.Client, s3: Any) -> None:
     form = {"name": "asked", "encrypted": "on", "quota": "2 GiB", "scheme": "1+1"}
     assert "Created asked." in browser.post("/buckets", data=form).text
     rule = s3.get_bucket_encryption(Bucket="asked")["ServerSideEncryptionConfiguration"]["Rules"]
@@ -252,7 +250,7 @@ def test_a_bucket_is_made_as_it_was_asked_for(browser: httpx.Client, s3: Any) ->
     assert "asked-2" not in browser.get("/?prefix=asked").text
 
 
-def test_a_bucket_that_is_there_is_not_made_again(browser: httpx.Client, s3: Any) -> None:
+def test_creating_an_existing_bucket_fails(browser: httpx.Client, s3: Any) -> None:
     """Otherwise the form would change the existing bucket's settings."""
     s3.create_bucket(Bucket="there")
     page = browser.post("/buckets", data={"name": "there", "versioned": "on", "encrypted": "on"})
@@ -263,7 +261,7 @@ def test_a_bucket_that_is_there_is_not_made_again(browser: httpx.Client, s3: Any
     assert "Status" not in s3.get_bucket_versioning(Bucket="there")
 
 
-def test_lists_of_buckets_have_pages(browser: httpx.Client, s3: Any) -> None:
+def test_bucket_list_is_paginated(browser: httpx.Client, s3: Any) -> None:
     for number in range(51):
         s3.create_bucket(Bucket=f"many-{number:02}")
     page = browser.get("/?prefix=many-").text
@@ -275,7 +273,7 @@ def test_lists_of_buckets_have_pages(browser: httpx.Client, s3: Any) -> None:
     ]
 
 
-def test_what_was_deleted_is_shown_and_restored(browser: httpx.Client, s3: Any) -> None:
+def test_deleted_objects_are_listed_and_restored(browser: httpx.Client, s3: Any) -> None:
     s3.create_bucket(Bucket="hidden")
     s3.put_bucket_versioning(Bucket="hidden", VersioningConfiguration={"Status": "Enabled"})
     for text in (b"old", b"new"):
@@ -304,7 +302,7 @@ def test_what_was_deleted_is_shown_and_restored(browser: httpx.Client, s3: Any) 
     assert "Deleted hidden." in browser.post("/buckets/delete", data={"bucket": "hidden"}).text
 
 
-def test_folders_are_made_copied_and_downloaded(browser: httpx.Client, s3: Any) -> None:
+def test_folders_are_created_copied_and_downloaded(browser: httpx.Client, s3: Any) -> None:
     s3.create_bucket(Bucket="folders")
     made = browser.post("/folders", data={"bucket": "folders", "prefix": "", "name": "a"})
     assert "The bucket is empty" not in made.text
@@ -329,7 +327,7 @@ def test_folders_are_made_copied_and_downloaded(browser: httpx.Client, s3: Any) 
     assert browser.post("/objects/delete", data={**form, "folder": ""}).status_code == 400
 
 
-def test_steps_go_on_where_the_last_one_ended(browser: httpx.Client, s3: Any) -> None:
+def test_bulk_delete_resumes_where_the_last_step_ended(browser: httpx.Client, s3: Any) -> None:
     s3.create_bucket(Bucket="steps")
     for number in range(3):
         s3.put_object(Bucket="steps", Key=f"é/{number}", Body=b"")
@@ -436,7 +434,7 @@ def test_settings_are_filled_in_as_forms(browser: httpx.Client, s3: Any) -> None
         assert ("Enter a size" if field == "size" else "as a whole number") in refused.text
 
 
-def test_a_request_without_a_name_is_none_for_what_holds_it(browser: httpx.Client, s3: Any) -> None:
+def test_empty_key_or_bucket_name_is_rejected(browser: httpx.Client, s3: Any) -> None:
     """In S3, an empty key addresses the bucket, and an empty bucket name addresses the account."""
     s3.create_bucket(Bucket="still-empty")
     form = {"bucket": "still-empty", "key": "", "name": "cors", "text": ""}
@@ -452,7 +450,7 @@ def test_a_request_without_a_name_is_none_for_what_holds_it(browser: httpx.Clien
         assert browser.post(page, data={**form, "bucket": "", "name": ""}).status_code in (400, 404)
 
 
-def test_of_many_deletions_the_refused_ones_are_counted(browser: httpx.Client, s3: Any) -> None:
+def test_bulk_delete_counts_the_failures(browser: httpx.Client, s3: Any) -> None:
     s3.create_bucket(Bucket="locked", ObjectLockEnabledForBucket=True)
     kept = s3.put_object(Bucket="locked", Key="kept", Body=b"", ObjectLockLegalHoldStatus="ON")
     form = {"bucket": "locked", "key": ["kept"], "version": kept["VersionId"]}
@@ -463,7 +461,7 @@ def test_of_many_deletions_the_refused_ones_are_counted(browser: httpx.Client, s
     assert (refused.status_code, "2 of 2 could not be deleted" in refused.text) == (404, True)
 
 
-def test_root_watches_requests(browser: httpx.Client, s3: Any) -> None:
+def test_root_sees_live_requests(browser: httpx.Client, s3: Any) -> None:
     asked = {"watcher": "w", "bucket": "pictures", "status": "4"}
     assert browser.get("/requests/new", params=asked).json()["requests"] == []
     assert browser.get("/object?bucket=pictures&key=never").status_code == 404
@@ -471,7 +469,7 @@ def test_root_watches_requests(browser: httpx.Client, s3: Any) -> None:
     assert (seen["key"], seen["status"]) == ("never", 404)
 
 
-def test_root_sees_the_drives_and_makes_accounts(browser: httpx.Client) -> None:
+def test_root_sees_the_drives_and_creates_accounts(browser: httpx.Client) -> None:
     assert browser.get("/drives").text.count('class="state up"') == 3
     assert "All is well" in browser.get("/store").text
     made = browser.post("/accounts", data={"name": "visitor", "email": "v@example.com"}).text
@@ -481,13 +479,13 @@ def test_root_sees_the_drives_and_makes_accounts(browser: httpx.Client) -> None:
     assert "create an account" in browser.get("/identity").text
 
 
-def test_an_access_key_cannot_end_in_the_past(browser: httpx.Client) -> None:
+def test_access_key_expiry_cannot_be_in_the_past(browser: httpx.Client) -> None:
     today = datetime.now(UTC).date()
     (first,) = re.findall('name="until" min="([^"]+)"', browser.get("/keys").text)
     assert abs(date.fromisoformat(first) - today) <= timedelta(days=1)
 
 
-def test_a_user_sees_what_his_policies_allow(store: StoreProcess, browser: httpx.Client) -> None:
+def test_user_sees_only_what_policies_allow(store: StoreProcess, browser: httpx.Client) -> None:
     iam = let_changes_arrive(client_of(store, "iam", *store.credentials))
     user = User(store, iam, "reader")
     allowed = policy("Allow", ["s3:ListBucket"], "arn:aws:s3:::pictures")
@@ -508,7 +506,7 @@ def test_a_user_sees_what_his_policies_allow(store: StoreProcess, browser: httpx
         assert client.get("/").url.path == "/login"
 
 
-def test_parts_that_are_forbidden_are_left_out(
+def test_forbidden_page_sections_are_hidden(
     store: StoreProcess, browser: httpx.Client, s3: Any
 ) -> None:
     """Temporary credentials also work like permanent ones."""
@@ -534,7 +532,7 @@ def test_parts_that_are_forbidden_are_left_out(
         assert "CORS rules</h2> <span>Not configured" in page.text
 
 
-def test_a_store_with_a_certificate_of_its_own(tmp_path: Path) -> None:
+def test_console_works_with_a_self_signed_certificate(tmp_path: Path) -> None:
     certificate, key = certificate_for_loopback(tmp_path)
     options = (
         *("--console-port", "0", "--workers", "1", "--drives", "1"),
@@ -551,7 +549,7 @@ def test_a_store_with_a_certificate_of_its_own(tmp_path: Path) -> None:
         store.kill()
 
 
-def test_a_console_of_its_own_serves_any_store(store: StoreProcess, tmp_path: Path) -> None:
+def test_standalone_console_serves_a_store(store: StoreProcess, tmp_path: Path) -> None:
     """Two consoles with one key accept each other's sessions. A bad key file gives a one-line
     error.
     """
@@ -587,7 +585,7 @@ def test_a_console_of_its_own_serves_any_store(store: StoreProcess, tmp_path: Pa
     )
 
 
-def test_behind_a_proxy_links_lead_to_where_browsers_find_s3(tmp_path: Path) -> None:
+def test_share_links_use_the_public_endpoint(tmp_path: Path) -> None:
     options = (
         *("--console-port", "0", "--workers", "1", "--drives", "1"),
         *("--public-endpoint", "https://s3.example.com/"),

@@ -26,7 +26,7 @@ def signed_in(store: StoreProcess, address: str, *credentials: str) -> Iterator[
 TAG = "<img src=x onerror=alert(1)>"
 
 
-def test_a_new_drive_takes_the_place_of_a_dead_one_by_click(tmp_path: Path) -> None:
+def test_drives_are_replaced_added_and_removed_in_the_console(tmp_path: Path) -> None:
     drives = [tmp_path / name for name in ("d1", TAG, "d3", "d4")]
     for drive in drives:
         drive.mkdir()

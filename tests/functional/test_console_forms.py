@@ -33,7 +33,7 @@ def test_a_double_click_makes_one_access_key(window: Browser, console: str, root
     root_iam.delete_user(UserName="hasty")
 
 
-def test_what_was_refused_can_be_corrected(
+def test_rejected_form_keeps_its_input_and_can_be_corrected(
     window: Browser, console: str, s3: Any, bucket: str
 ) -> None:
     s3.put_object(Bucket=bucket, Key="k", Body=PICTURE, ContentType="image/svg+xml")
@@ -51,7 +51,7 @@ def test_what_was_refused_can_be_corrected(
     window.sees("Tags saved.")
 
 
-def test_a_form_that_comes_too_late_leads_back_to_its_page(
+def test_form_with_an_expired_session_returns_to_its_page_after_sign_in(
     window: Browser, console: str, s3: Any, bucket: str
 ) -> None:
     s3.put_object(Bucket=bucket, Key="50%25&.txt", Body=b"a")

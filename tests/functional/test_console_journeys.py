@@ -20,7 +20,7 @@ def keys_in(s3: Any, bucket: str) -> list[str]:
     return [each["Key"] for each in s3.list_objects_v2(Bucket=bucket).get("Contents", [])]
 
 
-def test_a_folder_goes_up_is_deleted_and_comes_back(
+def test_folder_is_uploaded_downloaded_deleted_and_restored(
     window: Browser, console: str, s3: Any, bucket: str, tmp_path: Path
 ) -> None:
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
@@ -59,7 +59,7 @@ def test_a_folder_goes_up_is_deleted_and_comes_back(
     assert "run" not in window.run("return document.title")
 
 
-def test_uploads_go_on_after_faults_and_can_be_retried_and_cancelled(
+def test_uploads_survive_errors_and_can_be_retried_and_canceled(
     window: Browser,
     console: str,
     s3: Any,
@@ -107,7 +107,9 @@ def test_uploads_go_on_after_faults_and_can_be_retried_and_cancelled(
     assert s3.get_object(Bucket=bucket, Key="week/film")["Body"].read() == body
 
 
-def test_versions_names_and_previews(window: Browser, console: str, s3: Any, bucket: str) -> None:
+def test_object_is_previewed_restored_shared_moved_and_deleted(
+    window: Browser, console: str, s3: Any, bucket: str
+) -> None:
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
     for text in ("<b>first</b>", "second"):
         s3.put_object(Bucket=bucket, Key="notes.txt", Body=text.encode())
@@ -131,7 +133,9 @@ def test_versions_names_and_previews(window: Browser, console: str, s3: Any, buc
     window.sees("Deleted old/notes.txt.")
 
 
-def test_the_graphs_tell_their_values(window: Browser, console: str, s3: Any, bucket: str) -> None:
+def test_graphs_show_their_values_and_refresh(
+    window: Browser, console: str, s3: Any, bucket: str
+) -> None:
     """Values can be selected with the keyboard, and the graphs refresh."""
     s3.put_object(Bucket=bucket, Key="key", Body=bytes(1000))
     window.open(f"{console}/store")
@@ -154,7 +158,7 @@ def test_the_graphs_tell_their_values(window: Browser, console: str, s3: Any, bu
     window.shows("Last month")
 
 
-def test_requests_are_shown_as_they_finish(
+def test_requests_appear_as_they_finish(
     window: Browser, console: str, s3: Any, bucket: str
 ) -> None:
     window.open(f"{console}/requests?bucket={bucket}")
@@ -170,7 +174,7 @@ def test_requests_are_shown_as_they_finish(
     window.shows("Resume")
 
 
-def test_the_ring_explains_where_files_lie(window: Browser, console: str) -> None:
+def test_ring_shows_shard_placement_and_previews_changes(window: Browser, console: str) -> None:
     window.open(f"{console}/drives")
     shown = "return [...document.querySelectorAll('.file')].findIndex((each) => !each.hasAttribute('hidden'))"
     assert window.run(shown) == 0

@@ -11,7 +11,7 @@ from tests.support.doubles.health_inputs import document, machine
 from tests.support.store_process import StoreProcess
 
 
-def test_a_deleted_file_comes_back_in_three_clicks(
+def test_deleted_file_is_restored_in_three_clicks(
     window: Browser, console: str, s3: Any, bucket: str
 ) -> None:
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
@@ -26,7 +26,7 @@ def test_a_deleted_file_comes_back_in_three_clicks(
     assert s3.get_object(Bucket=bucket, Key="gone & back.txt")["Body"].read() == b"a"
 
 
-def test_a_bucket_without_versions_says_that_nothing_comes_back(
+def test_unversioned_bucket_explains_that_deletes_are_permanent(
     window: Browser, console: str, bucket: str
 ) -> None:
     window.open(f"{console}/objects?bucket={bucket}")
@@ -79,7 +79,7 @@ def test_a_colleague_reads_one_folder_for_a_week(
     root_iam.delete_user(UserName="ben")
 
 
-def test_the_first_page_says_why_the_store_is_yellow(
+def test_overview_explains_why_the_store_is_degraded(
     store: StoreProcess, chromium: Browser, console: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asked = StoreClient.admin_request

@@ -8,7 +8,7 @@ from tests.functional.chromium import Browser
 TAG = "<img src=x onerror=document.title='run'>"
 
 
-def test_a_role_is_made_changed_and_deleted(window: Browser, console: str, root_iam: Any) -> None:
+def test_role_is_created_changed_and_deleted(window: Browser, console: str, root_iam: Any) -> None:
     root_iam.create_user(UserName="ann")
     window.open(f"{console}/identity")
     window.click("Roles")

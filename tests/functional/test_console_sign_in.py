@@ -98,7 +98,7 @@ def test_people_sign_in_and_out_with_their_provider(
     assert chromium.run("return document.title") != "run"
 
 
-def test_what_is_wrong_is_said_in_a_sentence(
+def test_sign_in_failures_show_a_clear_message(
     doorway: str,
     provider: OpenIdProvider,
     monkeypatch: pytest.MonkeyPatch,
@@ -137,7 +137,7 @@ def test_what_is_wrong_is_said_in_a_sentence(
     )
 
 
-def test_a_session_that_is_over_leads_back(
+def test_expired_session_leads_back_to_the_requested_page(
     store: StoreProcess, console: str, root_iam: Any
 ) -> None:
     """The sign-in page explains what happened and leads back to the requested page."""

@@ -103,7 +103,7 @@ def test_every_page_is_translated_and_can_be_used(
     assert {page: faults for page, faults in found.items() if any(faults)} == {}
 
 
-def test_scripts_write_sizes_as_pages_do(window: Browser, console: str) -> None:
+def test_javascript_and_python_format_sizes_identically(window: Browser, console: str) -> None:
     sizes = [0, 1, 257.5, 999.4, 999.5, 1000, 139_859.6, 1_300_000, 5 * 10**9, 2 * 10**15]
     window.open(console)
     script = (
@@ -113,7 +113,9 @@ def test_scripts_write_sizes_as_pages_do(window: Browser, console: str) -> None:
     assert window.run(script, sizes) == [size_text(size) for size in sizes]
 
 
-def test_the_console_speaks_german(window: Browser, console: str, s3: Any, bucket: str) -> None:
+def test_language_can_be_switched_to_german_and_back(
+    window: Browser, console: str, s3: Any, bucket: str
+) -> None:
     s3.put_object(Bucket=bucket, Key="a.txt", Body=bytes(1500))
     window.open(f"{console}/objects?bucket={bucket}")
     window.click("Deutsch")

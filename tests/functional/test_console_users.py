@@ -81,7 +81,7 @@ def test_a_colleague_gets_access_to_a_folder(
         assert browser.get("/identity").status_code == 403
 
 
-def test_access_to_one_folder_leaves_that_to_others(
+def test_granting_one_folder_keeps_the_grants_for_other_folders(
     console: str, store: StoreProcess, account: dict[str, str], iam: Any
 ) -> None:
     """This includes grants from earlier releases, whose policy names could collide."""
@@ -125,7 +125,7 @@ def test_access_to_one_folder_leaves_that_to_others(
         assert has() == {*others, None}, "a manually edited policy must be kept"
 
 
-def test_who_may_only_store_gets_a_place_for_it(
+def test_upload_only_user_can_upload_but_not_list(
     console: str, store: StoreProcess, account: dict[str, str], iam: Any
 ) -> None:
     root = store.client(account["access_key"], account["secret_key"])

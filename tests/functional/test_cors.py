@@ -40,7 +40,7 @@ def test_rules_are_kept_until_they_are_deleted(s3: Any, shared: str) -> None:
     assert error_of(s3.get_bucket_cors, Bucket=shared) == ("NoSuchCORSConfiguration", 404)
 
 
-def test_only_who_may_sets_rules(other_s3: Any, shared: str) -> None:
+def test_other_account_cannot_access_cors_rules(other_s3: Any, shared: str) -> None:
     wanted = {"CORSRules": RULES}
     refused = error_of(other_s3.put_bucket_cors, Bucket=shared, CORSConfiguration=wanted)
     assert refused == ("AccessDenied", 403)
@@ -48,13 +48,13 @@ def test_only_who_may_sets_rules(other_s3: Any, shared: str) -> None:
     assert error_of(other_s3.delete_bucket_cors, Bucket=shared) == ("AccessDenied", 403)
 
 
-def test_a_rule_that_aws_refuses_is_refused(s3: Any, bucket: str) -> None:
+def test_rule_with_an_unsupported_method_is_rejected(s3: Any, bucket: str) -> None:
     rule = {"AllowedOrigins": ["*"], "AllowedMethods": ["PATCH"]}
     refused = error_of(s3.put_bucket_cors, Bucket=bucket, CORSConfiguration={"CORSRules": [rule]})
     assert refused == ("InvalidRequest", 400)
 
 
-def test_a_preflight_is_answered_without_a_signature(store: StoreProcess, shared: str) -> None:
+def test_preflight_needs_no_signature(store: StoreProcess, shared: str) -> None:
     url = f"{store.endpoint}/{shared}/key"
     answer = _preflight(url, "PUT", **{"Access-Control-Request-Headers": "X-Amz-Date"})
     assert answer.status_code == 200
@@ -85,14 +85,16 @@ def test_a_preflight_that_no_rule_allows_is_forbidden(
     assert "Bucket not found" in _preflight(f"{store.endpoint}/no-such-bucket", "GET").text
 
 
-def test_what_is_no_preflight_is_a_bad_request(store: StoreProcess, shared: str) -> None:
+def test_malformed_preflight_is_a_bad_request(store: StoreProcess, shared: str) -> None:
     url = f"{store.endpoint}/{shared}"
     assert "Origin request header needed" in httpx.options(url).text
     assert _preflight(url, "PATCH").status_code == 400
     assert httpx.options(url, headers={"Origin": ORIGIN}).status_code == 400
 
 
-def test_answers_tell_what_the_rules_allow(store: StoreProcess, s3: Any, shared: str) -> None:
+def test_responses_have_cors_headers_only_if_a_rule_matches(
+    store: StoreProcess, s3: Any, shared: str
+) -> None:
     s3.put_object(Bucket=shared, Key="key", Body=b"x")
     arguments = {"Bucket": shared, "Key": "key"}
     url = s3.generate_presigned_url("get_object", arguments)
@@ -111,7 +113,7 @@ def test_answers_tell_what_the_rules_allow(store: StoreProcess, s3: Any, shared:
     assert "access-control-allow-origin" not in stranger.headers
 
 
-def test_refusals_tell_it_too(store: StoreProcess, shared: str) -> None:
+def test_error_responses_have_cors_headers(store: StoreProcess, shared: str) -> None:
     refused = httpx.get(f"{store.endpoint}/{shared}/key", headers={"Origin": ORIGIN})
     assert refused.status_code == 403
     assert refused.headers["access-control-allow-origin"] == ORIGIN

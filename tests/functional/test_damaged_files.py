@@ -28,13 +28,13 @@ def damaged(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DamagedStore]:
 @pytest.mark.soak
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.name.replace(" ", "-"))
-def test_no_damage_to_a_file_costs_an_object(damaged: DamagedStore, kind: Kind) -> None:
+def test_damage_to_any_file_loses_no_object(damaged: DamagedStore, kind: Kind) -> None:
     strike_all(damaged, kind, RUNNING, STOPPED, KILLED)
 
 
 @pytest.mark.soak
 @pytest.mark.timeout(3600)
-def test_damaged_keys_are_written_anew_where_drives_hold_copies(tmp_path: Path) -> None:
+def test_damaged_keys_are_restored_from_copies_on_the_drives(tmp_path: Path) -> None:
     damaged = DamagedStore(tmp_path, "--key-on-drives")
     try:
         damaged.make()
@@ -72,13 +72,13 @@ UPLOAD_DAMAGES = ("bit in all", "cut", "zeros", "empty", "gone")
 
 
 @pytest.mark.soak
-def test_no_damage_to_an_unfinished_shard_costs_its_object(damaged: DamagedStore) -> None:
+def test_damage_to_an_unfinished_shard_does_not_lose_its_object(damaged: DamagedStore) -> None:
     for damage in UPLOAD_DAMAGES:
         damaged.strike_upload(damage)
         damaged.wait_whole()
 
 
-def test_damaged_files_on_two_drives_cost_nothing(tmp_path: Path) -> None:
+def test_damaged_files_on_two_drives_lose_no_data(tmp_path: Path) -> None:
     """Apply a sample of the damages, and check that every file has a row in `KINDS`."""
     damaged = DamagedStore(tmp_path)
     directory = damaged.directory

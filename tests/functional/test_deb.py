@@ -21,7 +21,7 @@ pytestmark = [
 ]
 
 
-def test_the_package_holds_a_program_that_serves(tmp_path: Path) -> None:
+def test_package_contains_a_working_server(tmp_path: Path) -> None:
     subprocess.run([ROOT / "ops" / "debian" / "build.sh", tmp_path], check=True)
     (package,) = tmp_path.glob("ostraka_*.deb")
     unpacked = tmp_path / "unpacked"

@@ -54,7 +54,7 @@ def rule_of(s3: Any, bucket: str) -> Any:
     return rule
 
 
-def test_every_way_to_write_encrypts_and_says_so(store: StoreProcess, s3: Any) -> None:
+def test_every_kind_of_write_is_encrypted_and_reports_it(store: StoreProcess, s3: Any) -> None:
     body = b"encrypted without being asked"
     put = s3.put_object(Bucket="data", Key="put", Body=body)
     assert put[SSE] == "AES256"
@@ -101,14 +101,14 @@ def test_buckets_show_the_default_and_may_have_a_rule_of_their_own(
     assert s3.put_object(Bucket="own", Key="k", Body=b"")[SSE] == "AES256"
 
 
-def test_what_requests_ask_for_themselves_comes_first(s3: Any) -> None:
+def test_request_encryption_overrides_the_default(s3: Any) -> None:
     key = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": "k" * 32}
     put = s3.put_object(Bucket="data", Key="customer", Body=b"c", **key)
     assert (put.get(SSE), put["SSECustomerAlgorithm"]) == (None, "AES256")
     assert s3.get_object(Bucket="data", Key="customer", **key)["Body"].read() == b"c"
 
 
-def test_two_layers_are_not_offered_and_not_made_one(s3: Any) -> None:
+def test_dual_layer_encryption_is_not_implemented(s3: Any) -> None:
     refused = ("NotImplemented", 501)
     arguments = {"Bucket": "data", "Key": "dual", SSE: "aws:kms:dsse"}
     assert error_of(s3.put_object, **arguments, Body=b"") == refused
@@ -123,12 +123,12 @@ def test_two_layers_are_not_offered_and_not_made_one(s3: Any) -> None:
     assert error_of(s3.head_object, Bucket="data", Key="dual") == ("404", 404)
 
 
-def test_the_aws_cli_sees_it(aws: Aws, s3: Any) -> None:
+def test_aws_cli_shows_the_default_encryption(aws: Aws, s3: Any) -> None:
     del s3
     assert '"SSEAlgorithm": "AES256"' in aws("s3api", "get-bucket-encryption", "--bucket", "data")
 
 
-def test_it_outlives_a_restart_and_can_be_taken_back(store: StoreProcess, s3: Any) -> None:
+def test_setting_survives_a_restart_and_can_be_disabled(store: StoreProcess, s3: Any) -> None:
     assert store.stop() == 0
     store.start()
     client = store.client()

@@ -81,7 +81,7 @@ def wait_whole(store: StoreProcess, seconds: float = 90) -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(60 + 60 * len(EVERY_PAIR))
 @pytest.mark.parametrize("pairs", [PAIRS, pytest.param(EVERY_PAIR, marks=pytest.mark.soak)])
-def test_pairs_of_drives_may_go_and_come_back_empty(
+def test_any_two_drives_can_be_lost_and_replaced(
     own_store: StoreProcess, pairs: list[tuple[int, int]]
 ) -> None:
     store = own_store
@@ -162,7 +162,7 @@ def test_two_drives_vanish_under_load_and_no_request_fails(own_store: StoreProce
     check(store.client(), "load", digests)
 
 
-def test_flipped_bytes_cost_no_request_and_are_rebuilt(own_store: StoreProcess) -> None:
+def test_corrupted_shards_fail_no_request_and_are_rebuilt(own_store: StoreProcess) -> None:
     store = own_store
     s3 = store.client()
     s3.create_bucket(Bucket="flip")
@@ -191,7 +191,7 @@ def test_flipped_bytes_cost_no_request_and_are_rebuilt(own_store: StoreProcess) 
     assert store.metrics()["ostraka_internal_errors_total"] == 0
 
 
-def test_more_drives_away_than_tolerated_is_a_503_until_they_return(
+def test_too_many_offline_drives_cause_503_until_they_return(
     own_store: StoreProcess,
 ) -> None:
     store = own_store

@@ -45,7 +45,7 @@ def enable_inventory(s3: Any, bucket: str, target: str) -> None:
         (enable_inventory, "s3:PutInventoryConfiguration", "s3.amazonaws.com"),
     ],
 )
-def test_a_service_writes_where_who_asks_or_itself_may(
+def test_delivery_requires_write_permission_for_the_caller_or_the_service(
     store: StoreProcess,
     account: dict[str, str],
     owner: Any,

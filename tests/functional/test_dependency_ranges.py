@@ -38,7 +38,7 @@ QUICK_TESTS = (
     "tests/functional/test_serve.py",
     "tests/functional/test_objects.py",
     "tests/functional/test_multipart.py",
-    "tests/functional/test_encryption.py::test_an_object_comes_back_whole_and_in_ranges",
+    "tests/functional/test_encryption.py::test_encrypted_object_is_read_whole_and_in_ranges",
     "tests/functional/test_http_protocol.py",
     "tests/functional/test_console.py",
     "tests/contract/test_metastore.py",

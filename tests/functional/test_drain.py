@@ -93,7 +93,7 @@ def lose_the_folder(store: StoreProcess) -> None:
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("kills", [1, pytest.param(12, marks=pytest.mark.soak)])
-def test_a_drive_is_emptied_through_kills_and_removed(tmp_path: Path, kills: int) -> None:
+def test_drive_is_drained_and_removed_despite_kills(tmp_path: Path, kills: int) -> None:
     mounts = [tmp_path / f"d{number}" for number in range(1, 9)]
     for mount in mounts:
         mount.mkdir()

@@ -40,7 +40,7 @@ def fill(store, count, size_bytes):
     return stored
 
 
-def test_a_drain_that_does_not_fit_is_refused_with_current_figures(tmp_path, mount):
+def test_a_drain_that_does_not_fit_is_rejected_with_current_figures(tmp_path, mount):
     drives = [mount(300) for _ in range(3)]
     with served(tmp_path / "store", (*options(drives), "--scheme", "1+1")) as store:
         fill(store, 12, 1_000_000)

@@ -83,7 +83,7 @@ form = pytest.mark.parametrize(("write", "read", "shown"), FORMS.values(), ids=F
 
 @form
 @pytest.mark.parametrize("size", [0, 1, 65_519, 65_520, 65_521, 300_000, 2 * MIB + 7])
-def test_an_object_comes_back_whole_and_in_ranges(
+def test_encrypted_object_is_read_whole_and_in_ranges(
     s3: Any, bucket: str, write: Any, read: Any, shown: Any, size: int
 ) -> None:
     data = secrets.token_bytes(size)
@@ -141,7 +141,7 @@ def test_a_multipart_upload_is_encrypted_part_by_part(
     assert attributes["ObjectParts"]["TotalPartsCount"] == 3
 
 
-def test_nothing_of_an_encrypted_object_lies_on_the_drives(
+def test_drives_hold_no_plaintext_of_encrypted_objects(
     s3: Any, bucket: str, store: StoreProcess
 ) -> None:
     mark = b"never in the clear " * 10_000
@@ -205,7 +205,7 @@ SSE = "x-amz-server-side-encryption"
         ({f"{SSE}-customer-algorithm": "AES256"}, "InvalidArgument"),
     ],
 )
-def test_malformed_or_contradictory_headers_are_refused(
+def test_malformed_or_contradictory_headers_are_rejected(
     s3: Any, bucket: str, headers: dict[str, str], code: str
 ) -> None:
     status = 501 if code == "NotImplemented" else 400
@@ -214,13 +214,13 @@ def test_malformed_or_contradictory_headers_are_refused(
     assert "Contents" not in s3.list_objects_v2(Bucket=bucket)
 
 
-def test_reads_name_no_method(s3: Any, bucket: str) -> None:
+def test_get_with_an_encryption_header_is_rejected(s3: Any, bucket: str) -> None:
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", **S3)
     answer = sent(s3, "GetObject", {SSE: "AES256"}, Bucket=bucket, Key="k")
     assert answer == ("InvalidArgument", 400)
 
 
-def test_parts_bring_the_uploads_own_key(s3: Any, bucket: str) -> None:
+def test_parts_must_use_the_customer_key_of_their_upload(s3: Any, bucket: str) -> None:
     begun = s3.create_multipart_upload(Bucket=bucket, Key="k", **customer())
     part = {
         "Bucket": bucket, "Key": "k", "UploadId": begun["UploadId"], "PartNumber": 1, "Body": b"x"
@@ -234,7 +234,7 @@ def test_parts_bring_the_uploads_own_key(s3: Any, bucket: str) -> None:
     assert error_of(s3.upload_part, **part, **customer()) == ("InvalidRequest", 400)
 
 
-def test_a_buckets_rule_encrypts_what_says_nothing(s3: Any, bucket: str) -> None:
+def test_bucket_default_applies_to_writes_without_encryption_headers(s3: Any, bucket: str) -> None:
     def rule(algorithm: str, **more: Any) -> dict[str, Any]:
         default = {"SSEAlgorithm": algorithm, **more}
         return {"Rules": [{"ApplyServerSideEncryptionByDefault": default}]}
@@ -286,7 +286,9 @@ WRITES: dict[str, tuple[dict[str, str], dict[str, str], dict[str, str]]] = {
 
 @pytest.mark.parametrize("target", WRITES)
 @pytest.mark.parametrize("origin", WRITES)
-def test_copies_go_between_all_forms(s3: Any, bucket: str, origin: str, target: str) -> None:
+def test_copies_work_between_all_encryption_modes(
+    s3: Any, bucket: str, origin: str, target: str
+) -> None:
     data = secrets.token_bytes(70_001)
     write, _, opening = WRITES[origin]
     s3.put_object(
@@ -357,7 +359,9 @@ def test_an_upload_without_a_checksum_is_completed_without_its_customers_key(
     assert s3.get_object(Bucket=bucket, Key="to", **customer())["Body"].read() == b"secret"
 
 
-def test_old_versions_of_a_master_key_still_open(s3: Any, bucket: str, store: StoreProcess) -> None:
+def test_objects_stay_readable_after_master_key_rotation(
+    s3: Any, bucket: str, store: StoreProcess
+) -> None:
     s3.put_object(Bucket=bucket, Key="old", Body=b"old", **KMS)
     versions = store.admin("kms-key", "rotate", "test/one")["versions"]
     s3.put_object(Bucket=bucket, Key="new", Body=b"new", **KMS)
@@ -367,14 +371,14 @@ def test_old_versions_of_a_master_key_still_open(s3: Any, bucket: str, store: St
         assert s3.get_object(Bucket=bucket, Key=key)["Body"].read() == key.encode()
 
 
-def test_a_kms_context_is_bound_and_repeated(s3: Any, bucket: str) -> None:
+def test_kms_context_is_accepted_and_echoed(s3: Any, bucket: str) -> None:
     context = base64.b64encode(b'{"team": "a"}').decode()
     put = s3.put_object(Bucket=bucket, Key="k", Body=b"x", SSEKMSEncryptionContext=context, **KMS)
     assert base64.b64decode(put["SSEKMSEncryptionContext"]) == b'{"team":"a"}'
     assert s3.get_object(Bucket=bucket, Key="k")["Body"].read() == b"x"
 
 
-def test_forms_may_ask_for_encryption(s3: Any, bucket: str) -> None:
+def test_post_form_can_request_encryption(s3: Any, bucket: str) -> None:
     fields = {SSE: "AES256"}
     post = s3.generate_presigned_post(bucket, "k", Fields=fields, Conditions=[fields])
     for size in (10, 3 * MIB):

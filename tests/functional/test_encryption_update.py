@@ -48,7 +48,7 @@ def test_only_the_key_changes(s3: Any, bucket: str, form: dict[str, str], size: 
     assert all_but_encryption(after) == all_but_encryption(before)
 
 
-def test_a_multipart_object_and_a_copy_of_it(s3: Any, bucket: str) -> None:
+def test_updating_a_multipart_object_does_not_affect_its_copy(s3: Any, bucket: str) -> None:
     upload = s3.create_multipart_upload(Bucket=bucket, Key="k", **OLD)["UploadId"]
     bodies = [b"a" * (5 * MIB + 3), b"b" * 7]
     parts = [
@@ -71,7 +71,7 @@ def test_a_multipart_object_and_a_copy_of_it(s3: Any, bucket: str) -> None:
         assert answer["SSEKMSKeyId"] == master_key
 
 
-def test_a_version_is_updated_where_it_is(s3: Any, bucket: str) -> None:
+def test_noncurrent_version_is_updated_in_place(s3: Any, bucket: str) -> None:
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
     first, second = (
         s3.put_object(Bucket=bucket, Key="k", Body=body, **S3)["VersionId"] for body in (b"1", b"2")
@@ -86,7 +86,7 @@ def test_a_version_is_updated_where_it_is(s3: Any, bucket: str) -> None:
     assert found[second]["ServerSideEncryption"] == "AES256"
 
 
-def test_what_cannot_be_updated(s3: Any, bucket: str) -> None:
+def test_invalid_encryption_updates_are_rejected(s3: Any, bucket: str) -> None:
     customer = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": "k" * 32}
     s3.put_object(Bucket=bucket, Key="plain", Body=b"x")
     s3.put_object(Bucket=bucket, Key="customer", Body=b"x", **customer)
@@ -119,7 +119,7 @@ def test_a_locked_version_keeps_its_encryption(s3: Any) -> None:
     empty_and_delete(s3, name)
 
 
-def test_policies_decide_on_the_key_that_is_asked_for(
+def test_policy_conditions_see_the_requested_key(
     s3: Any, other_s3: Any, other_account: dict[str, str], bucket: str
 ) -> None:
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", **S3)

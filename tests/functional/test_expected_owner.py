@@ -129,7 +129,7 @@ def code_of(call: Any, arguments: dict[str, Any]) -> str:
     return ""
 
 
-def test_the_model_names_what_is_tested() -> None:
+def test_tests_cover_every_operation_with_an_expected_owner() -> None:
     rest = set(OFFERED) - set(EXPECTING)
     of_minio = {"ListenNotification", "ListenBucketNotification"}
     assert rest == {"CreateBucket", "ListBuckets", "PostObject", "RenameObject"} | of_minio
@@ -137,7 +137,7 @@ def test_the_model_names_what_is_tested() -> None:
 
 
 @pytest.mark.parametrize("name", [name for name in EXPECTING if name != "DeleteBucket"])
-def test_another_owner_than_expected_is_refused(s3: Any, target: str, name: str) -> None:
+def test_wrong_expected_owner_is_denied(s3: Any, target: str, name: str) -> None:
     call, arguments = method_of(s3, name), arguments_of(name, target)
     assert code_of(call, {**arguments, "ExpectedBucketOwner": STRANGER}) == "AccessDenied"
     assert code_of(call, {**arguments, "ExpectedBucketOwner": OWNER_ID}) != "AccessDenied"
@@ -145,7 +145,7 @@ def test_another_owner_than_expected_is_refused(s3: Any, target: str, name: str)
         s3.delete_bucket_policy(Bucket=target)
 
 
-def test_a_bucket_is_not_deleted_for_another_owner(s3: Any) -> None:
+def test_delete_bucket_with_wrong_expected_owner_is_denied(s3: Any) -> None:
     s3.create_bucket(Bucket="kept-for-its-owner")
     arguments = {"Bucket": "kept-for-its-owner", "ExpectedBucketOwner": STRANGER}
     assert error_of(s3.delete_bucket, **arguments) == ("AccessDenied", 403)
@@ -153,7 +153,7 @@ def test_a_bucket_is_not_deleted_for_another_owner(s3: Any) -> None:
 
 
 @pytest.mark.parametrize("name", COPYING)
-def test_another_owner_of_the_source_is_refused(s3: Any, target: str, name: str) -> None:
+def test_wrong_expected_source_owner_is_denied(s3: Any, target: str, name: str) -> None:
     call, arguments = method_of(s3, name), arguments_of(name, target)
     if name == "UploadPartCopy":
         upload = s3.create_multipart_upload(Bucket=target, Key="k")
@@ -163,7 +163,7 @@ def test_another_owner_of_the_source_is_refused(s3: Any, target: str, name: str)
 
 
 @pytest.mark.parametrize("said", ["abc", "0000000000000", "00000000000 "])
-def test_what_is_no_account_is_named_as_such(store: StoreProcess, target: str, said: str) -> None:
+def test_malformed_account_id_is_rejected(store: StoreProcess, target: str, said: str) -> None:
     for header in (HEADER, SOURCE_HEADER):
         answer = httpx.get(presigned(store, f"/{target}/k", {header: said}))
         assert answer.status_code == 400
@@ -178,7 +178,9 @@ def presigned(store: StoreProcess, path: str, arguments: dict[str, str]) -> str:
     return str(request.prepare().url)
 
 
-def test_presigned_urls_may_carry_it_in_the_query(store: StoreProcess, target: str) -> None:
+def test_presigned_url_can_have_the_expected_owner_in_its_query(
+    store: StoreProcess, target: str
+) -> None:
     assert httpx.get(presigned(store, f"/{target}/k", {HEADER: OWNER_ID})).status_code == 200
     refused = httpx.get(presigned(store, f"/{target}/k", {HEADER: STRANGER}))
     assert (refused.status_code, "<Code>AccessDenied</Code>" in refused.text) == (403, True)

@@ -49,7 +49,7 @@ def test_deleting_an_absent_setting_succeeds(s3: Any, bucket: str, call: str) ->
     assert error_of(getattr(s3, call), Bucket="no-such-bucket") == ("NoSuchBucket", 404)
 
 
-def test_settings_with_one_fixed_value_are_told(s3: Any, bucket: str) -> None:
+def test_fixed_settings_return_their_only_value(s3: Any, bucket: str) -> None:
     assert not s3.get_bucket_policy_status(Bucket=bucket)["PolicyStatus"]["IsPublic"]
     assert s3.get_bucket_request_payment(Bucket=bucket)["Payer"] == "BucketOwner"
     assert "LoggingEnabled" not in s3.get_bucket_logging(Bucket=bucket)
@@ -59,7 +59,7 @@ def test_settings_with_one_fixed_value_are_told(s3: Any, bucket: str) -> None:
 
 
 @pytest.mark.parametrize("family", ["analytics", "intelligent_tiering", "metrics"])
-def test_there_are_no_configurations_of_what_only_aws_does(
+def test_aws_only_configurations_are_always_empty(
     s3: Any, bucket: str, other_s3: Any, family: str
 ) -> None:
     find = getattr(s3, f"list_bucket_{family}_configurations")
@@ -102,7 +102,7 @@ SETTINGS: list[tuple[str, str, Any, list[Any]]] = [
 
 
 @pytest.mark.parametrize(("call", "argument", "holds", "unoffered"), SETTINGS)
-def test_setting_what_holds_anyway_succeeds_and_anything_else_is_refused(
+def test_fixed_settings_accept_only_their_fixed_value(
     s3: Any,
     bucket: str,
     other_s3: Any,
@@ -118,7 +118,7 @@ def test_setting_what_holds_anyway_succeeds_and_anything_else_is_refused(
     assert others == ("AccessDenied", 403)
     for asked in unoffered:
         assert error_of(put, Bucket=bucket, **{argument: asked}) == ("NotImplemented", 501)
-    test_settings_with_one_fixed_value_are_told(s3, bucket)
+    test_fixed_settings_return_their_only_value(s3, bucket)
 
 
 @pytest.mark.parametrize(
@@ -156,7 +156,7 @@ def test_each_setting_has_a_permission_of_its_own(
             assert error_of(put, Bucket=bucket, **{argument: asked}) == ("AccessDenied", 403)
 
 
-def test_payers_that_there_are_not(s3: Any, bucket: str) -> None:
+def test_unknown_payer_is_rejected(s3: Any, bucket: str) -> None:
     refused = error_of(
         s3.put_bucket_request_payment,
         Bucket=bucket,

@@ -148,7 +148,7 @@ def flip(files: dict[Kind, list[Path]], chance: random.Random) -> str:
 
 @pytest.mark.soak
 @pytest.mark.timeout(SECONDS + REPAIRED_SECONDS + 300)
-def test_flipped_bits_cost_no_object_while_clients_are_served(tmp_path: Path) -> None:
+def test_flipped_bits_under_load_lose_no_object(tmp_path: Path) -> None:
     store = StoreProcess(tmp_path / "data", environment=SCRUBBED, constants=AT_ONCE | OFTEN)
     chance = random.Random(SEED)
     # Visit every location once per round.

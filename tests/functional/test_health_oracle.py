@@ -81,7 +81,7 @@ def test_a_claim_of_too_much_tolerance_is_noticed(start, monkeypatch):
 
 @pytest.mark.soak
 @pytest.mark.parametrize("count", [6, 9])
-def test_the_tolerance_of_serve_holds_while_drives_are_lost_for_good(start, count):
+def test_tolerance_of_serve_holds_while_drives_are_permanently_lost(start, count):
     """With nine drives the keeper rebuilds lost shards on spares, which a restart cannot count on."""
     store, oracle = start("--drives", str(count), objects=60)
     drives = sorted(store.directory.glob("drive?"))

@@ -15,7 +15,7 @@ def asked(store: StoreProcess, span: str) -> Any:
     return call(store.admin_url, store.directory, "GET", f"/api/v1/history?span={span}")
 
 
-def test_the_history_of_requests_outlives_a_restart(tmp_path: Path) -> None:
+def test_request_history_survives_a_restart(tmp_path: Path) -> None:
     options = ("--workers", "1", "--drives", "1")
     store = StoreProcess(tmp_path / "data", options, constants=SLOT_UNDER_WAY)
     try:

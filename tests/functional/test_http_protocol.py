@@ -145,7 +145,7 @@ def certificate(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
     return cert_path, key_path
 
 
-def test_http_1_0_gets_an_answer_and_the_connection_closes() -> None:
+def test_http_1_0_gets_a_response_and_the_connection_closes() -> None:
     async def scenario() -> None:
         async with serving(hello) as server:
             answer = await server.ask(b"GET / HTTP/1.0\r\n\r\n")
@@ -169,7 +169,7 @@ def test_head_has_the_headers_of_get_without_the_body() -> None:
     run(scenario())
 
 
-def test_expect_is_answered_when_the_body_is_read() -> None:
+def test_100_continue_is_sent_when_the_body_is_read() -> None:
     async def scenario() -> None:
         async with serving(whole) as server:
             reader, writer = await server.connect()
@@ -204,7 +204,7 @@ def test_a_large_body_arrives_whole_plain_and_chunked() -> None:
     run(scenario())
 
 
-def test_stalled_clients_are_let_go() -> None:
+def test_stalled_clients_are_disconnected() -> None:
     async def scenario() -> None:
         async with serving(whole) as server:
             idle, head, body = await asyncio.gather(
@@ -219,7 +219,7 @@ def test_stalled_clients_are_let_go() -> None:
     run(scenario())
 
 
-def test_an_early_answer_reaches_a_client_that_sends_a_large_body() -> None:
+def test_early_response_reaches_a_client_that_sends_a_large_body() -> None:
     async def scenario() -> None:
         async def refuse(request: HttpRequest) -> S3Response:
             return S3Response(403, body=b"denied")
@@ -274,7 +274,7 @@ def test_buffers_of_a_stream_may_be_reused_also_under_tls(certificate: tuple[Pat
     run(scenario())
 
 
-def test_a_slow_reader_does_not_grow_memory_and_is_let_go() -> None:
+def test_stalled_reader_does_not_grow_memory_and_is_disconnected() -> None:
     async def scenario() -> None:
         stream = Reused(2000, 1 << 20)
         log: list[HttpRequest] = []
@@ -299,7 +299,7 @@ def test_a_slow_reader_does_not_grow_memory_and_is_let_go() -> None:
     run(scenario())
 
 
-def test_a_slow_reader_that_goes_on_reading_gets_everything() -> None:
+def test_slow_but_steady_reader_gets_the_whole_body() -> None:
     async def scenario() -> None:
         stream = Reused(12, 1 << 20)
         loop = asyncio.get_running_loop()
@@ -363,7 +363,7 @@ def test_plain_http_on_the_tls_port_and_tls_on_the_plain_port_fail_cleanly(
     run(scenario())
 
 
-def test_a_client_that_leaves_mid_body_is_told_to_the_reader() -> None:
+def test_disconnect_during_the_body_raises_in_the_handler() -> None:
     async def scenario() -> None:
         told = asyncio.Event()
 

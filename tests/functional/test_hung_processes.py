@@ -34,7 +34,7 @@ def is_replaced(store: StoreProcess, role: str, stopped: int) -> bool:
     return stopped not in found and bool(found)
 
 
-def test_a_worker_and_a_keeper_that_stand_still_are_replaced(tmp_path: Path) -> None:
+def test_hung_worker_and_keeper_are_replaced(tmp_path: Path) -> None:
     store = StoreProcess(tmp_path / "data", OPTIONS, SOON, constants=QUICKLY)
     try:
         store.start()
@@ -67,7 +67,7 @@ def test_a_worker_and_a_keeper_that_stand_still_are_replaced(tmp_path: Path) -> 
         store.kill()
 
 
-def test_a_storage_process_that_stands_still_is_killed_before_another_takes_over(
+def test_hung_storage_process_is_killed_before_it_is_replaced(
     tmp_path: Path,
 ) -> None:
     store = StoreProcess(tmp_path / "data", OPTIONS, SOON, constants=QUICKLY)
@@ -98,7 +98,7 @@ def test_a_storage_process_that_stands_still_is_killed_before_another_takes_over
         store.kill()
 
 
-def test_no_connection_waits_for_a_worker_that_stands_still(tmp_path: Path) -> None:
+def test_no_connection_waits_for_a_hung_worker(tmp_path: Path) -> None:
     """The other worker accepts the connection long before the hung worker is replaced."""
     options = ("--workers", "2", "--drives", "3")
     store = StoreProcess(tmp_path / "data", options, {HUNG_SECONDS: "600"})

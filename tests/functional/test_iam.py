@@ -45,7 +45,7 @@ def user(store: StoreProcess, iam: Any) -> User:
 # Users and access keys
 
 
-def test_a_user_is_made_found_renamed_and_deleted(iam: Any, account: dict[str, str]) -> None:
+def test_user_is_created_read_renamed_and_deleted(iam: Any, account: dict[str, str]) -> None:
     made = iam.create_user(UserName="Ann", Path="/a/b/", Tags=[{"Key": "k", "Value": "v"}])["User"]
     assert made["Arn"] == f"arn:aws:iam::{account['account_id']}:user/a/b/Ann"
     assert made["UserId"].startswith("AIDA")
@@ -89,7 +89,9 @@ def test_users_are_listed_in_pages(iam: Any) -> None:
         ({"UserName": "x", "PermissionsBoundary": READ_ONLY}, "InvalidInput"),
     ],
 )
-def test_what_a_user_cannot_be(iam: Any, arguments: dict[str, str], code: str) -> None:
+def test_invalid_user_parameters_are_rejected(
+    iam: Any, arguments: dict[str, str], code: str
+) -> None:
     assert error_of(iam.create_user, **arguments) == (code, 400)
 
 
@@ -118,7 +120,7 @@ def test_access_keys_sign_until_they_are_inactive_or_deleted(
     assert missing == ("NoSuchEntity", 404)
 
 
-def test_a_root_may_exchange_its_access_key(
+def test_account_root_can_rotate_its_access_key(
     store: StoreProcess, iam: Any, account: dict[str, str]
 ) -> None:
     made = iam.create_access_key()["AccessKey"]
@@ -130,13 +132,13 @@ def test_a_root_may_exchange_its_access_key(
     assert error_of(second.list_buckets) == ("InvalidAccessKeyId", 403)
 
 
-def test_the_key_of_the_stores_root_is_its_configurations(store: StoreProcess, s3: Any) -> None:
+def test_store_root_key_cannot_be_managed_through_iam(store: StoreProcess, s3: Any) -> None:
     credentials = s3._request_signer._credentials
     root = client_of(store, "iam", credentials.access_key, credentials.secret_key)
     assert error_of(root.create_access_key) == ("UnmodifiableEntity", 400)
 
 
-def test_nothing_is_deleted_that_something_hangs_on(iam: Any, user: User) -> None:
+def test_entities_with_dependents_cannot_be_deleted(iam: Any, user: User) -> None:
     conflict = ("DeleteConflict", 409)
     assert error_of(iam.delete_user, UserName=user.name) == conflict
     iam.delete_access_key(UserName=user.name, AccessKeyId=user.key)
@@ -166,9 +168,7 @@ def test_an_account_with_users_is_not_deleted(store: StoreProcess) -> None:
 # Policy evaluation
 
 
-def test_a_user_may_do_nothing_until_a_policy_says_so(
-    iam: Any, user: User, own_bucket: str
-) -> None:
+def test_user_has_no_permissions_without_a_policy(iam: Any, user: User, own_bucket: str) -> None:
     denied = ("AccessDenied", 403)
     assert error_of(user.s3.get_object, Bucket=own_bucket, Key="key") == denied
     assert error_of(user.s3.list_buckets) == denied
@@ -185,7 +185,7 @@ def test_a_user_may_do_nothing_until_a_policy_says_so(
     assert error_of(user.s3.get_object, Bucket=own_bucket, Key="key") == denied
 
 
-def test_a_bucket_policy_lets_in_a_user_in_person(
+def test_bucket_policy_allows_and_denies_a_user_by_arn(
     owner: Any, iam: Any, user: User, own_bucket: str
 ) -> None:
     statement = {
@@ -205,7 +205,7 @@ def test_a_bucket_policy_lets_in_a_user_in_person(
     assert error_of(user.s3.get_object, Bucket=own_bucket, Key="key") == denied
 
 
-def test_variables_of_a_policy_are_the_users(iam: Any, user: User, own_bucket: str) -> None:
+def test_policy_variables_expand_to_the_calling_user(iam: Any, user: User, own_bucket: str) -> None:
     iam.put_user_policy(
         UserName=user.name,
         PolicyName="home",
@@ -218,7 +218,7 @@ def test_variables_of_a_policy_are_the_users(iam: Any, user: User, own_bucket: s
     assert error_of(user.s3.put_object, Bucket=own_bucket, Key="other/x", Body=b"") == denied
 
 
-def test_groups_hand_their_policies_to_their_members(iam: Any, user: User, own_bucket: str) -> None:
+def test_group_policies_apply_to_members(iam: Any, user: User, own_bucket: str) -> None:
     group = f"group-{next(_numbers)}"
     made = iam.create_group(GroupName=group, Path="/g/")["Group"]
     iam.put_group_policy(
@@ -242,7 +242,7 @@ def test_groups_hand_their_policies_to_their_members(iam: Any, user: User, own_b
     assert again == ("NoSuchEntity", 404)
 
 
-def test_managed_policies_are_made_attached_and_deleted(
+def test_managed_policies_are_created_attached_and_deleted(
     iam: Any, user: User, own_bucket: str
 ) -> None:
     document = policy("Allow", ["s3:GetObject"], f"arn:aws:s3:::{own_bucket}/*")
@@ -279,14 +279,14 @@ def test_managed_policies_are_made_attached_and_deleted(
         trust("*"),
     ],
 )
-def test_a_malformed_policy_is_refused(iam: Any, user: User, document: str) -> None:
+def test_a_malformed_policy_is_rejected(iam: Any, user: User, document: str) -> None:
     refused = error_of(
         iam.put_user_policy, UserName=user.name, PolicyName="p", PolicyDocument=document
     )
     assert refused == ("MalformedPolicyDocument", 400)
 
 
-def test_inline_policies_are_bounded_together(iam: Any, user: User) -> None:
+def test_inline_policies_share_one_size_limit(iam: Any, user: User) -> None:
     long = policy("Allow", "s3:GetObject", "arn:aws:s3:::" + "x" * 1500)
     iam.put_user_policy(UserName=user.name, PolicyName="one", PolicyDocument=long)
     iam.put_user_policy(UserName=user.name, PolicyName="one", PolicyDocument=long)
@@ -342,7 +342,7 @@ def test_accounts_do_not_see_each_other(store: StoreProcess, user: User) -> None
 # Operators
 
 
-def test_operators_make_users_in_any_account(
+def test_operators_manage_users_in_any_account(
     store: StoreProcess, account: dict[str, str], own_bucket: str, tmp_path: Path
 ) -> None:
     inside = ("--account", account["name"])
@@ -378,18 +378,18 @@ def test_operators_make_users_in_any_account(
 # The protocol
 
 
-def test_a_wrong_secret_is_refused(store: StoreProcess, account: dict[str, str]) -> None:
+def test_a_wrong_secret_is_rejected(store: StoreProcess, account: dict[str, str]) -> None:
     wrong = client_of(store, "iam", account["access_key"], "wrong-secret")
     assert error_of(wrong.list_users) == ("SignatureDoesNotMatch", 403)
     nobody = client_of(store, "iam", "AKIANOBODYATALL", "wrong-secret")
     assert error_of(nobody.list_users) == ("InvalidClientTokenId", 403)
 
 
-def test_what_is_not_offered_says_so(iam: Any) -> None:
+def test_unsupported_action_returns_invalid_action(iam: Any) -> None:
     assert error_of(iam.get_credential_report) == ("InvalidAction", 400)
 
 
-def test_the_account_is_summed_up(iam: Any, user: User) -> None:
+def test_account_summary_has_counts_and_quotas(iam: Any, user: User) -> None:
     summary = iam.get_account_summary()["SummaryMap"]
     assert summary["Users"] >= 1
     assert summary["AccessKeysPerUserQuota"] == 2
@@ -398,7 +398,7 @@ def test_the_account_is_summed_up(iam: Any, user: User) -> None:
 # Sessions
 
 
-def test_callers_learn_who_they_are(
+def test_get_caller_identity_returns_the_caller(
     store: StoreProcess, account: dict[str, str], user: User
 ) -> None:
     root = client_of(store, "sts", account["access_key"], account["secret_key"])
@@ -409,7 +409,7 @@ def test_callers_learn_who_they_are(
     assert identity["UserId"].startswith("AIDA")
 
 
-def test_a_session_token_is_as_good_as_the_user(
+def test_session_token_has_the_permissions_of_its_user(
     store: StoreProcess, iam: Any, user: User, own_bucket: str
 ) -> None:
     iam.attach_user_policy(UserName=user.name, PolicyArn=READ_ONLY)
@@ -479,7 +479,7 @@ def test_forms_work_with_sessions(
     assert owner.get_object(Bucket=own_bucket, Key="posted")["Body"].read() == b"by a form"
 
 
-def test_a_role_is_assumed_by_whom_it_trusts(
+def test_trusted_principal_can_assume_a_role(
     store: StoreProcess, iam: Any, owner: Any, user: User, own_bucket: str
 ) -> None:
     name = f"role-{next(_numbers)}"
@@ -519,7 +519,7 @@ def test_a_role_is_assumed_by_whom_it_trusts(
     assert error_of(s3.list_buckets) == ("InvalidToken", 400)
 
 
-def test_a_role_refuses_whom_it_does_not_trust(
+def test_untrusted_principal_cannot_assume_a_role(
     store: StoreProcess, iam: Any, account: dict[str, str], user: User
 ) -> None:
     name = f"role-{next(_numbers)}"

@@ -40,7 +40,7 @@ def allowed(s3: Any) -> bool:
     return True
 
 
-def test_the_expiry_of_a_key_is_shown(store: StoreProcess) -> None:
+def test_key_expiry_is_displayed(store: StoreProcess) -> None:
     account = store.admin("account", "create", "visited")["name"]
     of_user = ("--user", "guest", "--account", account)
     store.admin("user", "create", "guest", "--account", account)
@@ -56,7 +56,7 @@ def test_the_expiry_of_a_key_is_shown(store: StoreProcess) -> None:
         assert "2099-01-31T18:00:00" in done.output
 
 
-def test_a_user_comes_and_goes_by_commands(
+def test_user_is_managed_with_admin_commands(
     store: StoreProcess, account: str, tmp_path: Path
 ) -> None:
     def admin(*arguments: str) -> Any:
@@ -93,7 +93,7 @@ def test_a_user_comes_and_goes_by_commands(
     assert admin("user", "list") == admin("group", "list") == []
 
 
-def test_a_role_comes_and_goes_by_commands(
+def test_role_is_managed_with_admin_commands(
     store: StoreProcess, account: str, tmp_path: Path
 ) -> None:
     def admin(*arguments: str) -> Any:
@@ -124,7 +124,7 @@ def test_a_role_comes_and_goes_by_commands(
         ("DropTable", {}, "InvalidAction"),
     ],
 )  # fmt: skip
-def test_what_is_not_there_is_said_in_one_sentence(
+def test_unknown_entity_or_action_gives_a_one_line_error(
     store: StoreProcess, account: str, action: str, parameters: dict[str, str], code: str
 ) -> None:
     document = {"account": account, "action": action, "parameters": parameters}
@@ -132,7 +132,7 @@ def test_what_is_not_there_is_said_in_one_sentence(
         call(store.admin_url, store.directory, "POST", "/api/v1/iam", document)
 
 
-def test_an_operator_may_bring_a_key_and_bring_it_again(store: StoreProcess, account: str) -> None:
+def test_operator_can_import_an_access_key_idempotently(store: StoreProcess, account: str) -> None:
     """The key may come from elsewhere, such as a Kubernetes secret. It can belong to only one
     user.
     """
@@ -165,7 +165,7 @@ def test_an_operator_may_bring_a_key_and_bring_it_again(store: StoreProcess, acc
     assert iam("ListAccessKeys", UserName="other")["AccessKeyMetadata"] == []
 
 
-def test_whoever_signs_for_iam_cannot_choose_a_key(store: StoreProcess) -> None:
+def test_iam_api_caller_cannot_choose_a_key(store: StoreProcess) -> None:
     """On the S3 port, keys are always random, as on AWS. Extra parameters are ignored."""
     iam = client_of(store, "iam", *store.credentials)
 

@@ -40,7 +40,7 @@ def let(iam: Any, user: User, *statements: tuple[str, str, dict[str, Any]]) -> N
     iam.put_user_policy(UserName=user.name, PolicyName="p", PolicyDocument=document)
 
 
-def test_tags_in_a_body_are_judged(iam: Any, user: User, locked: str) -> None:
+def test_conditions_see_the_tags_in_the_request_body(iam: Any, user: User, locked: str) -> None:
     production = {"StringEquals": {"s3:RequestObjectTag/stage": "production"}}
     let(iam, user, ("Allow", "s3:PutObjectTagging", production))
 
@@ -70,9 +70,7 @@ def test_retention_is_bounded_by_days(iam: Any, user: User, locked: str) -> None
             user.s3.put_object(**asked, **header)
 
 
-def test_writes_must_be_conditional_where_a_policy_says_so(
-    iam: Any, user: User, locked: str
-) -> None:
+def test_policy_can_require_conditional_writes(iam: Any, user: User, locked: str) -> None:
     """Source: S3 User Guide, "Enforce conditional writes on Amazon S3 buckets"."""
     unconditional = {
         "Null": {"s3:if-none-match": "true"},
@@ -89,9 +87,7 @@ def test_writes_must_be_conditional_where_a_policy_says_so(
     user.s3.complete_multipart_upload(**whole, IfNoneMatch="*")
 
 
-def test_what_an_upload_was_begun_with_holds_for_its_parts(
-    iam: Any, user: User, locked: str
-) -> None:
+def test_upload_headers_satisfy_conditions_for_its_parts(iam: Any, user: User, locked: str) -> None:
     """Clients send these headers only with CreateMultipartUpload."""
     private = {"StringNotEquals": {"s3:x-amz-acl": "bucket-owner-full-control"}}
     untagged = {"Null": {"s3:RequestObjectTag/stage": "true"}}

@@ -32,7 +32,7 @@ def shared(iam: Any) -> str:
     return arn
 
 
-def test_a_bucket_stays_closed_to_who_has_the_name_of_a_deleted_user(
+def test_recreated_user_does_not_inherit_bucket_policy_access(
     store: StoreProcess, iam: Any, account: dict[str, str]
 ) -> None:
     owner = store.client(account["access_key"], account["secret_key"])
@@ -87,7 +87,7 @@ def versions(iam: Any, arn: str) -> list[tuple[str, bool]]:
 # Versions
 
 
-def test_a_policy_says_what_its_default_version_says(iam: Any, user: User, shared: str) -> None:
+def test_only_the_default_policy_version_applies(iam: Any, user: User, shared: str) -> None:
     iam.attach_user_policy(UserName=user.name, PolicyArn=shared)
     user.s3.list_buckets()
     nothing = policy("Deny", "s3:ListAllMyBuckets")
@@ -110,7 +110,7 @@ def test_a_policy_says_what_its_default_version_says(iam: Any, user: User, share
     assert shown == {**made, "Document": json.loads(nothing)}
 
 
-def test_five_versions_of_which_the_default_stays(iam: Any, shared: str) -> None:
+def test_policy_has_at_most_five_versions_and_keeps_the_default(iam: Any, shared: str) -> None:
     document = policy("Allow", "s3:*")
     for _ in range(4):
         iam.create_policy_version(PolicyArn=shared, PolicyDocument=document)
@@ -133,7 +133,7 @@ def test_five_versions_of_which_the_default_stays(iam: Any, shared: str) -> None
     assert error_of(iam.list_policy_versions, PolicyArn=shared) == MISSING
 
 
-def test_versions_that_cannot_be(iam: Any, shared: str) -> None:
+def test_invalid_policy_versions_are_rejected(iam: Any, shared: str) -> None:
     for call in (
         iam.get_policy_version,
         iam.set_default_policy_version,
@@ -150,7 +150,7 @@ def test_versions_that_cannot_be(iam: Any, shared: str) -> None:
     assert versions(iam, shared) == [("v1", True)]
 
 
-def test_policies_that_come_with_the_store_do_not_change(iam: Any) -> None:
+def test_built_in_policies_cannot_be_modified(iam: Any) -> None:
     assert versions(iam, READ_ONLY) == [("v1", True)]
     unchanged = ("UnmodifiableEntity", 400)
     document = policy("Allow", "s3:*")
@@ -248,7 +248,7 @@ def test_entities_of_a_policy_are_listed(iam: Any, user: User, shared: str) -> N
 # Tags
 
 
-def test_tags_are_set_listed_and_taken_away(
+def test_tags_are_set_listed_and_removed(
     iam: Any, user: User, shared: str, account: dict[str, str]
 ) -> None:
     role = f"role-{next(_numbers)}"
@@ -310,7 +310,7 @@ def test_tagging_needs_permissions_on_what_is_tagged(iam: Any, user: User) -> No
     user.iam.create_user(UserName=name, Tags=tags)
 
 
-def test_a_provider_is_registered_by_whom_its_arn_permits(
+def test_creating_a_provider_requires_permission_on_its_arn(
     iam: Any, user: User, account: dict[str, str]
 ) -> None:
     host = f"idp-{next(_numbers)}.example.com"
@@ -333,7 +333,7 @@ def test_a_provider_is_registered_by_whom_its_arn_permits(
         ("list_service_specific_credentials", "ServiceSpecificCredentials"),
     ],
 )
-def test_users_have_nothing_for_other_services(
+def test_users_have_no_credentials_for_other_services(
     iam: Any, user: User, call: str, member: str
 ) -> None:
     assert getattr(iam, call)(UserName=user.name)[member] == []
@@ -364,7 +364,7 @@ def test_there_are_no_devices_and_no_instance_profiles(iam: Any) -> None:
     assert error_of(iam.list_instance_profiles_for_role, RoleName="nobody") == MISSING
 
 
-def test_a_role_is_described_anew(iam: Any) -> None:
+def test_role_description_is_updated(iam: Any) -> None:
     role = f"role-{next(_numbers)}"
     iam.create_role(RoleName=role, AssumeRolePolicyDocument=trust("*"), Description="old")
     changed = iam.update_role_description(RoleName=role, Description="new")["Role"]
@@ -384,9 +384,7 @@ def tagged(**tags: str) -> list[dict[str, str]]:
     return [{"Key": key, "Value": value} for key, value in tags.items()]
 
 
-def test_policies_ask_for_the_tags_of_what_is_asked_about(
-    iam: Any, user: User, shared: str
-) -> None:
+def test_conditions_see_resource_and_principal_tags(iam: Any, user: User, shared: str) -> None:
     same_team = {"StringEquals": {"aws:ResourceTag/Team": "${aws:PrincipalTag/team}"}}
     document = conditioned(["iam:GetUser", "iam:GetPolicy"], same_team)
     iam.put_user_policy(UserName=user.name, PolicyName="p", PolicyDocument=document)
@@ -404,7 +402,7 @@ def test_policies_ask_for_the_tags_of_what_is_asked_about(
     assert error_of(user.iam.get_policy, PolicyArn=shared) == DENIED
 
 
-def test_policies_ask_for_the_tags_that_are_set(iam: Any, user: User) -> None:
+def test_conditions_see_request_tags(iam: Any, user: User) -> None:
     permit(iam, user, ["iam:TagUser", "iam:UntagUser"], user.arn)
     only = {"ForAnyValue:StringNotEquals": {"aws:TagKeys": ["team"]}}
     iam.put_user_policy(
@@ -426,7 +424,9 @@ def test_policies_ask_for_the_tags_that_are_set(iam: Any, user: User) -> None:
     user.iam.untag_user(UserName=user.name, TagKeys=["team"])
 
 
-def test_roles_bring_their_tags_to_buckets(store: StoreProcess, iam: Any, user: User) -> None:
+def test_role_tags_are_principal_tags_in_s3_requests(
+    store: StoreProcess, iam: Any, user: User
+) -> None:
     role = f"role-{next(_numbers)}"
     arn = iam.create_role(
         RoleName=role, AssumeRolePolicyDocument=trust(user.arn), Tags=tagged(reader="yes")

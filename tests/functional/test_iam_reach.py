@@ -48,7 +48,7 @@ def saying(iam: Any, **fields: str) -> Iterator[None]:
         iam.meta.events.unregister("before-call.iam", add)
 
 
-def test_no_further_field_says_whom_a_call_is_about(user: User, victim: User) -> None:
+def test_extra_fields_do_not_change_the_authorized_user(user: User, victim: User) -> None:
     assert user.iam.list_access_keys(UserName=user.name)["AccessKeyMetadata"]
     for fields in ({}, {"": user.arn}, {"PolicyArn": user.arn}):
         with saying(user.iam, **fields):
@@ -56,7 +56,7 @@ def test_no_further_field_says_whom_a_call_is_about(user: User, victim: User) ->
             assert refused == ("AccessDenied", 403)
 
 
-def test_no_further_field_says_what_is_made(user: User) -> None:
+def test_extra_fields_do_not_change_the_authorized_new_resource(user: User) -> None:
     account_arn = user.arn.partition(":user/")[0]
     document = policy("Allow", "*")
     with saying(user.iam, PolicyArn=f"{account_arn}:policy/own/x"):
@@ -68,7 +68,7 @@ def test_no_further_field_says_what_is_made(user: User) -> None:
     assert refused == ("AccessDenied", 403)
 
 
-def test_a_new_name_or_path_must_be_within_reach_too(iam: Any, user: User) -> None:
+def test_rename_requires_permission_on_the_new_name_and_path(iam: Any, user: User) -> None:
     for change in ({"NewUserName": "somebody"}, {"NewPath": "/boss/"}):
         refused = error_of(user.iam.update_user, UserName=user.name, **change)
         assert refused == ("AccessDenied", 403)
@@ -78,7 +78,7 @@ def test_a_new_name_or_path_must_be_within_reach_too(iam: Any, user: User) -> No
     user.iam.update_user(UserName=user.name, NewUserName=f"{user.name}-renamed")
 
 
-def test_a_copy_takes_tags_along_only_for_who_may_read_and_set_them(
+def test_copying_tags_requires_permission_to_get_and_put_them(
     store: StoreProcess, account: dict[str, str], iam: Any, user: User
 ) -> None:
     """Source: AWS re:Post, "How do I troubleshoot issues when I copy an object between buckets?"."""
@@ -113,7 +113,7 @@ def test_a_copy_takes_tags_along_only_for_who_may_read_and_set_them(
         ),
     ],
 )
-def test_what_a_new_bucket_is_given_needs_permissions_of_their_own(
+def test_create_bucket_options_require_their_own_permissions(
     iam: Any, user: User, asked: dict[str, Any], needed: list[str]
 ) -> None:
     """Source: S3 API Reference, CreateBucket, "Permissions"."""
@@ -126,7 +126,7 @@ def test_what_a_new_bucket_is_given_needs_permissions_of_their_own(
     user.s3.delete_bucket(Bucket=name)
 
 
-def test_attributes_are_for_who_may_read_the_object(
+def test_get_object_attributes_also_requires_get_object(
     store: StoreProcess, account: dict[str, str], iam: Any, user: User
 ) -> None:
     """Source: S3 API Reference, GetObjectAttributes, "Permissions"."""
@@ -141,7 +141,7 @@ def test_attributes_are_for_who_may_read_the_object(
     assert user.s3.get_object_attributes(**asked)["ETag"]
 
 
-def test_an_argument_satisfies_no_policy_in_place_of_the_header_that_counts(
+def test_query_parameter_cannot_bypass_an_acl_condition(
     store: StoreProcess, account: dict[str, str], iam: Any, user: User
 ) -> None:
     owner, bucket = store.client(account["access_key"], account["secret_key"]), "reach-lists"

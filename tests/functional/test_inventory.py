@@ -73,7 +73,7 @@ def test_configurations_are_kept_listed_and_deleted(s3: Any, bucket: str) -> Non
     assert error_of(s3.delete_bucket_inventory_configuration, **named) == absent
 
 
-def test_what_cannot_be_is_refused(s3: Any, bucket: str, other_s3: Any) -> None:
+def test_invalid_configurations_are_rejected(s3: Any, bucket: str, other_s3: Any) -> None:
     other_s3.create_bucket(Bucket="inventories-of-another")
     good = configuration("one", bucket)
     foreign = "InvalidS3DestinationBucket"
@@ -135,7 +135,7 @@ def report(s3: Any, bucket: str, prefix: str) -> tuple[dict[str, Any], list[dict
     return manifest, lines
 
 
-def test_a_report_tells_every_version_with_all_its_fields(quick: StoreProcess) -> None:
+def test_report_lists_every_version_with_all_fields(quick: StoreProcess) -> None:
     s3 = quick.client()
     for name in ("stock", "reports"):
         s3.create_bucket(Bucket=name)
@@ -194,7 +194,7 @@ def test_a_report_tells_every_version_with_all_its_fields(quick: StoreProcess) -
     assert file["ServerSideEncryption"] == "AES256"
 
 
-def test_reports_come_daily_until_the_configuration_goes(quick: StoreProcess) -> None:
+def test_reports_are_written_daily_until_the_configuration_is_deleted(quick: StoreProcess) -> None:
     s3 = quick.client()
     s3.create_bucket(Bucket="daily")
     s3.put_object(Bucket="daily", Key="k", Body=b"1")

@@ -51,7 +51,7 @@ def test_a_configuration_is_kept_until_it_is_deleted(s3: Any, bucket: str) -> No
     assert refused == ("NoSuchLifecycleConfiguration", 404)
 
 
-def test_what_is_not_offered_or_wrong_is_refused(s3: Any, bucket: str) -> None:
+def test_unsupported_or_invalid_rules_are_rejected(s3: Any, bucket: str) -> None:
     moved = {**RULE, "Transitions": [{"Days": 1, "StorageClass": "GLACIER"}]}
     for rules, answer in (
         ([moved], ("NotImplemented", 501)),
@@ -66,7 +66,7 @@ def test_what_is_not_offered_or_wrong_is_refused(s3: Any, bucket: str) -> None:
         assert refused == answer
 
 
-def test_what_has_come_to_its_end_goes_and_the_rest_stays(quick: Any) -> None:
+def test_only_expired_objects_versions_and_uploads_are_deleted(quick: Any) -> None:
     quick.create_bucket(Bucket="plain")
     for key in ("old/1", "old/2", "kept"):
         quick.put_object(Bucket="plain", Key=key, Body=b"x")
@@ -92,7 +92,7 @@ def test_what_has_come_to_its_end_goes_and_the_rest_stays(quick: Any) -> None:
     assert [upload["Key"] for upload in uploads] == ["kept"]
 
 
-def test_answers_foretell_the_end_of_an_object(s3: Any, bucket: str) -> None:
+def test_responses_include_the_expiration_header(s3: Any, bucket: str) -> None:
     s3.put_object(Bucket=bucket, Key="old/0", Body=b"x")
     assert "Expiration" not in s3.head_object(Bucket=bucket, Key="old/0")
     _put(s3, bucket, {**RULE, "ID": "a rule"})
@@ -119,7 +119,7 @@ def test_answers_foretell_the_end_of_an_object(s3: Any, bucket: str) -> None:
         assert "Expiration" not in s3.get_object(Bucket=bucket, Key=key)
 
 
-def test_only_the_current_version_has_its_end_foretold(s3: Any, bucket: str) -> None:
+def test_expiration_header_is_omitted_for_explicit_versions(s3: Any, bucket: str) -> None:
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
     _put(s3, bucket, RULE)
     first, second = (

@@ -43,7 +43,7 @@ def events_in(answer: http.client.HTTPResponse, count: int) -> list[tuple[str, s
     return found
 
 
-def test_changes_come_as_they_are_made(store: StoreProcess, s3: Any, bucket: str) -> None:
+def test_events_are_streamed_as_they_happen(store: StoreProcess, s3: Any, bucket: str) -> None:
     with (
         listening(store, f"/{bucket}", CREATED, prefix="in/", suffix=".jpg") as filtered,
         listening(store, "/", CREATED, REMOVED, "s3:ObjectAccessed:*", ping="1") as everywhere,
@@ -63,7 +63,7 @@ def test_changes_come_as_they_are_made(store: StoreProcess, s3: Any, bucket: str
         assert json.loads(everywhere.readline()) == {"Records": None}
 
 
-def test_who_may_not_listen_is_refused(
+def test_listening_requires_permission_and_valid_arguments(
     store: StoreProcess, s3: Any, bucket: str, other_account: dict[str, str]
 ) -> None:
     keys = other_account["access_key"], other_account["secret_key"]

@@ -28,7 +28,7 @@ def names(page: dict[str, Any]) -> tuple[list[str], list[str]]:
 
 
 @pytest.mark.parametrize("call", ["list_objects", "list_objects_v2"])
-def test_keys_come_in_the_order_of_their_bytes(s3: Any, filled: str, call: str) -> None:
+def test_keys_are_listed_in_byte_order(s3: Any, filled: str, call: str) -> None:
     page = getattr(s3, call)(Bucket=filled)
     assert names(page) == (sorted(KEYS, key=str.encode), [])
     sizes = {each["Key"]: each["Size"] for each in page["Contents"]}
@@ -64,13 +64,13 @@ def test_prefix_and_start_after(s3: Any, filled: str) -> None:
     assert after["StartAfter"] == "d/"
 
 
-def test_a_marker_within_a_common_prefix_stands_behind_it(s3: Any, filled: str) -> None:
+def test_marker_inside_a_common_prefix_skips_it_in_all_listings(s3: Any, filled: str) -> None:
     for call, name in ((s3.list_objects, "Marker"), (s3.list_object_versions, "KeyMarker")):
         page = call(Bucket=filled, Delimiter="/", **{name: "a/1"})
         assert [each["Prefix"] for each in page["CommonPrefixes"]] == ["b c/", "d/"]
 
 
-def test_a_token_outlives_the_objects_it_was_made_of(s3: Any, filled: str) -> None:
+def test_continuation_token_survives_deletion_of_its_keys(s3: Any, filled: str) -> None:
     page = s3.list_objects_v2(Bucket=filled, MaxKeys=2)
     assert page["IsTruncated"]
     for key in ("a/1", "a/2", "a+b"):
@@ -79,7 +79,7 @@ def test_a_token_outlives_the_objects_it_was_made_of(s3: Any, filled: str) -> No
     assert set(names(rest)[0]) == set(KEYS) - {"a/1", "a/2", "a+b"}
 
 
-def test_owners_are_told_when_asked(store: StoreProcess, s3: Any, filled: str) -> None:
+def test_owners_are_listed_on_request(store: StoreProcess, s3: Any, filled: str) -> None:
     assert "Owner" not in s3.list_objects_v2(Bucket=filled)["Contents"][0]
     owner = s3.list_objects_v2(Bucket=filled, FetchOwner=True)["Contents"][0]["Owner"]
     assert owner == s3.list_objects(Bucket=filled)["Contents"][0]["Owner"]
@@ -89,12 +89,12 @@ def test_owners_are_told_when_asked(store: StoreProcess, s3: Any, filled: str) -
     assert (of_nobody.status_code, "<Owner>" in of_nobody.text) == (200, False)
 
 
-def test_names_are_encoded_when_asked(s3: Any, filled: str) -> None:
+def test_keys_are_url_encoded_on_request(s3: Any, filled: str) -> None:
     page = s3.list_objects_v2(Bucket=filled, Delimiter="/", EncodingType="url")
     assert names(page) == (["a%2Bb", "d", "zz%2520", "~"], ["a/", "b%20c/", "d/"])
 
 
-def test_bad_arguments_are_refused(s3: Any, filled: str) -> None:
+def test_bad_arguments_are_rejected(s3: Any, filled: str) -> None:
     wrong = ("InvalidArgument", 400)
     assert error_of(s3.list_objects_v2, Bucket=filled, MaxKeys=-1) == wrong
     assert error_of(s3.list_objects_v2, Bucket=filled, ContinuationToken="nonsense") == wrong
@@ -102,7 +102,7 @@ def test_bad_arguments_are_refused(s3: Any, filled: str) -> None:
     assert error_of(s3.list_object_versions, Bucket=filled, VersionIdMarker="null") == wrong
 
 
-def test_no_keys_asked_none_given(s3: Any, filled: str) -> None:
+def test_max_keys_zero_returns_nothing(s3: Any, filled: str) -> None:
     page = s3.list_objects_v2(Bucket=filled, MaxKeys=0)
     assert (names(page), page["IsTruncated"]) == (([], []), False)
 
@@ -138,6 +138,6 @@ def test_a_listing_shows_every_acknowledged_write_at_once(s3: Any, bucket: str) 
 
 
 @pytest.mark.parametrize("marker", ["b c/", "b c/é/1", "b c/é/2"])
-def test_a_marker_in_a_common_prefix_stands_behind_it(s3: Any, filled: str, marker: str) -> None:
+def test_marker_inside_a_common_prefix_skips_that_prefix(s3: Any, filled: str, marker: str) -> None:
     page = s3.list_objects(Bucket=filled, Delimiter="/", Marker=marker)
     assert names(page) == (["d", "zz%20", "~"], ["d/"])

@@ -45,7 +45,7 @@ def came_late(answer: dict[str, Any]) -> bool:
     return headers.get("transfer-encoding") == "chunked"
 
 
-def test_the_answer_to_a_long_copy_is_whole(s3: Any) -> None:
+def test_slow_copy_returns_a_complete_response(s3: Any) -> None:
     source = s3.head_object(**SOURCE)
     copied = s3.copy_object(
         Bucket="versions", Key="copy", CopySource=SOURCE, ServerSideEncryption="AES256"
@@ -61,7 +61,7 @@ def test_the_answer_to_a_long_copy_is_whole(s3: Any) -> None:
     )
 
 
-def test_the_answer_to_a_long_copy_of_a_part_is_whole(s3: Any) -> None:
+def test_slow_part_copy_returns_a_complete_response(s3: Any) -> None:
     upload = s3.create_multipart_upload(Bucket="versions", Key="new")["UploadId"]
     named = {"Bucket": "versions", "Key": "new", "UploadId": upload}
     copied = s3.upload_part_copy(**named, PartNumber=1, CopySource=SOURCE)
@@ -71,7 +71,7 @@ def test_the_answer_to_a_long_copy_of_a_part_is_whole(s3: Any) -> None:
     s3.abort_multipart_upload(**named)
 
 
-def test_a_long_copy_that_fails_says_so(store: StoreProcess, s3: Any) -> None:
+def test_slow_copy_that_fails_returns_an_error(store: StoreProcess, s3: Any) -> None:
     s3.create_bucket(Bucket="small")
     store.admin("bucket", "quota", "set", "small", "--max-bytes", "1MiB")
     eventually(lambda: store.admin("bucket", "quota", "show", "small")["held"] is not None, 20)

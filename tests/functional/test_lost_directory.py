@@ -281,7 +281,7 @@ def ordeal(tmp_path: Path) -> Iterator[Ordeal]:
         ],
     ],
 )
-def test_nothing_acknowledged_is_lost_with_the_metadata(
+def test_acknowledged_writes_survive_metadata_loss(
     ordeal: Ordeal, harms: list[Harm], writers: int, seconds: float
 ) -> None:
     for harm in harms:
@@ -299,7 +299,7 @@ def test_nothing_acknowledged_is_lost_with_the_metadata(
         pytest.param(PAIRS, 64, 3.0, id="all", marks=pytest.mark.soak),
     ],
 )
-def test_nor_is_it_with_dir_and_as_many_drives_as_are_tolerated(
+def test_acknowledged_writes_survive_loss_of_dir_and_two_drives(
     ordeal: Ordeal, pairs: list[tuple[int, int]], writers: int, seconds: float
 ) -> None:
     for pair in pairs:

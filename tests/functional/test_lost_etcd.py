@@ -42,7 +42,7 @@ def machines(tmp_path: Path) -> Iterator[list[Machine]]:
 
 
 @pytest.mark.parametrize("file", ["backup", pytest.param("key", marks=pytest.mark.soak)])
-def test_a_cluster_comes_back_from_a_backup_or_its_key(
+def test_cluster_is_restored_from_a_backup_or_its_key(
     file: str, machines: list[Machine], tmp_path: Path
 ) -> None:
     first, second, _ = machines
@@ -163,7 +163,7 @@ class Members:
             process.wait()
 
 
-def test_who_goes_on_alone_asks_the_others_first_and_leaves_them_their_cluster(
+def test_up_alone_checks_for_live_peers_and_leaves_their_cluster_intact(
     machines: list[Machine],
 ) -> None:
     members = Members(machines)
@@ -201,7 +201,7 @@ def test_who_goes_on_alone_asks_the_others_first_and_leaves_them_their_cluster(
 
 
 @pytest.mark.soak
-def test_one_machine_of_three_goes_on_alone(machines: list[Machine]) -> None:
+def test_one_machine_of_three_continues_alone(machines: list[Machine]) -> None:
     first, second, third = machines
     start_cluster(machines, "--scheme", "2+2")
     s3 = first.client(first.state / "credentials.json")

@@ -43,7 +43,7 @@ def members_at(machine: Machine) -> list[EtcdMember]:
 
 
 @pytest.mark.soak
-def test_the_other_members_give_etcds_data_again(machines: list[Machine]) -> None:
+def test_lost_etcd_data_is_copied_from_the_other_members(machines: list[Machine]) -> None:
     first, second, third = machines
     start_cluster(machines, "--scheme", "2+2")
     s3 = second.client(first.state / "credentials.json")
@@ -76,7 +76,7 @@ def test_the_other_members_give_etcds_data_again(machines: list[Machine]) -> Non
     assert HealthOracle.of_machine(first, first.state / "credentials.json").check().state != "ok"
 
 
-def test_a_machine_alone_that_has_lost_etcds_data_says_what_to_do(machines: list[Machine]) -> None:
+def test_single_machine_that_lost_etcd_data_prints_recovery_advice(machines: list[Machine]) -> None:
     alone = machines[0]
     alone.up("--machines", "1", "--scheme", "1+1").await_output("ready http://")
     data = alone.state / "etcd" / "member"

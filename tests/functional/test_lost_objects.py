@@ -94,7 +94,7 @@ def told(store: StoreProcess, *arguments: str) -> str:
 
 
 @pytest.mark.timeout(180)
-def test_exactly_what_cannot_be_read_is_listed_until_a_drive_comes_back(
+def test_unreadable_objects_are_listed_until_a_drive_returns(
     own_store: StoreProcess,
 ) -> None:
     store = own_store
@@ -152,7 +152,7 @@ def test_exactly_what_cannot_be_read_is_listed_until_a_drive_comes_back(
 
 
 @pytest.mark.timeout(180)
-def test_what_is_lost_for_good_stays_listed_until_it_is_deleted(own_store: StoreProcess) -> None:
+def test_permanently_lost_objects_stay_listed_until_deleted(own_store: StoreProcess) -> None:
     store = own_store
     s3 = store.client()
     fill(s3)

@@ -36,7 +36,7 @@ def _is_replaced(store: StoreProcess, victim: int) -> bool:
     return victim not in found and len(found) == 3
 
 
-def test_counts_are_true_with_several_workers_and_survive_their_end(tmp_path: Path) -> None:
+def test_request_counts_add_up_across_workers_and_survive_restarts(tmp_path: Path) -> None:
     store = StoreProcess(tmp_path / "data", options=("--workers", "3", "--drives", "3"))
     try:
         store.start()
@@ -120,7 +120,7 @@ def test_degraded_reads_and_writes_are_counted(tmp_path: Path) -> None:
         store.kill()
 
 
-def test_what_is_stored_by_tolerance_follows_the_drives(tmp_path: Path) -> None:
+def test_blob_counts_by_tolerance_follow_drive_failures(tmp_path: Path) -> None:
     store = StoreProcess(tmp_path / "data", options=("--workers", "1"))
 
     def blobs() -> dict[str, float]:

@@ -103,9 +103,7 @@ def start_the_rest(cluster: LocalCluster, store: StoreProcess) -> None:
     store.endpoint, store.admin_url = cluster.endpoints[0], cluster.admin_urls[0]
 
 
-def test_a_store_moves_to_a_cluster_whatever_kills_the_move(
-    store: StoreProcess, cluster: LocalCluster
-) -> None:
+def test_migration_resumes_after_kills(store: StoreProcess, cluster: LocalCluster) -> None:
     s3 = store.client()
     check = fill(s3)
     s3.create_bucket(Bucket="many")
@@ -166,7 +164,7 @@ def test_a_store_moves_to_a_cluster_whatever_kills_the_move(
     check(s3)
 
 
-def test_a_move_that_is_given_up_leaves_the_store_as_it_was(
+def test_canceled_migration_leaves_the_store_unchanged(
     store: StoreProcess, cluster: LocalCluster
 ) -> None:
     check = fill(store.client())
@@ -191,7 +189,9 @@ def test_a_move_that_is_given_up_leaves_the_store_as_it_was(
     assert "later incarnation" in output
 
 
-def test_an_etcd_that_is_in_use_takes_no_store(store: StoreProcess, cluster: LocalCluster) -> None:
+def test_migration_into_a_nonempty_etcd_is_rejected(
+    store: StoreProcess, cluster: LocalCluster
+) -> None:
     fill(store.client())
     store.stop()
     cluster.add_node(1).await_output("ready ")

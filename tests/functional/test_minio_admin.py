@@ -86,7 +86,7 @@ def test_users_get_keys_policies_and_groups(admin: Admin, store: StoreProcess) -
     assert admin.ask("GET", "groups") == []
 
 
-def test_what_is_not_offered_says_what_to_type(admin: Admin) -> None:
+def test_unsupported_calls_name_the_equivalent_command(admin: Admin) -> None:
     for method, path, command in (
         ("GET", "info", "ostraka admin status"),
         ("POST", "service", "systemctl restart ostraka"),

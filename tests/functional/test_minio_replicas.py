@@ -68,7 +68,7 @@ def bodies(s3: Any, bucket: str) -> list[tuple[bytes, int]]:
     ]
 
 
-def test_versions_keep_dates_order_and_ids_however_they_come(s3: Any, target: str) -> None:
+def test_versions_keep_dates_order_and_ids_when_sent_out_of_order(s3: Any, target: str) -> None:
     put(s3, target, OLD, 20, b"newer")
     put(s3, target, OLDER, 10, b"older")  # arrives out of order
     assert bodies(s3, target) == [(b"newer", 20), (b"older", 10)]
@@ -84,7 +84,7 @@ def test_versions_keep_dates_order_and_ids_however_they_come(s3: Any, target: st
     assert s3.get_object(Bucket=target, Key="k")["Body"].read() == b"ours"
 
 
-def test_delete_markers_and_ends_of_versions_come_too(s3: Any, target: str) -> None:
+def test_delete_markers_and_version_deletes_are_replicated(s3: Any, target: str) -> None:
     put(s3, target, OLDER, 10, b"older")
     with replicating(s3, version=OLD, Mtime=at(20), Deletemarker="true"):
         s3.delete_object(Bucket=target, Key="k")
@@ -98,7 +98,7 @@ def test_delete_markers_and_ends_of_versions_come_too(s3: Any, target: str) -> N
     assert "Versions" not in s3.list_object_versions(Bucket=target)
 
 
-def test_what_is_removed_there_is_removed_here_and_hides_nothing(s3: Any, target: str) -> None:
+def test_replicated_version_delete_creates_no_delete_marker(s3: Any, target: str) -> None:
     """MinIO also sends a timestamp with version deletes, and flags deletes of delete markers."""
     put(s3, target, OLDER, 10, b"older")
     put(s3, target, OLD, 20, b"newer")
@@ -116,7 +116,7 @@ def test_what_is_removed_there_is_removed_here_and_hides_nothing(s3: Any, target
     assert s3.get_object(Bucket=target, Key="k")["Body"].read() == b"newer"
 
 
-def test_an_upload_knows_its_version_from_its_beginning(s3: Any, target: str) -> None:
+def test_multipart_upload_keeps_the_version_id_from_its_creation(s3: Any, target: str) -> None:
     with replicating(s3, version=OLD, Etag="0" * 32):
         upload = s3.create_multipart_upload(Bucket=target, Key="k")["UploadId"]
     parts = []
@@ -135,19 +135,19 @@ def test_an_upload_knows_its_version_from_its_beginning(s3: Any, target: str) ->
 
 
 @pytest.mark.parametrize("path", ["live", "ready"])
-def test_the_port_says_that_it_is_there(store: StoreProcess, path: str) -> None:
+def test_minio_health_endpoints_respond(store: StoreProcess, path: str) -> None:
     assert httpx.get(f"{store.endpoint}/minio/health/{path}").status_code == 200
     assert httpx.get(f"{store.endpoint}/minio/health/other").status_code == 404
 
 
-def test_a_time_that_is_none_is_refused(s3: Any, target: str) -> None:
+def test_invalid_source_timestamp_is_rejected(s3: Any, target: str) -> None:
     for text in ("yesterday", "2024-13-06T07:08:09Z", "1969-01-01T00:00:00Z"):
         with replicating(s3, version=OLD, Mtime=text):
             assert error_of(s3.put_object, Bucket=target, Key="k") == ("InvalidArgument", 400)
 
 
 @pytest.mark.parametrize("version", ["s3", "s3v4"])
-def test_who_was_given_a_url_cannot_date_a_version_back(
+def test_presigned_url_cannot_backdate_a_version(
     store: StoreProcess, target: str, version: str
 ) -> None:
     client = store.client(signature_version=version)

@@ -38,7 +38,7 @@ def complete(s3: Any, upload: dict[str, Any], parts: list[dict[str, Any]], **mor
     return s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": parts}, **more)
 
 
-def test_a_large_file_goes_up_in_threads_and_comes_back_equal(s3: Any, bucket: str) -> None:
+def test_large_file_round_trips_with_parallel_transfers(s3: Any, bucket: str) -> None:
     body = body_of(1, 23 * MIB + 17)
     config = TransferConfig(multipart_threshold=PART, multipart_chunksize=PART, max_concurrency=4)
     s3.upload_fileobj(io.BytesIO(body), bucket, "file", Config=config)
@@ -126,7 +126,7 @@ def test_an_aborted_upload_is_gone_and_its_bytes_are_reclaimed(s3: Any, bucket: 
     assert error_of(lambda: add(s3, upload, 2, b"x")) == ("NoSuchUpload", 404)
 
 
-def test_of_completions_with_if_none_match_exactly_one_wins(s3: Any, bucket: str) -> None:
+def test_exactly_one_racing_if_none_match_completion_wins(s3: Any, bucket: str) -> None:
     uploads = [begin(s3, bucket, "key") for _ in range(6)]
     parts = [add(s3, upload, 1, bytes([n])) for n, upload in enumerate(uploads)]
     barrier = threading.Barrier(len(uploads))
@@ -201,7 +201,7 @@ def test_parts_of_more_than_a_page_are_listed_and_those_unused_reclaimed(
 
 
 @pytest.mark.slow
-def test_an_upload_survives_the_death_of_the_store(directory: Path) -> None:
+def test_upload_survives_a_crash(directory: Path) -> None:
     store = StoreProcess(directory).start()
     try:
         s3 = store.client()

@@ -34,7 +34,7 @@ def arn(store: StoreProcess, webhook: WebhookServer, tmp_path: Path) -> Iterator
     store.admin("destination", "delete", name)
 
 
-def test_every_change_is_told_once_it_took_place(
+def test_every_committed_change_sends_an_event(
     s3: Any, bucket: str, arn: str, webhook: WebhookServer
 ) -> None:
     notify(s3, bucket, arn, *(f"s3:Object{kind}:*" for kind in ("Created", "Removed", "Tagging")))
@@ -80,7 +80,7 @@ def test_every_change_is_told_once_it_took_place(
     assert record["s3"]["object"]["eTag"] == put["ETag"].strip('"')
 
 
-def test_many_deletes_at_once_and_a_rename_are_told_one_by_one(
+def test_bulk_delete_and_rename_send_one_event_per_key(
     s3: Any, bucket: str, arn: str, webhook: WebhookServer
 ) -> None:
     keys = [f"{number:03}" for number in range(120)]
@@ -99,7 +99,7 @@ def test_many_deletes_at_once_and_a_rename_are_told_one_by_one(
     ]
 
 
-def test_versions_and_their_markers_are_told_apart(
+def test_events_distinguish_versions_from_delete_markers(
     s3: Any, bucket: str, arn: str, webhook: WebhookServer
 ) -> None:
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
@@ -116,9 +116,7 @@ def test_versions_and_their_markers_are_told_apart(
     ]
 
 
-def test_a_filter_holds_back_other_keys(
-    s3: Any, bucket: str, arn: str, webhook: WebhookServer
-) -> None:
+def test_filter_excludes_other_keys(s3: Any, bucket: str, arn: str, webhook: WebhookServer) -> None:
     notify(s3, bucket, arn, "s3:ObjectCreated:Put", prefix="in/", suffix=".jpg")
     (rule,) = s3.get_bucket_notification_configuration(Bucket=bucket)["QueueConfigurations"]
     assert rule["Filter"]["Key"]["FilterRules"] == [
@@ -131,7 +129,7 @@ def test_a_filter_holds_back_other_keys(
     assert webhook.events_and_keys() == [("ObjectCreated:Put", "in/a.jpg")]
 
 
-def test_what_clients_of_minio_ask_for_without_being_told_is_taken(
+def test_minio_arns_and_default_events_are_accepted(
     s3: Any, bucket: str, arn: str, webhook: WebhookServer
 ) -> None:
     theirs = f"arn:minio:sqs::{arn.rpartition(':')[2]}:kafka"
@@ -142,7 +140,7 @@ def test_what_clients_of_minio_ask_for_without_being_told_is_taken(
     eventually(lambda: bool(webhook.records), SECONDS)
 
 
-def test_rules_that_could_tell_nobody_are_refused(s3: Any, bucket: str, arn: str) -> None:
+def test_invalid_notification_rules_are_rejected(s3: Any, bucket: str, arn: str) -> None:
     put = s3.put_bucket_notification_configuration
     for arns, events in (
         (["arn:aws:sqs:::nowhere"], ["s3:ObjectCreated:*"]),
@@ -157,7 +155,7 @@ def test_rules_that_could_tell_nobody_are_refused(s3: Any, bucket: str, arn: str
     assert "QueueConfigurations" not in s3.get_bucket_notification_configuration(Bucket=bucket)
 
 
-def test_destinations_are_what_they_should_be(
+def test_destination_commands_validate_input_and_hide_secrets(
     store: StoreProcess, arn: str, tmp_path: Path
 ) -> None:
     name = arn.rpartition(":")[2]
@@ -181,7 +179,7 @@ def test_destinations_are_what_they_should_be(
     assert "no destination" in store.refused("destination", "delete", "other")
 
 
-def test_events_outlive_the_store_and_the_absence_of_their_webhook(tmp_path: Path) -> None:
+def test_events_survive_a_crash_and_a_webhook_outage(tmp_path: Path) -> None:
     server = WebhookServer()
     server.close()
     store = StoreProcess(tmp_path / "data")
@@ -211,7 +209,7 @@ def webhook_keys(server: WebhookServer) -> set[str]:
     return {key for _, key in server.events_and_keys()}
 
 
-def test_what_the_rules_of_lifecycle_end_is_told(tmp_path: Path, webhook: WebhookServer) -> None:
+def test_lifecycle_expiration_sends_an_event(tmp_path: Path, webhook: WebhookServer) -> None:
     environment = {"OSTRAKA_LIFECYCLE_DAY_SECONDS": "1"}
     with served(tmp_path / "data", environment=environment) as running:
         s3 = running.client()

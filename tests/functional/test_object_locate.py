@@ -33,7 +33,7 @@ def flip(store: StoreProcess, drive: str, wanted: bytes) -> None:
 
 
 @pytest.mark.timeout(180)
-def test_every_shard_is_read_and_told_with_its_drive(own_store: StoreProcess) -> None:
+def test_locate_reports_the_drive_and_health_of_every_shard(own_store: StoreProcess) -> None:
     store = own_store
     s3 = store.client()
     fill(s3)
@@ -83,7 +83,7 @@ def test_every_shard_is_read_and_told_with_its_drive(own_store: StoreProcess) ->
 
 
 @pytest.mark.timeout(120)
-def test_what_is_not_there_is_said_in_one_sentence(own_store: StoreProcess) -> None:
+def test_missing_object_gives_a_one_line_error(own_store: StoreProcess) -> None:
     store = own_store
     s3 = store.client()
     s3.create_bucket(Bucket="pots")

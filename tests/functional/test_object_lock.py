@@ -49,7 +49,7 @@ def retain(s3: Any, where: dict[str, str], mode: str, until: datetime, **more: A
     s3.put_object_retention(**where, Retention={"Mode": mode, "RetainUntilDate": until}, **more)
 
 
-def test_a_bucket_made_with_object_lock_has_versioning_for_good(s3: Any, locking: str) -> None:
+def test_object_lock_enables_versioning_permanently(s3: Any, locking: str) -> None:
     assert s3.get_bucket_versioning(Bucket=locking)["Status"] == "Enabled"
     found = s3.get_object_lock_configuration(Bucket=locking)["ObjectLockConfiguration"]
     assert found == {"ObjectLockEnabled": "Enabled"}
@@ -59,7 +59,7 @@ def test_a_bucket_made_with_object_lock_has_versioning_for_good(s3: Any, locking
     ) == ("InvalidBucketState", 409)
 
 
-def test_a_bucket_without_object_lock_refuses_what_needs_it(s3: Any, bucket: str) -> None:
+def test_lock_operations_fail_on_a_bucket_without_object_lock(s3: Any, bucket: str) -> None:
     s3.put_object(Bucket=bucket, Key="key", Body=b"x")
     where = {"Bucket": bucket, "Key": "key"}
     invalid = ("InvalidRequest", 400)
@@ -90,7 +90,7 @@ def test_a_bucket_without_object_lock_refuses_what_needs_it(s3: Any, bucket: str
         ({"Mode": "COMPLIANCE", "Years": 101}, "InvalidRetentionPeriod"),
     ],
 )
-def test_bad_default_retention_is_refused(
+def test_bad_default_retention_is_rejected(
     s3: Any, locking: str, rule: dict[str, Any], code: str
 ) -> None:
     configuration = {"ObjectLockEnabled": "Enabled", "Rule": {"DefaultRetention": rule}}
@@ -107,7 +107,7 @@ def test_bad_default_retention_is_refused(
     ) == ("MalformedXML", 400)
 
 
-def test_what_is_locked_must_have_come_with_a_checksum(store: StoreProcess, locking: str) -> None:
+def test_locked_writes_require_a_checksum(store: StoreProcess, locking: str) -> None:
     """A locked object that was corrupted in transit could not be replaced."""
     plain = store.client(request_checksum_calculation="when_required")
     where = {"Bucket": locking, "Key": "k", "Body": b"x"}
@@ -135,14 +135,12 @@ def test_what_is_locked_must_have_come_with_a_checksum(store: StoreProcess, lock
     assert (answer.status_code, "<Code>InvalidRequest" in answer.text) == (400, True)
 
 
-def test_a_lock_configuration_without_a_document_is_refused(s3: Any, locking: str) -> None:
+def test_a_lock_configuration_without_a_document_is_rejected(s3: Any, locking: str) -> None:
     empty = ("MissingRequestBodyError", 400)
     assert error_of(s3.put_object_lock_configuration, Bucket=locking) == empty
 
 
-def test_the_default_retention_is_given_to_what_is_written_from_then_on(
-    s3: Any, bucket: str
-) -> None:
+def test_default_retention_applies_only_to_later_writes(s3: Any, bucket: str) -> None:
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
     before = put(s3, bucket)
     rule = {"DefaultRetention": {"Mode": "GOVERNANCE", "Days": 2}}
@@ -163,7 +161,7 @@ def test_the_default_retention_is_given_to_what_is_written_from_then_on(
     s3.delete_object(**before)
 
 
-def test_governance_yields_only_to_whoever_bypasses_it(s3: Any, locking: str) -> None:
+def test_governance_retention_can_only_be_overridden_with_bypass(s3: Any, locking: str) -> None:
     where = put(s3, locking, ObjectLockMode="GOVERNANCE", ObjectLockRetainUntilDate=FAR)
     assert error_of(s3.delete_object, **where) == DENIED
     retain(s3, where, "GOVERNANCE", FARTHER)
@@ -178,7 +176,7 @@ def test_governance_yields_only_to_whoever_bypasses_it(s3: Any, locking: str) ->
     s3.delete_object(**where)
 
 
-def test_compliance_yields_to_nobody(s3: Any, locking: str) -> None:
+def test_compliance_retention_cannot_be_overridden(s3: Any, locking: str) -> None:
     where = put(s3, locking, ObjectLockMode="COMPLIANCE", ObjectLockRetainUntilDate=FAR)
     assert error_of(s3.delete_object, **where, BypassGovernanceRetention=True) == DENIED
     for mode, until in (("GOVERNANCE", FARTHER), ("COMPLIANCE", FAR - timedelta(days=1))):
@@ -206,7 +204,7 @@ def test_compliance_yields_to_nobody(s3: Any, locking: str) -> None:
     assert s3.get_object(**where)["Body"].read() == b"x"
 
 
-def test_retention_that_is_over_holds_nothing(s3: Any, locking: str) -> None:
+def test_expired_retention_allows_deletion(s3: Any, locking: str) -> None:
     until = datetime.now(UTC) + timedelta(seconds=3)
     where = put(s3, locking, ObjectLockMode="GOVERNANCE", ObjectLockRetainUntilDate=until)
     assert error_of(s3.delete_object, **where) == DENIED
@@ -218,7 +216,7 @@ def test_retention_that_is_over_holds_nothing(s3: Any, locking: str) -> None:
 NO_LOCK = ("NoSuchObjectLockConfiguration", 404)
 
 
-def test_a_version_on_which_no_hold_was_ever_set_has_none(s3: Any, locking: str) -> None:
+def test_legal_hold_is_absent_until_it_is_set(s3: Any, locking: str) -> None:
     where = put(s3, locking)
     assert "ObjectLockLegalHoldStatus" not in s3.head_object(**where)
     assert error_of(s3.get_object_legal_hold, **where) == NO_LOCK
@@ -236,7 +234,7 @@ def test_a_version_on_which_no_hold_was_ever_set_has_none(s3: Any, locking: str)
 
 
 @pytest.mark.parametrize("status", [None, "OFF", "ON"])
-def test_every_kind_of_write_tells_the_hold_that_it_asked_for(
+def test_every_kind_of_write_stores_the_requested_legal_hold(
     s3: Any, locking: str, status: str | None
 ) -> None:
     asked = {} if status is None else {"ObjectLockLegalHoldStatus": status}
@@ -290,7 +288,7 @@ def test_an_upload_gives_its_lock_to_the_version(s3: Any, locking: str) -> None:
     assert found["ObjectLockRetainUntilDate"] == FAR
 
 
-def test_lock_headers_that_make_no_sense_are_refused(s3: Any, locking: str) -> None:
+def test_invalid_lock_headers_are_rejected(s3: Any, locking: str) -> None:
     where = {"Bucket": locking, "Key": "key", "Body": b"x"}
     past = datetime(2020, 1, 1, tzinfo=UTC)
     for wrong in (

@@ -77,7 +77,7 @@ def test_keys_of_any_kind(s3: Any, bucket: str, key: str) -> None:
 
 @pytest.mark.parametrize("size", [1000, 100_000, (3 << 20) + 5])
 @pytest.mark.parametrize("text", ["bytes=0-0", "bytes=7-", "bytes=-9", "bytes=100-9999999"])
-def test_ranges_are_cut_right(s3: Any, bucket: str, size: int, text: str) -> None:
+def test_ranges_return_the_right_bytes(s3: Any, bucket: str, size: int, text: str) -> None:
     data = noise(size)
     s3.put_object(Bucket=bucket, Key="k", Body=data)
     got = s3.get_object(Bucket=bucket, Key="k", Range=text)
@@ -90,13 +90,13 @@ def test_ranges_are_cut_right(s3: Any, bucket: str, size: int, text: str) -> Non
     assert got["ContentRange"] == f"bytes {start}-{start + len(expected) - 1}/{size}"
 
 
-def test_a_range_beyond_the_end_is_refused(s3: Any, bucket: str) -> None:
+def test_a_range_beyond_the_end_is_rejected(s3: Any, bucket: str) -> None:
     s3.put_object(Bucket=bucket, Key="k", Body=b"12345")
     refused = error_of(s3.get_object, Bucket=bucket, Key="k", Range="bytes=5-")
     assert refused == ("InvalidRange", 416)
 
 
-def test_errors_of_head_have_the_length_that_those_of_get_have(s3: Any, bucket: str) -> None:
+def test_head_and_get_errors_have_the_same_content_length(s3: Any, bucket: str) -> None:
     lengths = []
     for call in (s3.get_object, s3.head_object):
         with pytest.raises(ClientError) as caught:
@@ -138,7 +138,7 @@ def test_conditional_writes_and_deletes(s3: Any, bucket: str) -> None:
     assert [each["Key"] for each in answer["Deleted"]] == ["k2"]
 
 
-def test_of_racing_creators_exactly_one_wins(s3: Any, bucket: str) -> None:
+def test_exactly_one_racing_if_none_match_put_wins(s3: Any, bucket: str) -> None:
     outcomes: list[str] = []
 
     def attempt(number: int) -> None:
@@ -179,7 +179,7 @@ def test_checksums_are_verified_stored_and_returned(s3: Any, bucket: str) -> Non
             assert refused == ("BadDigest", 400)
 
 
-def test_a_wrong_content_md5_is_refused_and_changes_nothing(s3: Any, bucket: str) -> None:
+def test_a_wrong_content_md5_is_rejected_and_changes_nothing(s3: Any, bucket: str) -> None:
     s3.put_object(Bucket=bucket, Key="k", Body=b"old")
     wrong = base64.b64encode(bytes(16)).decode()
     for body in (b"new", bytes(3_000_000)):
@@ -211,7 +211,7 @@ def test_a_copy_keeps_or_replaces_headers_and_outlives_its_source(s3: Any, bucke
     assert replaced["Body"].read() == data
 
 
-def test_copies_are_refused_as_on_aws(s3: Any, bucket: str) -> None:
+def test_copies_are_rejected_as_on_aws(s3: Any, bucket: str) -> None:
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
     itself = {"Bucket": bucket, "Key": "k"}
     refused = error_of(s3.copy_object, Bucket=bucket, Key="k", CopySource=itself)
@@ -251,7 +251,9 @@ def test_attributes(s3: Any, bucket: str) -> None:
     assert "ObjectParts" not in told
 
 
-def test_what_is_missing_and_whose_it_is(s3: Any, other_s3: Any, bucket: str) -> None:
+def test_missing_and_foreign_objects_return_the_right_errors(
+    s3: Any, other_s3: Any, bucket: str
+) -> None:
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
     assert error_of(s3.get_object, Bucket=bucket, Key="none") == ("NoSuchKey", 404)
     assert error_of(s3.get_object, Bucket="no-such-bucket", Key="k") == ("NoSuchBucket", 404)
@@ -297,9 +299,7 @@ def test_overwrites_under_concurrent_reads_are_never_torn(s3: Any, bucket: str) 
     assert not torn
 
 
-def test_a_stream_of_unknown_shape_uploads_through_the_transfer_manager(
-    s3: Any, bucket: str
-) -> None:
+def test_file_object_round_trips_through_the_transfer_manager(s3: Any, bucket: str) -> None:
     data = noise(6 << 20)
     s3.upload_fileobj(io.BytesIO(data), bucket, "k")
     target = io.BytesIO()
@@ -325,7 +325,7 @@ def test_user_metadata_outside_ascii_comes_back_as_encoded_words(
         assert text.encode("latin-1").decode() == "Hello World\xe9\u20ac"
 
 
-def test_an_overwrite_after_many_new_keys_is_as_any_other(s3: Any, bucket: str) -> None:
+def test_overwrite_works_after_many_new_keys(s3: Any, bucket: str) -> None:
     # Write enough new keys for every worker to predict that the next key is new too.
     for number in range(3 * LOCAL_NEW_KEY_THRESHOLD):
         s3.put_object(Bucket=bucket, Key=f"key-{number}", Body=b"first")

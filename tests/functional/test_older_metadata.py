@@ -31,7 +31,7 @@ def store(tmp_path: Path) -> Iterator[StoreProcess]:
         running.kill()
 
 
-def test_a_restored_backup_of_the_metadata_costs_nothing(store: StoreProcess) -> None:
+def test_restoring_old_metadata_loses_nothing(store: StoreProcess) -> None:
     expected: dict[str, bytes] = {}
 
     def put(s3: Any, when: str, *keys: str) -> None:
@@ -59,7 +59,7 @@ def test_a_restored_backup_of_the_metadata_costs_nothing(store: StoreProcess) ->
     assert store.metrics()["ostraka_rebuild_unconfirmed"] == 0  # the log has every change
 
 
-def test_one_damaged_record_of_every_kind_costs_nothing(store: StoreProcess) -> None:
+def test_damaged_records_of_every_kind_lose_nothing(store: StoreProcess) -> None:
     s3 = store.client()
     for bucket in ("bucket", "other"):
         s3.create_bucket(Bucket=bucket)
@@ -139,7 +139,7 @@ def test_lost_or_damaged_metadata_is_read_from_the_drives(store: StoreProcess) -
         assert {path: path.read_bytes() for path in names} == names
 
 
-def test_a_running_store_mends_its_metadata_without_an_operator(tmp_path: Path) -> None:
+def test_running_store_repairs_its_metadata_automatically(tmp_path: Path) -> None:
     running = StoreProcess(tmp_path / "data", environment={SNAPSHOT_SECONDS: "2"})
 
     def begun() -> int:
@@ -176,7 +176,7 @@ def test_a_running_store_mends_its_metadata_without_an_operator(tmp_path: Path) 
         running.kill()
 
 
-def test_the_drives_alone_are_enough(tmp_path: Path) -> None:
+def test_store_is_recovered_from_its_drives_alone(tmp_path: Path) -> None:
     drives = [tmp_path / f"mount{number}" for number in range(4)]
     for drive in drives:
         drive.mkdir()

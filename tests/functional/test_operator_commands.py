@@ -10,9 +10,7 @@ from tests.support.store_process import StoreProcess
 from tests.support.waiting import eventually
 
 
-def test_requests_are_traced_with_the_ids_of_their_answers(
-    store: StoreProcess, s3: Any, bucket: str
-) -> None:
+def test_trace_and_top_show_current_requests(store: StoreProcess, s3: Any, bucket: str) -> None:
     ids: list[str] = []
     done = threading.Event()
 
@@ -49,7 +47,7 @@ def test_requests_are_traced_with_the_ids_of_their_answers(
     assert bucket in people.stdout, people.output
 
 
-def test_the_doctor_looks_at_everything_and_names_pages(store: StoreProcess) -> None:
+def test_doctor_runs_all_checks_and_warns_about_a_shared_disk(store: StoreProcess) -> None:
     done = store.run_admin("doctor")
     assert done.exit_code == 1, "the drives are directories on one disk"
     assert "several drives are on one disk" in done.stdout
@@ -57,7 +55,7 @@ def test_the_doctor_looks_at_everything_and_names_pages(store: StoreProcess) -> 
         assert fine in done.stdout
 
 
-def test_speed_is_measured_and_nothing_is_left(store: StoreProcess, s3: Any) -> None:
+def test_speedtest_measures_throughput_and_cleans_up(store: StoreProcess, s3: Any) -> None:
     words = ("speedtest", "--size", "100000", "--seconds", "0.2", "--clients", "2")
     levels = store.admin(*words, "--endpoint", store.endpoint)
     assert {level["operation"] for level in levels} == {"PUT", "GET"}
@@ -65,7 +63,7 @@ def test_speed_is_measured_and_nothing_is_left(store: StoreProcess, s3: Any) -> 
     assert not [b for b in s3.list_buckets()["Buckets"] if b["Name"].startswith("speedtest-")]
 
 
-def test_a_backup_brings_back_a_store_whose_folder_is_lost(tmp_path: Path) -> None:
+def test_backup_restores_a_store_whose_directory_is_lost(tmp_path: Path) -> None:
     mounts = [tmp_path / f"mount{number}" for number in range(3)]
     for mount in mounts:
         mount.mkdir()

@@ -28,13 +28,13 @@ def test_one_drive_from_a_started_clone_is_outvoted_and_left_unchanged(states):
     assert play(states, case) == ["drive outvoted"]
 
 
-def test_a_copy_of_dir_is_refused_while_the_store_runs(states):
+def test_a_copy_of_dir_is_rejected_while_the_store_runs(states):
     case = Case("running", (Mistake("start_copy", source="old"),), choice=1)
     assert play(states, case) == ["second start refused"]
 
 
 @pytest.mark.parametrize(("choice", "step"), [(0, "kept a drive"), (1, "kept DIR")])
-def test_drives_older_than_dir_are_refused_and_both_ways_out_work(states, choice, step):
+def test_drives_older_than_dir_block_startup_and_both_remedies_work(states, choice, step):
     case = Case("stopped", (Mistake("restore", DRIVES, "old"),), choice)
     assert play(states, case) == [step]
 
@@ -44,7 +44,7 @@ def test_drives_older_than_dir_are_refused_and_both_ways_out_work(states, choice
 @pytest.mark.parametrize(
     "more", [(), (Mistake("lose_metadata"),), (Mistake("restore", (DIR,), "old"),)]
 )
-def test_three_drives_against_three_are_refused_and_either_side_can_be_kept(states, more, choice):
+def test_three_against_three_drives_block_startup_until_one_side_is_kept(states, more, choice):
     case = Case("stopped", (Mistake("restore", DRIVES[:3], "hot clone"), *more), choice)
     (step,) = play(states, case)
     assert step.startswith("kept")

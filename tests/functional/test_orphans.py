@@ -70,7 +70,7 @@ def read_all(store) -> dict[str, bytes]:
     return {o["Key"]: s3.get_object(Bucket="pots", Key=o["Key"])["Body"].read() for o in listed}
 
 
-def test_orphans_return_with_their_records_or_by_command_until_their_time_is_up(tmp_path):
+def test_orphans_can_be_restored_until_their_retention_ends(tmp_path):
     with served(tmp_path / "store", constants=FAST_SWEEP) as store:
         bodies = fill(store, 3)
         records = lose_records(store, b"lost-")

@@ -28,7 +28,7 @@ def user(store: StoreProcess, iam: Any) -> User:
     return user
 
 
-def test_a_user_is_tried_with_all_policies(iam: Any, user: User) -> None:
+def test_simulation_uses_all_policies_of_a_user(iam: Any, user: User) -> None:
     answer = iam.simulate_principal_policy(
         PolicySourceArn=user.arn,
         ActionNames=["s3:GetObject", "s3:PutObject"],
@@ -41,7 +41,7 @@ def test_a_user_is_tried_with_all_policies(iam: Any, user: User) -> None:
     assert not answer["IsTruncated"]
 
 
-def test_a_buckets_policy_counts_when_it_is_given(iam: Any, user: User) -> None:
+def test_simulation_uses_the_given_resource_policy(iam: Any, user: User) -> None:
     statement = {"Effect": "Allow", "Principal": {"AWS": user.arn}, "Action": "s3:PutObject"}
     statement["Resource"] = "arn:aws:s3:::sim/*"
     of_bucket = json.dumps({"Version": "2012-10-17", "Statement": [statement]})
@@ -51,7 +51,7 @@ def test_a_buckets_policy_counts_when_it_is_given(iam: Any, user: User) -> None:
     assert decisions(answer) == ["allowed"]
 
 
-def test_conditions_are_told(iam: Any) -> None:
+def test_simulation_evaluates_context_entries(iam: Any) -> None:
     document = json.loads(policy("Allow", "s3:ListBucket"))
     document["Statement"][0]["Condition"] = {"StringEquals": {"s3:prefix": "a/"}}
     for prefix, decision in (("a/", "allowed"), ("b/", "implicitDeny")):
@@ -64,7 +64,7 @@ def test_conditions_are_told(iam: Any) -> None:
         assert decisions(answer) == [decision]
 
 
-def test_users_may_try_themselves_and_nobody_else(iam: Any, user: User) -> None:
+def test_users_can_simulate_only_their_own_policies(iam: Any, user: User) -> None:
     asked = {"ActionNames": ["s3:GetObject"], "ResourceArns": ["arn:aws:s3:::sim/a"]}
     own = user.iam.simulate_principal_policy(PolicySourceArn=user.arn, **asked)
     assert decisions(own) == ["allowed"]

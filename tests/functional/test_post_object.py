@@ -60,7 +60,7 @@ def upload(
 
 @pytest.mark.parametrize("sign", [signed_v2, signed_v4])
 @pytest.mark.parametrize("size", [0, 5, 300_000, (9 << 20) + 77])
-def test_a_file_is_stored_under_the_form_s_key(
+def test_file_is_stored_under_the_key_in_the_form(
     store: StoreProcess, s3: Any, bucket: str, size: int, sign: Any
 ) -> None:
     data = random.Random(size).randbytes(size)
@@ -83,7 +83,9 @@ def test_a_file_is_stored_under_the_form_s_key(
     assert got["Metadata"]["name"] == encode_rfc2047("photo.jpg é".encode().decode("latin-1"))
 
 
-def test_the_answer_is_what_the_form_asks_for(store: StoreProcess, s3: Any, bucket: str) -> None:
+def test_success_action_fields_control_the_response(
+    store: StoreProcess, s3: Any, bucket: str
+) -> None:
     def answer(*fields: tuple[str, str]) -> Answer:
         return upload(store, s3, bucket, [("key", "a b/é"), *fields], b"x")
 
@@ -109,7 +111,7 @@ def test_the_answer_is_what_the_form_asks_for(store: StoreProcess, s3: Any, buck
     assert answer(("success_action_redirect", "javascript:alert(1)"))[0] == 204
 
 
-def test_boto3_forms_are_taken(store: StoreProcess, s3: Any, bucket: str) -> None:
+def test_boto3_presigned_posts_are_accepted(store: StoreProcess, s3: Any, bucket: str) -> None:
     made = s3.generate_presigned_post(
         bucket,
         "docs/${filename}",
@@ -126,7 +128,7 @@ def test_boto3_forms_are_taken(store: StoreProcess, s3: Any, bucket: str) -> Non
     assert code_of(post(store, bucket, form(changed, b"x"))) == "AccessDenied"
 
 
-def test_files_outside_the_range_are_refused_and_leave_nothing(
+def test_files_outside_the_range_are_rejected_and_leave_nothing(
     store: StoreProcess, s3: Any, bucket: str
 ) -> None:
     fields = [("key", "k")]
@@ -179,7 +181,7 @@ def deny(s3: Any, bucket: str, action: str, condition: dict[str, Any]) -> None:
     s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps(document))
 
 
-def test_policies_are_asked_about_the_form_not_about_the_request_that_brings_it(
+def test_policy_conditions_see_form_fields_instead_of_headers(
     store: StoreProcess, s3: Any, bucket: str
 ) -> None:
     deny(s3, bucket, "s3:PutObject", {"Null": {"s3:x-amz-acl": "true"}})
@@ -213,13 +215,13 @@ def test_tags_of_a_form_need_a_permission_of_their_own(
         ("If-Match", '"0"', "NoSuchKey"),
     ],
 )
-def test_fields_that_ask_too_much_are_refused(
+def test_invalid_or_unsupported_fields_are_rejected(
     store: StoreProcess, s3: Any, bucket: str, field: str, value: str, code: str
 ) -> None:
     assert code_of(upload(store, s3, bucket, [("key", "k"), (field, value)], b"x")) == code
 
 
-def test_nobody_writes_without_a_valid_signature(
+def test_post_requires_a_valid_signature(
     store: StoreProcess, s3: Any, other_s3: Any, bucket: str
 ) -> None:
     access_key, secret = keys_of(s3)
@@ -244,7 +246,7 @@ def test_nobody_writes_without_a_valid_signature(
     assert "Contents" not in s3.list_objects_v2(Bucket=bucket)
 
 
-def test_posts_that_are_no_upload_are_refused(store: StoreProcess, s3: Any, bucket: str) -> None:
+def test_malformed_posts_are_rejected(store: StoreProcess, s3: Any, bucket: str) -> None:
     assert code_of(post(store, bucket, b"a=b", "application/x-www-form-urlencoded")) == (
         "PreconditionFailed"
     )
@@ -263,9 +265,7 @@ def test_posts_that_are_no_upload_are_refused(store: StoreProcess, s3: Any, buck
     assert "Contents" not in s3.list_objects_v2(Bucket=bucket)
 
 
-def test_the_answer_foretells_the_end_that_the_bucket_s_rules_bring(
-    store: StoreProcess, s3: Any, bucket: str
-) -> None:
+def test_response_includes_the_expiration_header(store: StoreProcess, s3: Any, bucket: str) -> None:
     rule = {"ID": "r", "Filter": {}, "Status": "Enabled", "Expiration": {"Days": 1}}
     s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": [rule]})
     fields = [("key", "a"), ("x-amz-website-redirect-location", "/b")]

@@ -139,9 +139,7 @@ def test_objects_are_limited_at_completion_too(store: StoreProcess, s3: Any, lim
     eventually(completes, NOTICED_SECONDS)
 
 
-def test_what_was_overwritten_and_deleted_makes_room(
-    store: StoreProcess, s3: Any, limited: str
-) -> None:
+def test_overwrites_and_deletes_free_quota(store: StoreProcess, s3: Any, limited: str) -> None:
     for _ in range(5):
         put(s3, limited, "k", 100 * KIB)
     assert error_of(s3.put_object, Bucket=limited, Key="other", Body=b"1") == REFUSED
@@ -170,7 +168,7 @@ def test_versions_count_and_delete_markers_do_not(
     s3.put_bucket_versioning(Bucket=limited, VersioningConfiguration={"Status": "Suspended"})
 
 
-def test_many_writers_through_several_workers_exceed_it_by_no_more_than_was_free(
+def test_overshoot_with_several_workers_is_bounded(
     directory: Path,
 ) -> None:
     several = StoreProcess(directory, ("--workers", "3"))
@@ -234,7 +232,7 @@ def accepted(s3: Any, arguments: dict[str, Any]) -> bool:
     return True
 
 
-def test_buckets_are_shown_with_what_they_hold(
+def test_bucket_commands_display_usage_and_quota(
     store: StoreProcess, s3: Any, bucket: str, limited: str
 ) -> None:
     del bucket
@@ -282,7 +280,7 @@ def test_buckets_are_shown_with_what_they_hold(
         (("settings", "set", "--bucket-metrics", "-1"), "0 to 1000"),
     ],
 )
-def test_what_cannot_be_is_refused_in_one_sentence(
+def test_invalid_arguments_give_a_one_line_error(
     store: StoreProcess, arguments: tuple[str, ...], words: str
 ) -> None:
     where = ("--url", store.admin_url, "--dir", str(store.directory))
@@ -292,7 +290,7 @@ def test_what_cannot_be_is_refused_in_one_sentence(
     assert len(done.stderr.strip().splitlines()) == 1
 
 
-def test_the_aws_cli_says_why(aws: Aws, limited: str, tmp_path: Path) -> None:
+def test_aws_cli_reports_quota_exceeded(aws: Aws, limited: str, tmp_path: Path) -> None:
     file = tmp_path / "file"
     file.write_bytes(bytes(101 * KIB))
     with pytest.raises(AssertionError, match="QuotaExceeded"):

@@ -141,7 +141,7 @@ def test_lost_metadata_is_rebuilt_from_the_drives(store: StoreProcess) -> None:
     assert s3.get_object(Bucket="plain", Key="later/small")["Body"].read() == b"later"
 
 
-def test_a_rebuild_does_without_drives_only_when_told(tmp_path: Path) -> None:
+def test_rebuild_with_missing_drives_requires_the_missing_option(tmp_path: Path) -> None:
     """The latest snapshot may be on the offline drives, and an older one would look just as
     complete.
     """
@@ -173,7 +173,7 @@ def test_a_rebuild_does_without_drives_only_when_told(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can switch users")
-def test_what_root_makes_in_the_folder_of_another_belongs_to_that_one() -> None:
+def test_files_created_by_root_belong_to_the_directory_owner() -> None:
     with tempfile.TemporaryDirectory(dir="/tmp") as place:
         Path(place).chmod(0o755)
         folder = Path(place) / "store"
@@ -195,7 +195,7 @@ def test_what_root_makes_in_the_folder_of_another_belongs_to_that_one() -> None:
         assert (folder / "made").stat().st_uid == 12345
 
 
-def test_a_rebuild_needs_a_store_that_does_not_run(store: StoreProcess, tmp_path: Path) -> None:
+def test_rebuild_requires_a_stopped_store(store: StoreProcess, tmp_path: Path) -> None:
     refused = rebuild("directory", str(store.directory))
     assert refused.returncode == 1
     assert "in use" in refused.stderr
@@ -279,7 +279,7 @@ def test_a_cluster_whose_etcd_is_lost_is_rebuilt_from_its_drives(cluster: LocalC
     await_snapshot(lambda: metrics_of(cluster.keeper_url))
 
 
-def test_a_cluster_whose_etcd_is_lost_comes_back_from_a_backup(cluster: LocalCluster) -> None:
+def test_cluster_whose_etcd_is_lost_is_restored_from_a_backup(cluster: LocalCluster) -> None:
     s3 = client_of(cluster)
     check = fill(s3)
     cluster.members["keeper"].stop()  # a clean stop writes a snapshot to the drives

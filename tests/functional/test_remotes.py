@@ -8,7 +8,9 @@ from tests.functional.conftest import error_of
 from tests.support.store_process import StoreProcess
 
 
-def test_remotes_are_what_they_should_be(store: StoreProcess, tmp_path: Path) -> None:
+def test_remotes_are_created_replaced_and_deleted_without_leaking_secrets(
+    store: StoreProcess, tmp_path: Path
+) -> None:
     secret = tmp_path / "secret"
     secret.write_text("olive-secret\n")
     key = ("--access-key", "AKIAOTHER", "--secret-key-file", str(secret))
@@ -29,7 +31,7 @@ def test_remotes_are_what_they_should_be(store: StoreProcess, tmp_path: Path) ->
     assert store.admin("remote", "list") == []
 
 
-def test_a_remote_may_be_one_accounts(
+def test_remote_can_be_restricted_to_one_account(
     store: StoreProcess, s3: Any, other_s3: Any, other_account: dict[str, str], tmp_path: Path
 ) -> None:
     """Otherwise every account could replicate into the same remote buckets."""

@@ -18,7 +18,7 @@ def _keys(s3: Any, bucket: str) -> list[str]:
     return [item["Key"] for item in s3.list_objects_v2(Bucket=bucket).get("Contents", [])]
 
 
-def test_all_that_is_known_of_an_object_stays(s3: Any, bucket: str) -> None:
+def test_rename_keeps_data_metadata_and_tags(s3: Any, bucket: str) -> None:
     s3.put_object(
         Bucket=bucket,
         Key="old",
@@ -57,7 +57,7 @@ def test_a_multipart_object_is_renamed_over_another(s3: Any, bucket: str) -> Non
     assert s3.get_object(Bucket=bucket, Key="other")["Body"].read() == b"part"
 
 
-def test_conditions_on_both_ends_decide(s3: Any, bucket: str) -> None:
+def test_source_and_destination_conditions_are_checked(s3: Any, bucket: str) -> None:
     etag, other = _put(s3, bucket, "a", b"1"), _put(s3, bucket, "b", b"2")
     at = s3.head_object(Bucket=bucket, Key="a")["LastModified"]
     before, after = at - timedelta(hours=1), at + timedelta(hours=1)
@@ -104,7 +104,7 @@ def test_conditions_on_both_ends_decide(s3: Any, bucket: str) -> None:
         ("a", "k", {"ClientToken": "x" * 65}, ("InvalidArgument", 400)),
     ],
 )
-def test_what_cannot_be_renamed_is_refused(
+def test_invalid_renames_are_rejected(
     s3: Any, bucket: str, source: str, key: str, more: dict[str, str], answer: tuple[str, int]
 ) -> None:
     _put(s3, bucket, "a")
@@ -113,7 +113,7 @@ def test_what_cannot_be_renamed_is_refused(
     assert _keys(s3, bucket) == ["a"]
 
 
-def test_a_retry_with_the_same_token_does_nothing_more(s3: Any, bucket: str) -> None:
+def test_retry_with_the_same_token_is_idempotent(s3: Any, bucket: str) -> None:
     asked = {"Bucket": bucket, "Key": "b", "RenameSource": "a", "ClientToken": "once"}
     _put(s3, bucket, "a", b"1")
     for _ in range(2):
@@ -140,7 +140,7 @@ def test_with_versioning_the_old_key_keeps_its_versions_under_a_marker(
     assert s3.get_object(Bucket=bucket, Key="b", VersionId=version)["Body"].read() == b"1"
 
 
-def test_both_keys_have_to_be_permitted(s3: Any, other_s3: Any, bucket: str) -> None:
+def test_rename_requires_permissions_on_both_keys(s3: Any, other_s3: Any, bucket: str) -> None:
     _put(s3, bucket, "a")
     asked = {"Bucket": bucket, "Key": "b", "RenameSource": "a"}
     assert error_of(other_s3.rename_object, **asked) == ("AccessDenied", 403)

@@ -81,7 +81,7 @@ def sent(near: Any, key: str) -> None:
     eventually(lambda: status(near, key) == "COMPLETED", SECONDS)
 
 
-def test_an_object_is_the_same_there(near: Any, far: Any) -> None:
+def test_replica_has_the_same_data_and_metadata(near: Any, far: Any) -> None:
     body = random.Random(1).randbytes(300_000)
     until = datetime.now(UTC) + timedelta(days=1)
     put = near.put_object(
@@ -139,7 +139,7 @@ def test_an_upload_keeps_its_parts_and_so_its_etag(
         assert there.get(name) == here.get(name)
 
 
-def test_versions_and_markers_go_in_order_and_do_not_come_back(near: Any, far: Any) -> None:
+def test_versions_and_markers_replicate_in_order_without_looping(near: Any, far: Any) -> None:
     for number in range(5):
         near.put_object(Bucket=SOURCE, Key="many", Body=b"%d" % number)
     near.delete_object(Bucket=SOURCE, Key="many")
@@ -160,7 +160,7 @@ def test_versions_and_markers_go_in_order_and_do_not_come_back(near: Any, far: A
     assert len(versions(near, SOURCE)) == 7
 
 
-def test_tags_that_change_change_there(near: Any, far: Any) -> None:
+def test_tag_and_legal_hold_changes_are_replicated(near: Any, far: Any) -> None:
     near.put_object(Bucket=SOURCE, Key="tagged", Body=b"x", Tagging="a=1")
     sent(near, "tagged")
     wanted = [{"Key": "b", "Value": "2"}]
@@ -171,7 +171,7 @@ def test_tags_that_change_change_there(near: Any, far: Any) -> None:
     assert far.get_object_legal_hold(Bucket=TARGET, Key="tagged")["LegalHold"]["Status"] == "ON"
 
 
-def test_tags_that_are_too_long_for_a_header_go_too(near: Any, far: Any) -> None:
+def test_tags_too_long_for_a_header_are_replicated(near: Any, far: Any) -> None:
     wanted = [{"Key": f"{number}", "Value": "é" * 256} for number in range(10)]
     near.put_object(Bucket=SOURCE, Key="long tags", Body=b"x")
     near.put_object_tagging(Bucket=SOURCE, Key="long tags", Tagging={"TagSet": wanted})
@@ -180,7 +180,7 @@ def test_tags_that_are_too_long_for_a_header_go_too(near: Any, far: Any) -> None
     assert far.get_object_tagging(Bucket=TARGET, Key="copied tags")["TagSet"] == wanted
 
 
-def test_what_is_written_while_the_other_store_is_away_goes_when_it_is_back(
+def test_writes_during_a_remote_outage_are_replicated_afterward(
     stores: tuple[StoreProcess, StoreProcess], near: Any, far: Any
 ) -> None:
     stores[1].kill()
@@ -194,7 +194,7 @@ def test_what_is_written_while_the_other_store_is_away_goes_when_it_is_back(
         assert far.get_object(Bucket=TARGET, Key=f"away/{number}")["Body"].read() == b"%d" % number
 
 
-def test_what_was_there_before_goes_too_where_it_is_asked_for(near: Any, far: Any) -> None:
+def test_existing_objects_are_replicated_when_enabled(near: Any, far: Any) -> None:
     bucket = "older"
     for s3 in (near, far):
         s3.create_bucket(Bucket=bucket)
@@ -237,7 +237,7 @@ def test_what_was_there_before_goes_too_where_it_is_asked_for(near: Any, far: An
     assert far.get_object_tagging(**null)["TagSet"] == []
 
 
-def test_what_was_brought_before_is_there_once(
+def test_already_replicated_versions_are_not_duplicated(
     stores: tuple[StoreProcess, StoreProcess], near: Any, far: Any
 ) -> None:
     """This happens when a keeper crashes after sending a version but before recording that."""
@@ -277,7 +277,7 @@ def upload(s3: Any, bucket: str, key: str) -> str:
     )
 
 
-def test_a_retention_that_is_shortened_or_ended_is_so_there(near: Any, far: Any) -> None:
+def test_shortened_or_removed_retention_is_replicated(near: Any, far: Any) -> None:
     now = datetime.now(UTC).replace(microsecond=0)
     made = near.put_object(
         Bucket=SOURCE,
@@ -302,7 +302,7 @@ def test_a_retention_that_is_shortened_or_ended_is_so_there(near: Any, far: Any)
     sent(near, "kept for less")
 
 
-def test_a_version_goes_when_its_retention_is_over(near: Any, far: Any) -> None:
+def test_version_with_expired_retention_is_replicated(near: Any, far: Any) -> None:
     bucket = "retained"
     for s3 in (near, far):
         s3.create_bucket(Bucket=bucket, ObjectLockEnabledForBucket=True)
@@ -330,7 +330,7 @@ def replicate_what_is_there(s3: Any, bucket: str) -> None:
     )
 
 
-def test_what_is_refused_is_told_and_holds_up_no_other(near: Any, far: Any) -> None:
+def test_rejected_version_is_marked_failed_and_does_not_block_others(near: Any, far: Any) -> None:
     far.create_bucket(Bucket="unlocked")
     far.put_bucket_versioning(Bucket="unlocked", VersioningConfiguration=ENABLED)
     near.create_bucket(Bucket="locked", ObjectLockEnabledForBucket=True)

@@ -70,9 +70,7 @@ def test_a_configuration_is_kept_until_it_is_deleted(s3: Any, versioned: str, re
     assert absent == ("ReplicationConfigurationNotFoundError", 404)
 
 
-def test_versions_are_made_as_long_as_they_are_replicated(
-    s3: Any, bucket: str, remote: str
-) -> None:
+def test_replication_requires_versioning_to_stay_enabled(s3: Any, bucket: str, remote: str) -> None:
     wanted = configuration(rule(f"{remote}/copies"))
     put = {"Bucket": bucket, "ReplicationConfiguration": wanted}
     suspend = {"Bucket": bucket, "VersioningConfiguration": {"Status": "Suspended"}}
@@ -86,7 +84,7 @@ def test_versions_are_made_as_long_as_they_are_replicated(
     assert error_of(s3.put_bucket_replication, **put) == ("InvalidRequest", 400)
 
 
-def test_destinations_are_buckets_of_stores_that_the_operator_has_named(
+def test_destination_must_be_a_bucket_of_a_configured_remote(
     s3: Any, versioned: str, remote: str
 ) -> None:
     older = {"Prefix": "", **ENABLED, "Destination": {"Bucket": f"arn:aws:s3:::{remote}/copies"}}
@@ -126,7 +124,7 @@ def test_a_thousand_rules_are_kept_if_they_are_not_too_long(
     assert found == wanted
 
 
-def test_others_need_a_permission_for_it(
+def test_other_accounts_need_permission_to_configure_replication(
     s3: Any, versioned: str, remote: str, other_s3: Any, other_account: dict[str, str]
 ) -> None:
     wanted = configuration(rule(f"{remote}/copies"))

@@ -79,7 +79,7 @@ def status(s3: Any, bucket: str, key: str) -> str:
     return str(s3.head_object(Bucket=bucket, Key=key).get("ReplicationStatus", ""))
 
 
-def test_each_destination_gets_every_version_though_one_is_away(stores: Stores) -> None:
+def test_each_destination_gets_every_version_despite_an_outage(stores: Stores) -> None:
     bucket = "pictures"
     near, left, right = make(stores, bucket)
     replicate(near, bucket, "left", "right")
@@ -109,7 +109,7 @@ def test_each_destination_gets_every_version_though_one_is_away(stores: Stores) 
     assert right.get_object(Bucket=bucket, Key="many")["Body"].read() == b"9"
 
 
-def test_a_destination_that_is_added_gets_what_was_there(stores: Stores) -> None:
+def test_added_destination_gets_existing_versions(stores: Stores) -> None:
     bucket = "older"
     near, left, right = make(stores, bucket)
     replicate(near, bucket, "left")
@@ -121,7 +121,7 @@ def test_a_destination_that_is_added_gets_what_was_there(stores: Stores) -> None
     eventually(lambda: status(near, bucket, "many") == "COMPLETED", SECONDS)
 
 
-def test_what_one_destination_refuses_is_told(stores: Stores) -> None:
+def test_rejection_by_one_destination_marks_the_version_failed(stores: Stores) -> None:
     bucket = "halfway"
     near, left, right = make(stores, bucket)
     near.delete_bucket(Bucket=bucket)

@@ -31,7 +31,7 @@ def copied_until_ms(cluster, file):
         return 0
 
 
-def test_restored_drives_hold_deletion_and_the_cluster_can_go_back_to_them(tmp_path):
+def test_restored_drives_pause_deletion_and_allow_a_rollback(tmp_path):
     cluster = LocalCluster(
         tmp_path / "cluster",
         etcd_members=1,

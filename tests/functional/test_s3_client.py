@@ -39,7 +39,7 @@ async def mebibytes(count: int) -> AsyncIterator[bytes]:
         yield bytes([number]) * MEBIBYTE
 
 
-def test_every_key_is_found_again(store: StoreProcess, s3: Any, bucket: str) -> None:
+def test_keys_with_special_characters_round_trip(store: StoreProcess, s3: Any, bucket: str) -> None:
     async def scene(client: S3Client) -> None:
         for number, key in enumerate(KEYS):
             body = str(number).encode()
@@ -58,9 +58,7 @@ def test_every_key_is_found_again(store: StoreProcess, s3: Any, bucket: str) -> 
     assert {each["Key"] for each in listed} == set(KEYS[1:])
 
 
-def test_a_long_body_is_streamed_with_what_is_said_of_it(
-    store: StoreProcess, s3: Any, bucket: str
-) -> None:
+def test_large_body_is_streamed_with_its_headers(store: StoreProcess, s3: Any, bucket: str) -> None:
     digest = hashlib.sha256(b"".join(bytes([number]) * MEBIBYTE for number in range(20)))
 
     async def scene(client: S3Client) -> None:
@@ -80,7 +78,7 @@ def test_a_long_body_is_streamed_with_what_is_said_of_it(
     assert str(make_header(decode_header(note))) == "a  b é"
 
 
-def test_parts_are_put_together(store: StoreProcess, s3: Any, bucket: str) -> None:
+def test_multipart_upload_completes(store: StoreProcess, s3: Any, bucket: str) -> None:
     async def scene(client: S3Client) -> None:
         begun = await client.request("POST", bucket, "parts", [("uploads", "")])
         found = re.search(rb"<UploadId>(.+)</UploadId>", begun.body)
@@ -104,7 +102,7 @@ def test_parts_are_put_together(store: StoreProcess, s3: Any, bucket: str) -> No
     assert s3.head_object(Bucket=bucket, Key="parts")["ContentLength"] == 6 * MEBIBYTE
 
 
-def test_who_signs_with_another_secret_is_refused_before_the_body(store: StoreProcess) -> None:
+def test_wrong_secret_is_rejected_before_the_body(store: StoreProcess) -> None:
     async def run() -> None:
         signatory = SigningCredentials(store.credentials[0], "another", "us-east-1")
         client = S3Client(store.endpoint, signatory, SystemClock())

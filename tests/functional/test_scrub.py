@@ -62,7 +62,7 @@ def _flip(folder: Path, piece: bytes) -> int:
 
 
 @pytest.mark.timeout(200)
-def test_decay_that_nobody_reads_is_found_and_repaired_and_a_pass_survives_a_restart(
+def test_scrub_repairs_silent_corruption_and_resumes_after_a_restart(
     scrubbed: StoreProcess,
 ) -> None:
     s3 = scrubbed.client()

@@ -41,7 +41,7 @@ from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess, served
 from tests.support.waiting import eventually
 
 
-def test_a_first_start_prints_credentials_once_and_a_second_goes_on(directory: Path) -> None:
+def test_secret_key_is_printed_only_on_the_first_start(directory: Path) -> None:
     store = StoreProcess(directory)
     try:
         store.start()
@@ -63,14 +63,14 @@ def test_a_first_start_prints_credentials_once_and_a_second_goes_on(directory: P
         store.kill()
 
 
-def test_a_folder_in_use_is_refused_in_one_sentence(store: StoreProcess) -> None:
+def test_directory_in_use_gives_a_one_line_error(store: StoreProcess) -> None:
     status, output = StoreProcess(store.directory).run_to_end()
     assert status == 1
     assert "in use by another ostraka process" in output
     assert "Traceback" not in output
 
 
-def test_a_port_in_use_is_refused_in_one_sentence(store: StoreProcess, tmp_path: Path) -> None:
+def test_port_in_use_gives_a_one_line_error(store: StoreProcess, tmp_path: Path) -> None:
     port = store.endpoint.rpartition(":")[2]
     other = StoreProcess(tmp_path / "other", options=("--port", port))
     status, output = other.run_to_end()
@@ -126,7 +126,7 @@ def stopped(stopped_store: Path, directory: Path) -> StoreProcess:
     return StoreProcess(directory)
 
 
-def test_drives_that_are_missing_or_hold_something_else_are_named_and_the_others_serve(
+def test_store_starts_and_reports_missing_and_foreign_drives(
     stopped: StoreProcess,
 ) -> None:
     missing, foreign = stopped.directory / "drive2", stopped.directory / "drive3"
@@ -148,7 +148,7 @@ def test_drives_that_are_missing_or_hold_something_else_are_named_and_the_others
         stopped.kill()
 
 
-def test_a_start_without_too_many_drives_names_the_way_out_and_that_works(
+def test_too_many_missing_drives_block_startup_and_the_advice_works(
     stopped: StoreProcess,
 ) -> None:
     stopped.start().client().create_bucket(Bucket="bucket")
@@ -187,7 +187,7 @@ def test_a_start_without_too_many_drives_names_the_way_out_and_that_works(
         stopped.kill()
 
 
-def test_metadata_is_rebuilt_without_drives_that_are_gone(stopped: StoreProcess) -> None:
+def test_metadata_is_rebuilt_despite_missing_drives(stopped: StoreProcess) -> None:
     (stopped.directory / "metadata").rename(stopped.directory / "metadata.lost")
     command = ["admin", "rebuild", "directory", str(stopped.directory), "--missing", "3"]
     drives = [stopped.directory / f"drive{number}" for number in range(1, 7)]
@@ -215,14 +215,14 @@ def test_metadata_is_rebuilt_without_drives_that_are_gone(stopped: StoreProcess)
         stopped.kill()
 
 
-def test_a_scheme_that_protects_less_is_refused(stopped: StoreProcess) -> None:
+def test_scheme_with_less_redundancy_is_rejected(stopped: StoreProcess) -> None:
     stopped.options = ("--scheme", "5+1")
     status, output = stopped.run_to_end()
     assert status == 1
     assert "leave --scheme out, or add --less-redundancy" in output
 
 
-def test_a_cluster_map_of_a_newer_version_is_refused_in_one_sentence(
+def test_cluster_map_of_a_newer_version_gives_a_one_line_error(
     stopped: StoreProcess,
 ) -> None:
     async def change() -> None:
@@ -240,7 +240,7 @@ def test_a_cluster_map_of_a_newer_version_is_refused_in_one_sentence(
     assert "Traceback" not in output
 
 
-def test_given_drives_are_not_adopted_when_they_come_back_empty(tmp_path: Path) -> None:
+def test_emptied_drive_is_not_adopted_automatically(tmp_path: Path) -> None:
     mounts = [tmp_path / f"mount{n}" for n in range(3)]
     for mount in mounts:
         mount.mkdir()
@@ -314,7 +314,7 @@ def test_drives_can_be_added_later(tmp_path: Path) -> None:
         store.kill()
 
 
-def test_health_and_metrics_are_open_and_status_is_not(store: StoreProcess, s3: Any) -> None:
+def test_health_and_metrics_are_public_but_status_is_not(store: StoreProcess, s3: Any) -> None:
     s3.list_buckets()
     for path in ("/health/live", "/health/ready"):
         with urllib.request.urlopen(store.admin_url + path, timeout=10) as answer:
@@ -333,7 +333,7 @@ def test_health_and_metrics_are_open_and_status_is_not(store: StoreProcess, s3: 
     assert len(status["drives"]) == 6
 
 
-def test_a_presigned_url_administers_nothing(store: StoreProcess) -> None:
+def test_admin_api_rejects_presigned_urls(store: StoreProcess) -> None:
     body = b'{"name": "stranger", "email": "stranger@example.com"}'
     signed = AWSRequest("POST", store.admin_url + "/api/v1/accounts")
     S3SigV4QueryAuth(Credentials(*store.credentials), "s3", "us-east-1").add_auth(signed)
@@ -551,7 +551,7 @@ def _read_by_virtual_host(store: StoreProcess) -> bytes:
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_stop_lets_a_running_upload_finish_and_refuses_others(
+def test_shutdown_finishes_a_running_upload_and_stops_listening(
     directory: Path, number: int
 ) -> None:
     """The signal goes to the whole process group, as it does with Ctrl-C, timeout(1) and
@@ -603,7 +603,7 @@ NEEDS_HANGUPS = pytest.mark.skipif(
 
 
 @NEEDS_HANGUPS
-def test_sighup_without_an_access_log_stops_the_store_in_order(tmp_path: Path) -> None:
+def test_sighup_without_an_access_log_stops_the_store_cleanly(tmp_path: Path) -> None:
     store = StoreProcess(tmp_path / "data", options=("--drives", "1", "--workers", "1"))
     try:
         store.start()
@@ -639,7 +639,7 @@ def test_a_gateway_that_waits_for_its_cluster_stops_at_once(tmp_path: Path, numb
         gateway.kill()
 
 
-def test_a_store_needs_nothing_of_where_it_was_started(tmp_path: Path) -> None:
+def test_store_does_not_depend_on_its_terminal_or_working_directory(tmp_path: Path) -> None:
     """The store survives the loss of its terminal and log, and does not import packages from the
     working directory.
     """

@@ -87,7 +87,7 @@ UNDER_5_1 = {12: 6}
 UNDER_4_2 = {16: 6}
 
 
-def test_a_mapped_class_keeps_the_object_and_is_shown(
+def test_storage_class_is_stored_and_reported(
     classes: StoreProcess, client: Any, pail: str
 ) -> None:
     client.put_object(Bucket=pail, Key="a", Body=BODY, StorageClass="COLD")
@@ -109,7 +109,7 @@ def test_a_mapped_class_keeps_the_object_and_is_shown(
         assert {item["Key"]: item["StorageClass"] for item in listed} == expected
 
 
-def test_a_class_is_a_scheme(classes: StoreProcess, client: Any, pail: str) -> None:
+def test_storage_class_selects_the_scheme(classes: StoreProcess, client: Any, pail: str) -> None:
     for storage_class, expected in (
         ("GLACIER_IR", UNDER_2_1),
         ("COLD", UNDER_5_1),
@@ -128,7 +128,7 @@ def test_a_class_is_a_scheme(classes: StoreProcess, client: Any, pail: str) -> N
         ("OUTPOSTS", ("NotImplemented", 501)),
     ],
 )
-def test_classes_without_a_scheme_are_refused(
+def test_classes_without_a_scheme_are_rejected(
     classes: StoreProcess, client: Any, pail: str, storage_class: str, answer: tuple[str, int]
 ) -> None:
     client.put_object(Bucket=pail, Key="source", Body=b"x")
@@ -144,7 +144,9 @@ def test_classes_without_a_scheme_are_refused(
     assert [item["Key"] for item in client.list_objects_v2(Bucket=pail)["Contents"]] == ["source"]
 
 
-def test_a_class_of_s3_needs_no_operator(classes: StoreProcess, client: Any, pail: str) -> None:
+def test_standard_s3_classes_work_without_configuration(
+    classes: StoreProcess, client: Any, pail: str
+) -> None:
     """Applications written for AWS or MinIO use these classes. They get the scheme of STANDARD."""
     shards = Shards(classes)
     client.put_object(Bucket=pail, Key="a", Body=BODY, StorageClass="REDUCED_REDUNDANCY")
@@ -222,7 +224,7 @@ def test_a_copy_is_standard_unless_it_names_a_class(
     assert tags == [{"Key": "t", "Value": "1"}]
 
 
-def test_a_bucket_has_a_scheme_for_what_is_standard(
+def test_bucket_scheme_applies_to_standard_objects(
     classes: StoreProcess, client: Any, pail: str
 ) -> None:
     assert classes.admin("bucket", "scheme", pail) == {
@@ -250,7 +252,7 @@ def test_a_bucket_has_a_scheme_for_what_is_standard(
         assert client.get_object(Bucket=pail, Key=key)["Body"].read() == BODY
 
 
-def test_operators_are_told_what_cannot_be(classes: StoreProcess, pail: str) -> None:
+def test_invalid_scheme_commands_explain_the_error(classes: StoreProcess, pail: str) -> None:
     for arguments, words in (
         (("scheme", "class", "set", "GLACIER", "2+1"), "restored"),
         (("scheme", "class", "set", "STANDARD", "2+1"), "default"),
@@ -264,7 +266,7 @@ def test_operators_are_told_what_cannot_be(classes: StoreProcess, pail: str) -> 
         assert words in classes.refused(*arguments)
 
 
-def test_a_class_that_lost_its_scheme_takes_nothing_new(
+def test_unset_class_rejects_new_objects_and_keeps_existing_ones(
     classes: StoreProcess, client: Any, pail: str
 ) -> None:
     classes.admin("scheme", "class", "set", "PASSING", "2+1")
@@ -325,7 +327,7 @@ def test_rules_with_transitions_are_kept_as_they_were_put(client: Any, pail: str
         ({"Days": 10, "StorageClass": "COLD"}, ("InvalidArgument", 400)),
     ],
 )
-def test_rules_that_cannot_be_followed_are_refused(
+def test_invalid_transition_rules_are_rejected(
     client: Any, pail: str, move: dict[str, Any], answer: tuple[str, int]
 ) -> None:
     rules = {"Rules": [_rule(Transitions=[move], Expiration={"Days": 10})]}
@@ -352,9 +354,7 @@ def _multipart(client: Any, name: str, key: str) -> None:
     client.complete_multipart_upload(**named, MultipartUpload={"Parts": parts})
 
 
-def test_objects_and_versions_move_and_nothing_else_of_them_changes(
-    classes: StoreProcess, client: Any
-) -> None:
+def test_transitions_change_only_the_storage_class(classes: StoreProcess, client: Any) -> None:
     name = "moving"
     client.create_bucket(Bucket=name, ObjectLockEnabledForBucket=True)
     put = {"Bucket": name, "Metadata": {"a": "1"}, "Tagging": "t=1", "ChecksumAlgorithm": "SHA256"}

@@ -32,7 +32,7 @@ def is_looked_through(store: StoreProcess) -> bool:
 
 
 @pytest.mark.parametrize("archive", sorted(STORES.iterdir()), ids=lambda path: path.stem)
-def test_a_store_of_an_earlier_version_opens_whole(archive: Path, tmp_path: Path) -> None:
+def test_store_of_an_earlier_version_opens_without_loss(archive: Path, tmp_path: Path) -> None:
     unpack(archive, tmp_path)
     for ending in ENDINGS:
         told = json.loads((tmp_path / ending / TOLD).read_text())

@@ -74,7 +74,7 @@ def has_come_to(client: Client, answers: int) -> bool:
     return bool(client.failures) or client.answers >= answers
 
 
-def test_a_restart_refuses_nobody(directory: Path, tmp_path: Path) -> None:
+def test_restart_refuses_no_connections(directory: Path, tmp_path: Path) -> None:
     told = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
     told.bind(str(tmp_path / "notify"))
     told.settimeout(30)
@@ -98,7 +98,7 @@ def test_a_restart_refuses_nobody(directory: Path, tmp_path: Path) -> None:
             store.kill()
 
 
-def test_a_port_that_nobody_would_serve_is_refused(directory: Path) -> None:
+def test_socket_for_a_disabled_port_is_rejected(directory: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         store = started(directory, listener, "websites")
         with pytest.raises(AssertionError, match="no option enables that port"):
@@ -106,7 +106,7 @@ def test_a_port_that_nobody_would_serve_is_refused(directory: Path) -> None:
         store.kill()
 
 
-def test_a_port_whose_name_says_nothing_is_refused() -> None:
+def test_socket_with_an_unknown_name_is_rejected() -> None:
     told = {"LISTEN_PID": str(os.getpid()), "LISTEN_FDS": "1", "LISTEN_FDNAMES": "pots"}
     with pytest.raises(ConfigError, match="FileDescriptorName= must be one of s3, websites"):
         take_systemd_sockets(told, ("s3", "websites"))

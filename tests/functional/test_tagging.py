@@ -41,7 +41,7 @@ def test_tags_are_set_replaced_and_deleted(s3: Any, bucket: str) -> None:
     assert s3.get_object(Bucket=bucket, Key="key")["Body"].read() == b"body"
 
 
-def test_an_object_is_made_with_tags_and_loses_them_when_overwritten(s3: Any, bucket: str) -> None:
+def test_object_is_created_with_tags_and_loses_them_when_overwritten(s3: Any, bucket: str) -> None:
     s3.put_object(Bucket=bucket, Key="key", Body=b"", Tagging="a=1&b=x%20y")
     assert tags_of(s3, bucket) == tag_set(a="1", b="x y")
     s3.put_object(Bucket=bucket, Key="key", Body=b"")
@@ -76,7 +76,7 @@ def test_copies_keep_or_replace_the_tags(s3: Any, bucket: str) -> None:
     assert tags_of(s3, bucket, "own") == tag_set(b="2")
 
 
-def test_what_is_not_there_has_no_tags(s3: Any, bucket: str, other_s3: Any) -> None:
+def test_tagging_a_missing_or_foreign_object_fails(s3: Any, bucket: str, other_s3: Any) -> None:
     tagging = {"TagSet": tag_set(a="1")}
     named = {"Bucket": bucket, "Key": "absent"}
     assert error_of(s3.get_object_tagging, **named) == ("NoSuchKey", 404)
@@ -99,14 +99,14 @@ def test_what_is_not_there_has_no_tags(s3: Any, bucket: str, other_s3: Any) -> N
     ],
     ids=["long key", "long value", "twice", "reserved"],
 )
-def test_refused_tags_change_nothing(s3: Any, bucket: str, tags: Tags) -> None:
+def test_rejected_tags_change_nothing(s3: Any, bucket: str, tags: Tags) -> None:
     s3.put_object(Bucket=bucket, Key="key", Body=b"", Tagging="a=1")
     refused = error_of(s3.put_object_tagging, Bucket=bucket, Key="key", Tagging={"TagSet": tags})
     assert refused == ("InvalidTag", 400)
     assert tags_of(s3, bucket) == tag_set(a="1")
 
 
-def test_policies_decide_on_the_tags_that_are_to_be_put(
+def test_policy_conditions_see_the_requested_tags(
     s3: Any, other_s3: Any, other_account: dict[str, str], bucket: str
 ) -> None:
     s3.put_object(Bucket=bucket, Key="key", Body=b"body")

@@ -42,7 +42,7 @@ def shards_on(host: str, machine: Machine) -> int:
     return sum(d["shards"] for d in machine.admin("drive", "list") if d["host"] == host)
 
 
-def test_a_store_begins_a_cluster_whatever_kills_the_move(
+def test_up_converts_a_store_to_a_cluster_despite_kills(
     own_store: StoreProcess, machines: list[Machine]
 ) -> None:
     first, second = machines
@@ -79,7 +79,7 @@ def test_a_store_begins_a_cluster_whatever_kills_the_move(
     check(second.client(root))
 
 
-def test_a_store_that_was_to_begin_a_cluster_may_stay_as_it_was(
+def test_canceled_conversion_leaves_the_store_unchanged(
     own_store: StoreProcess, machines: list[Machine]
 ) -> None:
     check = fill(own_store.client())

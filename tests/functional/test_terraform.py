@@ -130,7 +130,7 @@ def configuration(endpoint: str, *, later: bool) -> dict[str, Any]:
     }
 
 
-def test_what_terraform_makes_it_changes_and_destroys(
+def test_terraform_creates_changes_and_destroys_resources(
     store: StoreProcess, s3: Any, tmp_path: Path, terraform: Terraform
 ) -> None:
     iam = client_of(store, "iam", *store.credentials)

@@ -38,7 +38,9 @@ def guarded(s3: Any, bucket: str) -> str:
     return bucket
 
 
-def test_only_the_named_proxy_is_believed(store: StoreProcess, guarded: str) -> None:
+def test_forwarded_headers_are_trusted_only_from_the_configured_proxy(
+    store: StoreProcess, guarded: str
+) -> None:
     url = f"{store.endpoint}/{guarded}/k"
     plain = {**TOLD, "X-Forwarded-Proto": "http"}
     with through(PROXY) as proxy, through("127.0.0.1") as other:
@@ -51,7 +53,9 @@ def test_only_the_named_proxy_is_believed(store: StoreProcess, guarded: str) -> 
         assert (refused.status_code, "<Code>BadRequest" in refused.text) == (400, True)
 
 
-def test_links_lead_where_the_client_came_in(store: StoreProcess, s3: Any, guarded: str) -> None:
+def test_location_header_uses_the_forwarded_host_and_scheme(
+    store: StoreProcess, s3: Any, guarded: str
+) -> None:
     form = s3.generate_presigned_post(guarded, "k")
     with through(PROXY) as proxy:
         answer = proxy.post(form["url"], data=form["fields"], files={"file": b"x"}, headers=TOLD)
@@ -59,7 +63,7 @@ def test_links_lead_where_the_client_came_in(store: StoreProcess, s3: Any, guard
 
 
 @pytest.mark.parametrize(("source", "status"), [(PROXY, b"200"), ("127.0.0.1", b"400")])
-def test_a_balancer_of_connections_introduces_the_client(
+def test_proxy_protocol_header_sets_the_client_address(
     store: StoreProcess, s3: Any, bucket: str, source: str, status: bytes
 ) -> None:
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")

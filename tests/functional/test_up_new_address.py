@@ -180,7 +180,7 @@ def test_replacement_takes_a_lost_machines_name_but_a_clone_does_not(machines, t
         await_moved([first, second, replacement])
 
 
-def test_start_at_an_address_that_the_machine_no_longer_has_is_refused(machines):
+def test_start_at_an_address_that_the_machine_no_longer_has_is_rejected(machines):
     machine = machines[0]
     folder = MachineDirectory(machine.state)
     folder.create()

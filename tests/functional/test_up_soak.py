@@ -91,7 +91,9 @@ def machines(tmp_path: Path) -> Iterator[list[Machine]]:
         network.close()
 
 
-def test_machines_come_and_go_under_load(machines: list[Machine], tmp_path: Path) -> None:
+def test_machines_are_killed_added_and_removed_under_load(
+    machines: list[Machine], tmp_path: Path
+) -> None:
     first, second, third, fourth = machines
     began = time.monotonic()
     first.up("--grace", f"{GRACE_SECONDS:g}")

@@ -57,14 +57,14 @@ def refusal(call: Any, **arguments: Any) -> dict[str, Any]:
 # Versioning state
 
 
-def test_the_state_is_told_and_is_never_unset_again(s3: Any, bucket: str) -> None:
+def test_versioning_status_is_returned_as_set(s3: Any, bucket: str) -> None:
     assert "Status" not in s3.get_bucket_versioning(Bucket=bucket)
     for state in ("Suspended", "Enabled", "Suspended"):
         set_state(s3, bucket, state)
         assert s3.get_bucket_versioning(Bucket=bucket)["Status"] == state
 
 
-def test_settings_that_are_not_offered_or_not_known_are_refused(s3: Any, bucket: str) -> None:
+def test_unsupported_or_invalid_settings_are_rejected(s3: Any, bucket: str) -> None:
     def call(**settings: str) -> tuple[str, int]:
         return error_of(s3.put_bucket_versioning, Bucket=bucket, VersioningConfiguration=settings)
 
@@ -96,9 +96,7 @@ def test_every_put_makes_a_version_that_stays_readable(s3: Any, versioned: str) 
     assert [each["Key"] for each in s3.list_objects_v2(Bucket=versioned)["Contents"]] == ["key"]
 
 
-def test_deleting_versions_from_the_top_brings_back_the_ones_before(
-    s3: Any, versioned: str
-) -> None:
+def test_deleting_the_latest_version_exposes_the_previous_one(s3: Any, versioned: str) -> None:
     versions = [put(s3, versioned, b"%d" % number) for number in range(3)]
     marker = s3.delete_object(Bucket=versioned, Key="key")
     assert marker["DeleteMarker"] is True
@@ -117,7 +115,7 @@ def test_deleting_versions_from_the_top_brings_back_the_ones_before(
     assert answer["VersionId"] == versions[0]
 
 
-def test_a_version_under_others_can_be_deleted(s3: Any, versioned: str) -> None:
+def test_noncurrent_version_can_be_deleted(s3: Any, versioned: str) -> None:
     first, second, third = (put(s3, versioned, text) for text in (b"1", b"2", b"3"))
     s3.delete_object(Bucket=versioned, Key="key", VersionId=second)
     assert [version for _, version, _, _ in listed(s3, versioned)] == [third, first]
@@ -128,7 +126,7 @@ def test_a_version_under_others_can_be_deleted(s3: Any, versioned: str) -> None:
     assert body_of(s3, versioned, VersionId=first) == b"1"
 
 
-def test_a_version_id_that_is_none_is_an_invalid_argument(s3: Any, versioned: str) -> None:
+def test_malformed_version_id_is_an_invalid_argument(s3: Any, versioned: str) -> None:
     put(s3, versioned, b"x")
     for call in (s3.get_object, s3.delete_object, s3.get_object_tagging):
         refused = error_of(call, Bucket=versioned, Key="key", VersionId="nonsense")
@@ -138,7 +136,7 @@ def test_a_version_id_that_is_none_is_an_invalid_argument(s3: Any, versioned: st
 # Delete markers
 
 
-def test_a_delete_marker_hides_the_object_and_says_so(s3: Any, versioned: str) -> None:
+def test_delete_marker_hides_the_object_and_is_reported_in_headers(s3: Any, versioned: str) -> None:
     version = put(s3, versioned, b"x")
     marker = s3.delete_object(Bucket=versioned, Key="key")["VersionId"]
     for call, code in ((s3.get_object, "NoSuchKey"), (s3.head_object, "404")):
@@ -156,7 +154,7 @@ def test_a_delete_marker_hides_the_object_and_says_so(s3: Any, versioned: str) -
     assert body_of(s3, versioned, VersionId=version) == b"x"
 
 
-def test_deleting_what_is_not_there_leaves_a_marker(s3: Any, versioned: str) -> None:
+def test_deleting_a_missing_key_creates_a_marker(s3: Any, versioned: str) -> None:
     first = s3.delete_object(Bucket=versioned, Key="never")
     second = s3.delete_object(Bucket=versioned, Key="never")
     assert listed(s3, versioned) == [
@@ -178,7 +176,7 @@ def test_a_bucket_with_nothing_but_a_marker_is_not_empty(s3: Any, bucket: str) -
 # Null versions, suspended buckets
 
 
-def test_what_was_there_before_versioning_becomes_the_null_version(s3: Any, bucket: str) -> None:
+def test_object_written_before_versioning_becomes_the_null_version(s3: Any, bucket: str) -> None:
     assert put(s3, bucket, b"old") == ""
     set_state(s3, bucket, "Enabled")
     assert s3.head_object(Bucket=bucket, Key="key")["VersionId"] == "null"
@@ -252,7 +250,7 @@ def test_versions_are_copied_and_restored(s3: Any, versioned: str, bucket: str) 
     assert body_of(s3, bucket, "copy") == b"first"
 
 
-def test_a_marker_or_a_missing_version_is_no_source(s3: Any, versioned: str) -> None:
+def test_delete_marker_or_missing_version_cannot_be_copied(s3: Any, versioned: str) -> None:
     version = put(s3, versioned, b"x")
     marker = s3.delete_object(Bucket=versioned, Key="key")["VersionId"]
 
@@ -266,9 +264,7 @@ def test_a_marker_or_a_missing_version_is_no_source(s3: Any, versioned: str) -> 
     assert copy(VersionId=version) == ("NoSuchVersion", 404)
 
 
-def test_a_completed_upload_is_a_version_and_answers_the_same_again(
-    s3: Any, versioned: str
-) -> None:
+def test_completing_an_upload_twice_creates_one_version(s3: Any, versioned: str) -> None:
     first = put(s3, versioned, b"before")
     where = {"Bucket": versioned, "Key": "key"}
     upload = s3.create_multipart_upload(**where)["UploadId"]
@@ -287,7 +283,7 @@ def test_a_completed_upload_is_a_version_and_answers_the_same_again(
 # Tags, attributes, conditions
 
 
-def test_tags_and_attributes_are_of_the_version_named(s3: Any, versioned: str) -> None:
+def test_tags_and_attributes_are_per_version(s3: Any, versioned: str) -> None:
     first = put(s3, versioned, b"one")
     second = put(s3, versioned, b"three")
     where = {"Bucket": versioned, "Key": "key"}
@@ -336,7 +332,7 @@ def test_a_current_delete_marker_may_not_be_changed(s3: Any, versioned: str) -> 
     assert error_of(s3.get_object_acl, **where) == ("NoSuchKey", 404)
 
 
-def test_lists_tell_which_version_they_are_of(s3: Any, versioned: str) -> None:
+def test_acl_responses_include_the_version_id(s3: Any, versioned: str) -> None:
     def told(answer: dict[str, Any]) -> str | None:
         header: str | None = answer["ResponseMetadata"]["HTTPHeaders"].get("x-amz-version-id")
         return header
@@ -349,7 +345,7 @@ def test_lists_tell_which_version_they_are_of(s3: Any, versioned: str) -> None:
 
 
 @pytest.mark.parametrize("marker", ["a/", "a/1", "a/2"])
-def test_a_key_marker_in_a_common_prefix_stands_behind_it(
+def test_key_marker_inside_a_common_prefix_skips_that_prefix(
     s3: Any, versioned: str, marker: str
 ) -> None:
     ids = {key: put(s3, versioned, b"x", key) for key in ("a/1", "a/2", "b")}
@@ -370,7 +366,7 @@ def test_conditional_writes_see_the_current_version_only(s3: Any, versioned: str
     assert len(listed(s3, versioned)) == 4
 
 
-def test_a_conditional_delete_judges_what_it_deletes(s3: Any, versioned: str) -> None:
+def test_conditional_delete_checks_the_targeted_version(s3: Any, versioned: str) -> None:
     where = {"Bucket": versioned, "Key": "key"}
     first = s3.put_object(**where, Body=b"1")
     second = s3.put_object(**where, Body=b"2")
@@ -389,7 +385,7 @@ def test_a_conditional_delete_judges_what_it_deletes(s3: Any, versioned: str) ->
     assert listed(s3, versioned, Prefix="never") == []
 
 
-def test_many_deletes_take_versions_markers_and_keys(s3: Any, versioned: str) -> None:
+def test_bulk_delete_handles_versions_markers_and_keys(s3: Any, versioned: str) -> None:
     first, second = put(s3, versioned, b"1"), put(s3, versioned, b"2")
     marker = s3.delete_object(Bucket=versioned, Key="other")["VersionId"]
     asked = [
@@ -449,7 +445,7 @@ def test_versions_are_listed_page_by_page_without_gap_or_repetition(
         assert len(paged) == len(set(paged))
 
 
-def test_listings_of_versions_roll_up_and_start_where_asked(s3: Any, versioned: str) -> None:
+def test_version_listings_honor_delimiter_prefix_and_markers(s3: Any, versioned: str) -> None:
     for key in ("a", "b/1", "b/1", "b/2", "c", "c d"):
         put(s3, versioned, b"x", key)
     page = s3.list_object_versions(Bucket=versioned, Delimiter="/")

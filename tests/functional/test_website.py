@@ -97,7 +97,7 @@ def browser(store: StoreProcess) -> Browser:
         ("/c%2B%2B", b"c++"),
     ],
 )
-def test_paths_are_documents(browser: Browser, path: str, body: bytes) -> None:
+def test_paths_map_to_objects_and_index_documents(browser: Browser, path: str, body: bytes) -> None:
     answer = browser.ask(path)
     assert (answer.status, answer.body) == (200, body)
     assert answer.headers["content-type"] == "text/html"
@@ -106,7 +106,7 @@ def test_paths_are_documents(browser: Browser, path: str, body: bytes) -> None:
     assert head.headers["content-length"] == str(len(body))
 
 
-def test_the_page_for_errors_may_be_elsewhere(s3: Any, browser: Browser) -> None:
+def test_error_document_can_redirect(s3: Any, browser: Browser) -> None:
     named = {"Bucket": BUCKET, "Key": "error.html", "ContentType": "text/html"}
     try:
         s3.put_object(**named, WebsiteRedirectLocation="/page")
@@ -116,7 +116,7 @@ def test_the_page_for_errors_may_be_elsewhere(s3: Any, browser: Browser) -> None
         s3.put_object(**named, Body=b"error.html")
 
 
-def test_browsers_may_ask_on_conditions_and_for_ranges(browser: Browser) -> None:
+def test_conditional_and_range_requests_work(browser: Browser) -> None:
     etag = browser.ask("/page").headers["etag"]
     assert browser.ask("/page", **{"If-None-Match": etag}).status == 304
     part = browser.ask("/page", Range="bytes=1-2")
@@ -132,19 +132,21 @@ def test_browsers_may_ask_on_conditions_and_for_ranges(browser: Browser) -> None
         ("/gone/a", 301, "https://old.test/gone/a"),
     ],
 )
-def test_some_paths_are_elsewhere(browser: Browser, path: str, status: int, location: str) -> None:
+def test_directories_objects_and_routing_rules_redirect(
+    browser: Browser, path: str, status: int, location: str
+) -> None:
     for method in ("GET", "HEAD"):
         answer = browser.ask(path, method=method)
         assert (answer.status, answer.headers["location"]) == (status, location)
         assert answer.body == b""
 
 
-def test_what_is_not_there_is_the_error_document_with_its_status(browser: Browser) -> None:
+def test_missing_key_returns_the_error_document_with_404(browser: Browser) -> None:
     answer = browser.ask("/nothing")
     assert (answer.status, answer.body) == (404, b"error.html")
 
 
-def test_what_nobody_may_read_is_a_page_of_ours(browser: Browser) -> None:
+def test_private_bucket_returns_the_built_in_error_page(browser: Browser) -> None:
     answer = browser.ask("/page", host="closed.web.test:80")
     assert answer.status == 403
     assert b"<li>Code: AccessDenied</li>" in answer.body
@@ -160,7 +162,7 @@ def test_what_nobody_may_read_is_a_page_of_ours(browser: Browser) -> None:
         (BUCKET, "DELETE", 405, b"MethodNotAllowed"),
     ],
 )
-def test_errors_are_pages(
+def test_errors_are_html_pages(
     browser: Browser, host: str, method: str, status: int, code: bytes
 ) -> None:
     answer = browser.ask("/", host=host, method=method)
@@ -168,12 +170,14 @@ def test_errors_are_pages(
     assert b"Code: " + code in answer.body
 
 
-def test_a_signature_or_a_key_in_headers_opens_nothing(browser: Browser) -> None:
+def test_authorization_header_grants_no_access(browser: Browser) -> None:
     answer = browser.ask("/page", host="closed", Authorization="AWS AKIA:x")
     assert answer.status == 403
 
 
-def test_a_bucket_without_a_website_says_so(s3: Any, browser: Browser) -> None:
+def test_website_can_be_absent_redirect_everything_and_be_deleted(
+    s3: Any, browser: Browser
+) -> None:
     s3.create_bucket(Bucket="plain")
     assert error_of(s3.get_bucket_website, Bucket="plain")[0] == "NoSuchWebsiteConfiguration"
     assert b"NoSuchWebsiteConfiguration" in browser.ask("/", host="plain").body
@@ -187,7 +191,7 @@ def test_a_bucket_without_a_website_says_so(s3: Any, browser: Browser) -> None:
     assert browser.ask("/", host="plain").status == 404
 
 
-def test_a_configuration_is_kept_as_it_was_said(s3: Any) -> None:
+def test_configuration_round_trips_and_is_validated(s3: Any) -> None:
     got = s3.get_bucket_website(Bucket=BUCKET)
     del got["ResponseMetadata"]
     assert got == CONFIGURATION
@@ -199,7 +203,7 @@ def test_a_configuration_is_kept_as_it_was_said(s3: Any) -> None:
     assert refused == ("InvalidArgument", 400)
 
 
-def test_where_an_object_redirects_is_told_and_not_copied(s3: Any) -> None:
+def test_redirect_location_is_returned_but_not_copied(s3: Any) -> None:
     named = {"Bucket": BUCKET, "Key": "moved"}
     assert s3.head_object(**named)["WebsiteRedirectLocation"] == "/page"
     assert s3.get_object(**named)["WebsiteRedirectLocation"] == "/page"
