@@ -2,17 +2,17 @@
 #
 #   make serve [DIR=./data] [ARGS="--port 9000"]   run a store in the foreground
 #   make cluster [DIR=./cluster] [ARGS="--nodes 6"]  run a whole cluster on loopback
-#   make test  [TESTS=tests/unit] [PYTEST_ARGS=-x] all tests but long hunts
-#   make soak  [TESTS=tests/probe]                 long hunts, with figures; before a release
+#   make test  [TESTS=tests/unit] [PYTEST_ARGS=-x] all tests except the soak tests
+#   make soak  [TESTS=tests/probe]                 long-running tests; required before a release
 #   make flaky [TESTS=tests/unit] [RUNS=20]        repeat tests, print which failed
 #   make check                                     format, lint, types, layers, fast tests
-#   make lint                                      the same without tests
-#   make sim SEEDS=20 [SEED=1]                     simulate the cluster, from seeds
+#   make lint                                      format, lint, types and layers
+#   make sim SEEDS=20 [SEED=1]                     run the cluster simulator
 #   make bench [ARGS=...]                          benchmarks, as a table and as JSON
 #   make deb   [DIR=./dist]                        a Debian package for this Python and architecture
-#   make lock                                      renew the pinned versions in requirements/
+#   make lock                                      update the pinned versions in requirements/
 #
-# Set-up is remembered by stamps in .venv and repeated only when the pinned versions change.
+# Stamp files in .venv record the set-up, which is repeated only when the pinned versions change.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
@@ -28,28 +28,28 @@ PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check 
 
 TESTS ?= tests
 PYTEST_ARGS ?=
-# Whole files go to one worker: module fixtures (a running store) are started once. tests/conftest.py
-# has the slow ones begun first. More workers than cores, since many a test waits for something.
-# On two cores six are no faster than four.
+# Each file runs on one worker, so that module fixtures start once. tests/conftest.py schedules slow
+# files first. There are more workers than cores because many tests wait; on two cores, six are no
+# faster than four.
 TEST_WORKERS ?= 4
 IN_PARALLEL := -n $(TEST_WORKERS) --dist loadfile --no-loadscope-reorder
 RUNS ?= 20
 FAST_TESTS := $(wildcard tests/unit tests/golden tests/contract tests/conformance tests/tidy) tests/truth/test_conventions.py
 
-# A store is five processes and a test run starts hundreds: each would compile all sources anew.
+# A test run starts hundreds of processes. Without cached bytecode, each would compile the sources.
 export PYTHONDONTWRITEBYTECODE :=
 
 serve: $(RUN_READY)
 	@exec $(BIN)/ostraka serve "$${DIR:-./data}" $${ARGS:-}
 
-# etcd comes with the test requirements; another one is named by the variable ETCD.
+# etcd comes with the test requirements; set the variable ETCD to use another binary.
 cluster: $(TEST_READY)
 	@exec $(BIN)/python -m tests.support.local_cluster "$${DIR:-./cluster}" $${ARGS:-}
 
 test: $(TEST_READY)
 	@$(BIN)/python -m pytest $(IN_PARALLEL) --durations 10 $(TESTS) $(PYTEST_ARGS)
 
-# One after the other, so that what they time and print is theirs.
+# Soak tests run one at a time, so that they do not disturb each other's timing and output.
 soak: $(TEST_READY)
 	@$(BIN)/python -m pytest -m soak -v -s --durations 10 $(TESTS) $(PYTEST_ARGS)
 
@@ -65,18 +65,18 @@ lint: $(TEST_READY)
 check: lint
 	@$(BIN)/python -m pytest -q -m "not slow and not soak" $(FAST_TESTS) $(PYTEST_ARGS)
 
-# Without SEED the seeds are fresh ones; a seed that failed is named, and runs again alike.
+# Without SEED the seeds are random. A failing seed is printed and can be replayed exactly.
 sim: $(TEST_READY)
 	@exec $(BIN)/python -m tests.sim --seeds "$${SEEDS:-20}" $${SEED:+--seed "$$SEED"} $${ARGS:-}
 
 bench: $(TEST_READY)
 	@exec $(BIN)/python -m tests.bench $${ARGS:-}
 
-# Built with Debian's own Python, which runs it.
+# The package is built with Debian's Python, which also runs it.
 deb:
 	@ops/debian/build.sh "$${DIR:-./dist}"
 
-# A person decides when; uv resolves for all supported Pythons and platforms at once.
+# Run this by hand. uv resolves for all supported Pythons and platforms at once.
 lock: $(BIN)/python
 	@$(PIP_INSTALL) uv
 	options=(--generate-hashes --universal --no-header --no-annotate --no-emit-index-url --python-version 3.11 --quiet)

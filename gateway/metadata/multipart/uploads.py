@@ -197,7 +197,7 @@ async def page_of_parts(
 
 
 class BucketUploads:
-    """Supplies pages of a bucket's uploads to `domain.multipart_listing`.
+    """Supplies pages of a bucket's uploads to `gateway.domain.multipart_listing`.
 
     Completed uploads are stored under another prefix. Stores older than 0.1.0 have some under this
     one, and those are not listed.
