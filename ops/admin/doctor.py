@@ -178,10 +178,7 @@ def _check_certificates(inputs: DoctorInputs) -> _Findings:
 def _check_settings(inputs: DoctorInputs) -> _Findings:
     drives = [disk for disk in inputs.disks if _is_drive(disk, inputs)]
     if len(drives) > 1 and len({disk.device for disk in drives}) < len(drives):
-        yield (
-            "several drives are on one disk, so they fail together",
-            "one-machine.md",
-        )
+        yield ("several drives are on one disk, so they fail together", "one-machine.md")
     for disk in inputs.disks:
         if disk.filesystem in _VOLATILE_FILESYSTEMS:
             yield f"{disk.path} is in memory: a restart loses it", "one-machine.md"

@@ -61,9 +61,7 @@ class RemoteService:
                 else await self._existing_account_id(name)
             )
             record = await self._remotes.create(
-                *(name, url, access_key, secret_key, region),
-                account_id=account_id,
-                replace=replace,
+                *(name, url, access_key, secret_key, region), account_id=account_id, replace=replace
             )
             return _to_view(record)
         except NoSuchAccount as error:

@@ -272,6 +272,7 @@ class BackgroundJobs:
 
     def _status(self, model: type[_Status], work: Work, counters: Mapping[str, object]) -> _Status:
         """Combine a job's rate with its own counters, which use the field names of JSON."""
+        assert counters.keys() <= set(model.__struct_encode_fields__), model
         return msgspec.convert({**self._rate(model, work), **counters}, model, strict=False)
 
     def _slots_of(self, drives: frozenset[DriveId]) -> list[int]:

@@ -215,6 +215,19 @@ def test_admin_commands_show_drives_nodes_and_the_map(cluster: LocalCluster, s3:
     assert {p["kind"] for p in document["processes"]} == {"etcd", "node", "gateway", "keeper"}
 
 
+def test_a_drive_command_prints_the_same_through_etcd_and_the_admin_port(cluster):
+    at_the_port = ("--url", cluster.admin_urls[0], "--dir", str(cluster.directory))
+    directly, by_port = (admin(cluster, "drive", "list", *where) for where in ((), at_the_port))
+    assert [list(drive) for drive in directly] == [list(drive) for drive in by_port]
+    eventually(lambda: not admin(cluster, "map", "show")["open_epochs"], 60)
+    plan = ("drive", "drain", directly[0]["id"], "--dry-run")
+    directly, by_port = admin(cluster, *plan), admin(cluster, *plan, *at_the_port)
+    assert directly.keys() == by_port.keys() >= {"done", "tolerance", "notices"}
+    for field in ("epoch", "moved_share", "shares", "done"):
+        assert directly[field] == by_port[field]
+    assert directly["result"]["code"] == by_port["result"]["code"] == "shards_would_move"
+
+
 def test_nodes_serve_health_checks_and_drive_metrics(cluster: LocalCluster, s3: Any) -> None:
     s3.put_object(Bucket=BUCKET, Key="told", Body=b"x" * 1000)
     for number, url in enumerate(cluster.node_urls, 1):

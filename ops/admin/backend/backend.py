@@ -27,9 +27,7 @@ from ops.config.process_settings import ProcessSettings
 from ops.health.assess import assess
 from ops.history.traffic_log import TrafficLog
 from ops.monitoring.metrics import DriveCounts, StoreCounts
-from ops.runtime.process_metrics import (
-    ProcessWatch,
-)
+from ops.runtime.process_metrics import ProcessWatch
 from ops.store.clients import Clients
 from placement.cluster_map import DriveState
 

@@ -20,11 +20,7 @@ from ops.keeper.jobs import BackgroundJobs
 from ops.monitoring.drive_counts import commit_counts, drive_counts, shard_commits
 from ops.monitoring.metrics import CommitCounts, DriveCounts, StoreCounts
 from ops.monitoring.process_counters import MonotonicCounters
-from ops.runtime.process_metrics import (
-    CommitStats,
-    ProcessCounts,
-    ProcessWatch,
-)
+from ops.runtime.process_metrics import CommitStats, ProcessCounts, ProcessWatch
 from ops.runtime.verbs import StorageVerb
 from ops.store.clients import Clients
 from ops.store.empty_directories import EmptyDirectories

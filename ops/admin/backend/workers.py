@@ -8,9 +8,7 @@ import msgspec
 from gateway.metrics import RequestCounts
 from ops.config.process_settings import ProcessSettings
 from ops.monitoring.process_counters import RequestTotals
-from ops.runtime.process_metrics import (
-    ProcessCounts,
-)
+from ops.runtime.process_metrics import ProcessCounts
 from ops.runtime.verbs import WorkerVerb
 from placement.errors import PeerUnavailable
 from placement.rpc.client import RpcClient

@@ -109,9 +109,7 @@ def prepare_successor(path: Path, dead: DeadDrive, *, no_mount: bool) -> DriveId
         return _write_identity(path, dead).drive
     except OSError as error:
         raise AdoptionError(
-            f"{path} cannot be written to: {error.strerror}",
-            "drive_not_writable",
-            path=str(path),
+            f"{path} cannot be written to: {error.strerror}", "drive_not_writable", path=str(path)
         ) from error
 
 

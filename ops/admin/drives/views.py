@@ -126,10 +126,7 @@ def _with_node(drive: MapDrive, report: DriveReport | None) -> DriveReport:
 
 
 def _view(
-    drive: DriveId,
-    entry: MapDrive | None,
-    record: DriveRecord | None,
-    report: DriveReport | None,
+    drive: DriveId, entry: MapDrive | None, record: DriveRecord | None, report: DriveReport | None
 ) -> DriveView:
     if report is not None:
         condition = report.condition.value

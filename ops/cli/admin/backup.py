@@ -83,10 +83,7 @@ def create(
 
 
 @backup_app.command()
-def check(
-    file: Annotated[Path, typer.Argument(metavar="FILE")],
-    as_json: Json = False,
-) -> None:
+def check(file: Annotated[Path, typer.Argument(metavar="FILE")], as_json: Json = False) -> None:
     """Test a backup by restoring it into a temporary directory next to it."""
     try:
         written = _test_restore(file)
@@ -216,12 +213,7 @@ def _test_restore(file: Path) -> int:
 
 def _print_summary(file: Path, about: BackupManifest, written: int, *, as_json: bool) -> None:
     size = file.stat().st_size
-    summary = {
-        "file": str(file),
-        "as_of_ms": about.as_of_ms,
-        "keys": written,
-        "size_bytes": size,
-    }
+    summary = {"file": str(file), "as_of_ms": about.as_of_ms, "keys": written, "size_bytes": size}
     if as_json:
         typer.echo(json.dumps(summary))
         return

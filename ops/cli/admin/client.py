@@ -49,7 +49,7 @@ class AdminAddress:
     tls_cert: str = ""
     store: Path | None = None
     s3_url: str = ""
-    """The same store's S3 endpoint, if it is known."""
+    """The store's S3 endpoint, if it is known."""
     region: str = "us-east-1"
 
 

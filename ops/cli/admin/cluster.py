@@ -26,10 +26,7 @@ from ops.store.root_credentials import new_credentials
 from ops.store.session import cluster_session
 from placement.balance import measure_imbalance
 from placement.cluster_map import PARTITION_COUNTS, PARTITIONS_DEFAULT, ClusterMap
-from placement.map_changes import (
-    balance,
-    with_scheme,
-)
+from placement.map_changes import balance, with_scheme
 from placement.membership.records import NodeRecord
 from placement.runtime.clock import SystemRandomness
 from placement.schemes import Scheme
@@ -71,8 +68,7 @@ def init(
         Path | None, typer.Option(help="Write root's credentials to this new file (mode 0600).")
     ] = None,
     discard_data: Annotated[
-        bool,
-        typer.Option("--discard-data", help="Accept drives with data, and delete it."),
+        bool, typer.Option("--discard-data", help="Accept drives with data, and delete it.")
     ] = False,
     as_json: Json = False,
 ) -> None:
@@ -137,10 +133,7 @@ def _check_new_file(file: Path) -> None:
 
 @node_app.command("list")
 @with_option_groups
-def list_nodes(
-    cluster: ClusterOptions,
-    as_json: Json = False,
-) -> None:
+def list_nodes(cluster: ClusterOptions, as_json: Json = False) -> None:
     """List the registered nodes, and the offline nodes that have drives in the map."""
     settings = settings_of(cluster)
 
@@ -181,10 +174,7 @@ def _node_row(name: str, record: NodeRecord | None, drives: list[DriveView]) -> 
 
 @map_app.command("show")
 @with_option_groups
-def show_map(
-    cluster: ClusterOptions,
-    as_json: Json = False,
-) -> None:
+def show_map(cluster: ClusterOptions, as_json: Json = False) -> None:
     """Show the newest cluster map."""
     settings = settings_of(cluster)
 
@@ -246,11 +236,7 @@ def show_map(
 
 @map_app.command("balance")
 @with_option_groups
-def balance_map(
-    cluster: ClusterOptions,
-    dry_run: DryRun = False,
-    as_json: Json = False,
-) -> None:
+def balance_map(cluster: ClusterOptions, dry_run: DryRun = False, as_json: Json = False) -> None:
     """Balance the map, so that every drive holds about its weight's share.
 
     Run this only after all processes run a release that supports balanced maps.

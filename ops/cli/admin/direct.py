@@ -10,9 +10,7 @@ from ops.config.errors import ConfigError
 from ops.config.process_settings import ClusterSettings
 from ops.errors import OperationFailed
 from placement.errors import MetastoreUnavailable, PlacementError
-from placement.map_changes import (
-    MapChangeError,
-)
+from placement.map_changes import MapChangeError
 
 T = TypeVar("T")
 

@@ -7,20 +7,18 @@ from ops.cli.admin import (
     adopt,
     backup,
     cluster,
-    destinations,
     doctor,
     drives,
     iam,
     limits,
     migrate,
     objects,
-    orphans,
     rebuild,
-    remotes,
     requests,
     schemes,
     speedtest,
     status,
+    targets,
 )
 from ops.cli.admin.options import command
 
@@ -54,7 +52,7 @@ for name, group in (
     ("scheme", cluster.scheme_app),
     ("object", objects.app),
     ("rebuild", rebuild.rebuild_app),
-    ("orphans", orphans.orphans_app),
+    ("orphans", rebuild.orphans_app),
     ("metadata", cluster.metadata_app),
     ("user", iam.user_app),
     ("access-key", iam.access_key_app),
@@ -62,8 +60,8 @@ for name, group in (
     ("role", iam.role_app),
     ("policy", iam.policy_app),
     ("settings", limits.settings_app),
-    ("destination", destinations.app),
-    ("remote", remotes.app),
+    ("destination", targets.destination_app),
+    ("remote", targets.remote_app),
     ("backup", backup.backup_app),
 ):
     admin.add_typer(group, name=name)

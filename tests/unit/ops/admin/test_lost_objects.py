@@ -111,7 +111,7 @@ def test_pages_of_any_size_tell_the_same(monkeypatch: pytest.MonkeyPatch) -> Non
         assert [each.is_latest for each in lost if each.key == "0"] == [True] + [False] * 5
         assert 0 < sum(each.shards_needed == 1 for each in lost) < 20
         assert {d.path for d in lost[0].drives} == {"/drive0", "/drive1", "/drive2"}
-        for name in ("OBJECTS_A_PAGE", "BATCH_BLOBS", "BUCKETS_A_READ"):
+        for name in ("OBJECTS_PER_PAGE", "BATCH_BLOBS", "BUCKETS_PER_READ"):
             monkeypatch.setattr(lost_objects, name, 1)
         assert await store.all() == (lost, 45)
         monkeypatch.setattr(inventory, "PAGE_RECORDS", 2)

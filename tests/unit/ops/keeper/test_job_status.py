@@ -1,13 +1,17 @@
 """The job statuses that keepers publish, and the failures that the runner records in them."""
 
 import asyncio
+import inspect
+import re
 
 import msgspec
 
 from ops.cli.admin.status import failure_line
+from ops.keeper import jobs as jobs_module
 from ops.keeper import runner
 from ops.keeper.job_status import JobStatus, JobStatuses, ScrubStatus, read_job_statuses
 from ops.keeper.runner import Job, Keeper
+from ops.processes import keeper_command
 from placement.membership.records import PROGRESS
 from placement.metastore.interface import Put, Txn
 from placement.metastore.memory import MemoryMetastore
@@ -62,3 +66,12 @@ def test_status_shows_a_jobs_failures_and_last_error(monkeypatch):
     line = failure_line("scrub", jobs.scrub, 0.0)
     assert line == "scrub: failed 2 times, last 0 seconds ago: ValueError: second"
     assert failure_line("scrub", ScrubStatus(), 0.0) == ""
+
+
+def test_every_job_has_a_status_for_its_failures():
+    source = inspect.getsource(jobs_module) + inspect.getsource(keeper_command)
+    names = set(re.findall(r'\bJob\(\s*"([^"]+)"', source))
+    statuses = JobStatuses()
+    for name in names:
+        statuses.add_failures(name, JobStatus(1))
+    assert len(list(statuses.items())) == len(names) >= 20

@@ -493,8 +493,8 @@ def test_a_keeper_that_leads_nothing_compacts() -> None:
         led.append(duty.name)
         return duty
 
-    keeper = MagicMock(_led=leading)
-    keeper.duties.duties.return_value = [Job("moves", MagicMock(), every_seconds=1.0)]
+    keeper = MagicMock(_require_leadership=leading)
+    keeper.duties.jobs.return_value = [Job("moves", MagicMock(), every_seconds=1.0)]
     names = {duty.name for duty in ClusterJobs.keeper(cast("ClusterJobs", keeper))._jobs}
     assert "history" in names - set(led)
     assert led == ["moves"]

@@ -1,0 +1,133 @@
+"""`ostraka admin destination` and `remote`: the targets of notifications and replication."""
+
+from pathlib import Path
+from typing import Annotated, Final
+
+import typer
+
+from gateway.metadata.settings.remotes import REGION_DEFAULT
+from ops.admin.destinations import DestinationView
+from ops.admin.remotes import RemoteView
+from ops.cli.admin.options import AdminOptions, command, read_text_file, with_name
+from ops.cli.admin.output import print_deleted, print_items
+
+_DESTINATION_PATH = "/api/v1/destinations"
+_DESTINATION_COLUMNS: Final = {"name": "name", "arn": "arn", "address": "url"}
+
+
+destination_app = typer.Typer(
+    help="Manage the destinations of event notifications.", no_args_is_help=True
+)
+
+
+@command(destination_app, "create")
+def create_destination(
+    options: AdminOptions,
+    name: Annotated[str, typer.Argument(help="Letters, digits, dashes and underscores.")],
+    address: Annotated[
+        str,
+        typer.Argument(
+            metavar="ADDRESS", help="URL of a webhook (http, https), or of a broker and its topic."
+        ),
+    ],
+    authorization_file: Annotated[
+        Path | None,
+        typer.Option(
+            help="File with a webhook's Authorization header, or a broker's USER:PASSWORD."
+        ),
+    ] = None,
+    replace: Annotated[
+        bool,
+        typer.Option(
+            "--replace", help="Replace an existing destination and keep its queued events."
+        ),
+    ] = False,
+) -> None:
+    """Create a notification destination, and print the ARN that buckets' rules use."""
+    document: dict[str, str | bool] = {"name": name, "url": address, "replace": replace}
+    if authorization_file is not None:
+        document["authorization"] = read_text_file(authorization_file).strip()
+    created = options.request(DestinationView, "POST", _DESTINATION_PATH, document)
+    print_items([created], _DESTINATION_COLUMNS, as_json=options.as_json, single=True)
+
+
+@command(destination_app, "list")
+def list_destinations(options: AdminOptions) -> None:
+    """List notification destinations."""
+    print_items(
+        options.request(list[DestinationView], "GET", _DESTINATION_PATH),
+        _DESTINATION_COLUMNS,
+        as_json=options.as_json,
+    )
+
+
+@command(destination_app, "delete")
+def delete_destination(options: AdminOptions, name: str) -> None:
+    """Delete a destination with its waiting events. Rules that still name it send nothing."""
+    options.send("DELETE", with_name(_DESTINATION_PATH, name))
+    print_deleted(name, as_json=options.as_json)
+
+
+_REMOTE_PATH = "/api/v1/remotes"
+_REMOTE_COLUMNS: Final = {
+    "name": "name",
+    "bucket arn": "arn",
+    "store": "url",
+    "region": "region",
+    "access key": "access_key",
+}
+
+
+remote_app = typer.Typer(
+    help="Manage the remote stores that buckets replicate to.", no_args_is_help=True
+)
+
+
+@command(remote_app, "create")
+def create_remote(
+    options: AdminOptions,
+    name: Annotated[str, typer.Argument(help="Letters, digits, dashes and underscores.")],
+    store: Annotated[str, typer.Argument(metavar="STORE", help="URL of the remote store.")],
+    access_key: Annotated[str, typer.Option(help="Access key for the remote store.")],
+    secret_key_file: Annotated[
+        Path, typer.Option(help="File with the secret key for the remote store.")
+    ],
+    region: Annotated[str, typer.Option(help="Region of the remote store.")] = REGION_DEFAULT,
+    account: Annotated[
+        str,
+        typer.Option(help="The only account whose buckets may use the remote. Kept by --replace."),
+    ] = "",
+    replace: Annotated[
+        bool, typer.Option("--replace", help="Replace an existing remote and keep its queue.")
+    ] = False,
+) -> None:
+    """Create a replication remote, and print the ARN that buckets' rules use."""
+    secret_key = read_text_file(secret_key_file).strip()
+    document: dict[str, str | bool] = {
+        "name": name,
+        "url": store,
+        "access_key": access_key,
+        "secret_key": secret_key,
+        "region": region,
+        "account": account,
+        "replace": replace,
+    }
+    created = options.request(RemoteView, "POST", _REMOTE_PATH, document)
+    print_items([created], _REMOTE_COLUMNS, as_json=options.as_json, single=True)
+
+
+@command(remote_app, "list")
+def list_remotes(options: AdminOptions) -> None:
+    """List replication remotes."""
+    print_items(
+        options.request(list[RemoteView], "GET", _REMOTE_PATH),
+        _REMOTE_COLUMNS,
+        as_json=options.as_json,
+    )
+
+
+@command(remote_app, "delete")
+def delete_remote(options: AdminOptions, name: str) -> None:
+    """Delete a remote. Rules that still name it replicate nothing."""
+    options.send("DELETE", with_name(_REMOTE_PATH, name))
+    print_deleted(name, as_json=options.as_json)
