@@ -86,10 +86,10 @@ async def claim_snapshot_part(metastore: Metastore, envelope: ShardEnvelope) -> 
 
 
 async def _part_claim_txn(metastore: Metastore, envelope: ShardEnvelope) -> Txn | None:
-    """Return a transaction that prevents this snapshot part from being committed, or None.
+    """Return a transaction that prevents a snapshot part from being committed, or None.
 
-    The transaction touches the snapshot state, which a part's commit compares. None means that the
-    part is committed, or is ahead of the snapshot state and may be needed to rebuild this metadata.
+    The transaction modifies the snapshot state, so that the part's commit fails its compare. None
+    means that the part must be kept: it is committed, or it is newer than the snapshot state.
     """
     named, stored_state = await metastore.get_many([envelope.owner_key, keys.SNAPSHOT])
     if stored_state is None:

@@ -256,7 +256,9 @@ class JobStatuses(msgspec.Struct, omit_defaults=True):
     census: JobStatus | None = None
     uploads: JobStatus | None = None
     last_seen: JobStatus | None = msgspec.field(default=None, name="last-seen")
-    """The job "sightings", whose own key in etcd already holds the times when drives were seen."""
+    """The status of the job that records when drives were last seen. Its JSON name is
+    "sightings".
+    """
     sizes: JobStatus | None = None
     history: JobStatus | None = None
     progress: JobStatus | None = None

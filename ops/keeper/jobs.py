@@ -150,7 +150,9 @@ class BackgroundJobs:
         self.failures: dict[str, JobStatus] = {}
         """The runner records each job's failures here."""
         self.departures_status: Callable[[], DeparturesStatus | None] = lambda: None
-        """Set by a cluster's keeper, which alone runs that job."""
+        """The job that marks offline drives out. It runs only in a cluster, whose keeper sets
+        this.
+        """
         self._estimates = ProgressEstimates(clients.clock)
 
     def view(self) -> PlacementView:
@@ -309,14 +311,11 @@ class BackgroundJobs:
         return await self.repair.work()
 
     async def _snapshot(self) -> bool:
-        """Take a snapshot, unless the metadata is outdated and would then pass for the newest
-        copy.
-        """
+        """Take a snapshot, unless the metadata is outdated and would supersede a newer copy."""
         await self.guard.refresh()
         return not self.guard.is_behind and await self.snapshot.work()
 
     def jobs(self) -> list[Job]:
-        """Return all jobs with their intervals."""
         return [
             Job("repair", self._repair, every_seconds=0.5),
             Job("census", self.repair.redundancy.work, every_seconds=5.0),

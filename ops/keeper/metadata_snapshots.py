@@ -71,9 +71,8 @@ LOG_SECONDS_MAX = 30.0
 POLL_SECONDS_MAX = 5.0
 FIRST_SHARE = 17_280
 FIRST_SECONDS_MAX = 600.0
-"""The cap on the job's start delay, which is 1/`FIRST_SHARE` of the interval (5 seconds of a day).
-
-Changes from before a crash are not copied until then.
+"""The longest delay before the job's first run. Changes from before a crash are copied only
+then.
 """
 FINISH_SECONDS = 5.0
 """How long a stopping keeper tries to write the last changes."""
@@ -180,11 +179,7 @@ class SnapshotWriter:
             return False
 
     async def finish(self) -> None:
-        """Write the pending changes and finish the current snapshot, so that the drives hold all
-        metadata.
-
-        This takes at most `FINISH_SECONDS`, even if a drive hangs.
-        """
+        """Write all pending changes and finish the current snapshot, within `FINISH_SECONDS`."""
         writing = asyncio.ensure_future(self._finish())
         await asyncio.wait({writing}, timeout=FINISH_SECONDS)
         if self._verification is not None:
@@ -394,10 +389,10 @@ class SnapshotWriter:
             await batches.aclose()  # type: ignore[attr-defined]
 
     async def _has_all_keys(self, state: SnapshotState, pending: _PendingChanges) -> bool:
-        """Return whether the key verification has passed, which shows that the pages missed no key.
+        """Return whether the metadata store has confirmed that no key is missing from the snapshot.
 
-        Until then the snapshot must not replace older ones. Verification can take minutes, so it
-        runs in the background while changes are copied.
+        Until then the snapshot must not replace older ones. The check can take minutes, so it runs
+        in the background while changes are copied.
         """
         if self._verification is None or self._verified_chain != state.chain:
             if self._verification is not None:

@@ -36,9 +36,7 @@ class _Pace:
     """The largest backlog since the job last had nothing left."""
 
     def part(self, left: float | None) -> float | None:
-        """Return the fraction of the largest backlog that is done, or None if there is no
-        backlog.
-        """
+        """Return the completed fraction of the largest backlog, or None if there is no backlog."""
         if not left:
             self.most_left = 0.0
             return None

@@ -164,6 +164,6 @@ def check_identity(
         )
     if identity.incarnation > incarnation:
         raise LaterIncarnation(
-            f"The drive {path} was used with a later incarnation of the metadata than the current "
-            "one."
+            f"The drive {path} belongs to newer metadata: the store has since been rebuilt, restored "
+            "or moved to a cluster. Use the drive with that newer store."
         )

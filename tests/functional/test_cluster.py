@@ -207,7 +207,7 @@ def test_admin_commands_show_drives_nodes_and_the_map(cluster: LocalCluster, s3:
     assert fetch(f"{cluster.admin_urls[0]}/health/ready")[0] == 200
     with pytest.raises(ClusterFailed, match="has a map already"):
         admin(cluster, "init")
-    with pytest.raises(ClusterFailed, match="names no drive"):
+    with pytest.raises(ClusterFailed, match="matches no drive"):
         admin(cluster, "drive", "drain", "nonsense")
     with pytest.raises(ClusterFailed, match="no object nothing"):
         admin(cluster, "object", "locate", BUCKET, "nothing")

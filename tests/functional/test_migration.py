@@ -186,7 +186,7 @@ def test_canceled_migration_leaves_the_store_unchanged(
     os.rename(store.directory / "ostraka.moved.json", store.directory / "ostraka.json")
     status, output = store.run_to_end()
     assert status != 0
-    assert "later incarnation" in output
+    assert "to newer metadata" in output
 
 
 def test_migration_into_a_nonempty_etcd_is_rejected(

@@ -169,7 +169,7 @@ def find_drives(drives: Sequence[DriveView], names: Sequence[str]) -> list[Drive
         if len(matches) != 1:
             count = f"{len(matches)} drives" if matches else "no drive"
             raise MapChangeError(
-                f"{name!r} names {count}: use an id from `ostraka admin drive list`",
+                f"{name!r} matches {count}: use an ID from `ostraka admin drive list`",
                 "ambiguous_drive" if matches else "no_such_drive",
                 name=name,
             )

@@ -87,7 +87,6 @@ class BucketAccounting:
         self._buckets_changed = True
 
     async def close(self) -> None:
-        """Stop all watches."""
         await self._stop()
         if self._watches_buckets:
             await self._watcher.close()

@@ -1,8 +1,8 @@
 """Writes an S3 Inventory report: gzipped CSV files and their manifest.
 
 Records are read at one revision. If that revision is compacted during the report, the rest is read
-at a newer one. Progress is saved after each file, so that another keeper can resume. Memory use is
-one file and one page.
+at a newer one. Progress is saved after each file, so that another keeper can resume. Only one file
+and one page are in memory at a time.
 """
 
 import hashlib

@@ -116,7 +116,7 @@ class GarbageCollector:
     async def _advance(
         self, entries: Sequence[tuple[KeyValue, GarbageEntryState]], kept: dict[bytes, int]
     ) -> bool:
-        """Collect the entries that are due, and drop expired ones. Return True if any shards were
+        """Delete the shards of due entries and drop expired entries. Return True if any were
         deleted.
 
         Entries that must stay for readers are added to `kept` with their sizes.

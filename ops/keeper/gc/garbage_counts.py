@@ -18,7 +18,7 @@ from placement.runtime.clock import Clock
 COUNT_SECONDS = 2.0
 """The minimum interval between counts of the garbage queue."""
 PUBLISH_DIVISOR = 16
-"""The count is published after this fraction of the write throttling threshold has changed."""
+"""The count is published when it has changed by this fraction of the write throttling threshold."""
 
 
 class GarbageCounts:
@@ -33,7 +33,6 @@ class GarbageCounts:
         self._dropped = 0
 
     def record_drop(self) -> None:
-        """Record that an entry was removed from the queue."""
         self._dropped += 1
 
     async def update(self, collected: int) -> None:

@@ -51,7 +51,7 @@ class SweepState(Record, frozen=True, kw_only=True):
     resumed: bool = False
     """True if an operator has accepted all existing orphans, however many there are."""
     reclaimed_early_blobs: int = 0
-    """Blobs deleted before their time because a drive was low on space, in the latest episode."""
+    """The number of blobs recently deleted before their retention time ended, to free space."""
     reclaimed_early_at_seconds: float = 0.0
 
 

@@ -15,13 +15,15 @@ RETENTION_HOURS_MAX = 8760
 SET_ASIDE_MAX = 100_000
 """Maximum number of blobs in the ledger. Further orphans are left alone until there is room."""
 RECENT_PER_DRIVE = 200
-"""How many orphans per drive, written since the previous pass, failed writes can explain."""
+"""The number of new orphans per drive and pass that failed writes can plausibly leave."""
 OLD_PER_DRIVE = 5
 """How many older orphans are tolerated per drive. The previous pass saw them in use, so only rare
 events explain them, such as the deletion of an object whose record is damaged.
 """
 RECENT_MARGIN_MS = 15 * 60_000
-"""Allows for clock skew and for writes that were in progress during the previous pass."""
+"""Slack for clock skew and unfinished writes when deciding if an orphan predates the previous
+pass.
+"""
 LOW_SPACE_FRACTION = 0.01
 EARLY_REPORT_SECONDS = 86_400.0
 """How long status reports that orphans were deleted early."""
@@ -65,9 +67,10 @@ class OrphanCount:
 
 
 def is_unreadable_remnant(blob: BlobRef, shards: int, unseen_drives: int) -> bool:
-    """Return whether an orphan has too few shards to be read, even if each unseen drive has one.
+    """Return whether an orphan is unreadable even if each offline drive holds one more of its
+    shards.
 
-    Keeping such shards would make nothing reversible, so they are deleted at once.
+    Quarantine could not bring such a blob back, so it is deleted at once.
     """
     return shards <= blob.m and shards + unseen_drives < blob.k
 

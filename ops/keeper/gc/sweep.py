@@ -128,7 +128,9 @@ class Sweep:
         """The revision and monotonic time of the state that this process saved last."""
 
     async def is_due(self) -> bool:
-        """Return whether a pass is due: on schedule, after a resume, or for a drive's sake."""
+        """Return whether a pass is due: on schedule, after a resume, or for a full or draining
+        drive.
+        """
         if self._ended_at is None:
             return True
         waited = self._clock.monotonic() - self._ended_at

@@ -23,7 +23,10 @@ A commit whose window has closed is rejected, and its blob is stored again.
 
 
 class WriteWindowManager:
-    """The open write windows, as last read. They advance only while garbage is waiting for that."""
+    """Tracks the write windows, which are the periods in which a new blob may be committed.
+
+    Windows are opened and closed only while garbage is waiting for one to close.
+    """
 
     def __init__(self, metastore: Metastore, clock: Clock) -> None:
         self._metastore = metastore

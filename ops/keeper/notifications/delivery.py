@@ -106,7 +106,6 @@ class EventDelivery:
         return sum(each.waiting for each in self.deliveries.values())
 
     def status(self) -> dict[str, Any]:
-        """Return each destination's counters for the admin API."""
         return {"destinations": {name: asdict(each) for name, each in self.deliveries.items()}}
 
     async def work(self) -> bool:
@@ -177,8 +176,7 @@ class EventDelivery:
         return False
 
     async def _page(self, name: str) -> tuple[list[_QueuedEvent], list[bytes], bool]:
-        """Return the next events to send, the keys of undecodable events, and whether more are
-        queued.
+        """Return the next events, the keys of undecodable events, and whether more are queued.
 
         Reading continues past pages that hold only objects with rejected events. Those objects are
         sorted last.

@@ -29,7 +29,7 @@ A drive that was marked out must be online this long before it is used again. Af
 the last drives also get this long to return, because machines do not all start equally fast.
 """
 STEP_SECONDS_MAX = 5.0
-"""The most that one observation adds to an absence, because a stalled process observed nothing."""
+"""The longest gap between two observations that counts in full toward a drive's offline time."""
 _LOST_CONDITIONS = frozenset(condition.value for condition in LOST)
 
 log = logging.getLogger("ostraka.keeper.departures")
@@ -87,15 +87,13 @@ class OfflineDrives:
         self.taken_back = 0
 
     def waiting(self) -> frozenset[DriveId]:
-        """Return the offline drives that may still return, whose shards are not yet rebuilt
-        elsewhere.
+        """Return the offline drives that are expected back, and whose shards are not yet rebuilt.
 
         A drive that its own node reports as failed is not included.
         """
         return frozenset(self._absences.seconds) - self._failed
 
     def status(self) -> dict[str, Any]:
-        """Return the job's status for the admin API."""
         return {
             "away": {d.hex(): round(s, 1) for d, s in self._absences.seconds.items()},
             "put_out": self.put_out,

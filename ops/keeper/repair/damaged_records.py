@@ -131,7 +131,6 @@ class DamagedRecords:
         return repaired > 0
 
     def status(self) -> dict[str, int | list[str]]:
-        """Return the counts and some damaged keys for the admin API."""
         return {"count": self.count, "mended": self.repaired, "keys": list(self.left)}
 
     async def _repair_record(self, kv: KeyValue, from_snapshot: Record | None) -> bool:
@@ -256,7 +255,6 @@ def _may_be_original(record: Record, damaged: bytes) -> bool:
 
 
 def format_record_key(key: bytes) -> str:
-    """Format a metadata key for a log or status message."""
     if key.startswith((keys.OBJECTS, keys.MARKERS, keys.VERSIONS)):
         plain = keys.key_of_object(keys.object_of(key)).decode(errors="replace")
         return f"{plain} in bucket {key[2:10].hex()}"

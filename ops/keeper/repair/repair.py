@@ -237,7 +237,7 @@ class Repair:
             start = found.kvs[-1].key + b"\x00"
 
     def _awaited_slots(self) -> frozenset[bytes]:
-        """Return the encoded slots of awaited drives. Their marks stay while they are awaited."""
+        """Return the encoded map slots of the offline drives that are expected to come back."""
         view = self._view()
         return encode_slots(view, view.awaited)
 

@@ -25,7 +25,7 @@ from gateway.s3.headers import format_iso8601, parse_iso8601
 from gateway.s3.xml import document, element
 
 _DEFAULT_ALGORITHM = "CRC64NVME"
-"""The default checksum algorithm. Stores either compute it unasked or do not support it."""
+"""This checksum is normally not sent: a destination computes it anyway or does not support it."""
 
 _TAGGING_SIZE_MAX = 4096
 

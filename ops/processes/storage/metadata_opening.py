@@ -259,7 +259,7 @@ async def _restore_from_drives(
             copied = await fill_draft(draft, newest, nodes, settings.cluster_key, report_progress)
             if any(drive.node != NODE for drive in copied.map.drives):
                 raise OperationFailed(
-                    "the drives have a later incarnation of the metadata, because this store was "
+                    "the drives belong to newer metadata, because this store was "
                     "moved to a cluster. Start the cluster instead of `ostraka serve`"
                 )
             unneeded = unneeded_slots(copied.map)

@@ -12,7 +12,7 @@ _PERSISTENT = 2
 
 
 class AmqpPublisher:
-    """Counts an event as delivered once the broker has confirmed it and routed it to a queue."""
+    """Publishes events over AMQP, and waits until the broker has routed each one to a queue."""
 
     def __init__(
         self,

@@ -35,7 +35,9 @@ class _Connection:
         self._publisher: Publisher | None = None
         self.failure = ""
         self.may_be_stale = False
-        """True once a message was sent, because the connection may have been dropped since."""
+        """True once the connection has been used. A used connection may have been dropped while
+        idle.
+        """
         self.users = 0
         self.used_at = 0.0
 

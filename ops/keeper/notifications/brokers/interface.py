@@ -7,7 +7,9 @@ from typing import NamedTuple, Protocol
 from gateway.domain.broker_addresses import BrokerAddress
 
 CONNECT_SECONDS = 8.0
-"""The connect timeout. It precedes the delivery timeout, whose error says less."""
+"""The connect timeout. It is shorter than the delivery timeout, so that its clearer error comes
+first.
+"""
 
 
 class EventTarget(NamedTuple):
@@ -30,9 +32,7 @@ class Publisher(Protocol):
         """
         ...
 
-    async def close(self) -> None:
-        """Close the connection."""
-        ...
+    async def close(self) -> None: ...
 
 
 class BrokerLogin(NamedTuple):

@@ -8,7 +8,7 @@ from ops.keeper.notifications.brokers.interface import CONNECT_SECONDS, BrokerCl
 
 
 class KafkaPublisher:
-    """Counts an event as delivered once all in-sync replicas have it.
+    """Publishes events to a Kafka topic, and waits until all in-sync replicas have each one.
 
     The message key determines the partition, and thus the order that consumers see.
     """

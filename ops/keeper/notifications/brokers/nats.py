@@ -20,7 +20,7 @@ _ENFORCES_TLS_SINCE: Final = (2, 17)
 
 
 class NatsPublisher:
-    """Counts an event as delivered once the server has processed it without reporting an error.
+    """Publishes events to a NATS subject, and waits until the server has processed each one.
 
     The server passes the event to the clients that are subscribed at that moment.
     """
@@ -46,7 +46,7 @@ class NatsPublisher:
 
 
 class JetStreamPublisher:
-    """Counts an event as delivered once a stream, which drops recent duplicates, stores it."""
+    """Publishes events to a JetStream stream, which stores them and drops recent duplicates."""
 
     def __init__(self, connection: Connection, subject: str, errors: deque[Exception]) -> None:
         self._connection = connection
@@ -55,7 +55,6 @@ class JetStreamPublisher:
         self._errors = errors
 
     async def publish(self, key: str, message: bytes) -> None:
-        """Publish the message and wait for the stream's acknowledgement."""
         headers = {"Nats-Msg-Id": hashlib.sha256(message).hexdigest()}
         try:
             await self._stream.publish(self._subject, message, headers=headers)

@@ -12,7 +12,7 @@ from ops.keeper.notifications.brokers.interface import CONNECT_SECONDS, BrokerCl
 
 
 class RedisPublisher:
-    """Counts an event as delivered once Redis has added it to the list or published it."""
+    """Publishes events to a Redis list or channel."""
 
     def __init__(self, redis: Redis, kind: str, name: str) -> None:
         self._redis = redis

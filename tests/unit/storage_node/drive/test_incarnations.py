@@ -33,5 +33,5 @@ def test_a_drive_takes_over_a_later_life_and_refuses_an_earlier_one(tmp_path: Pa
         assert earlier is not None
         assert read_identity(RealFiles(), path) == dataclasses.replace(earlier, incarnation=3)
     _open(tmp_path, 3)
-    with pytest.raises(DriveRejected, match="later incarnation"):
+    with pytest.raises(DriveRejected, match="belongs to newer metadata"):
         _open(tmp_path, 2)
