@@ -19,8 +19,8 @@ def run_aws(
         tempfile.NamedTemporaryFile("r", encoding="utf-8") as output,
         tempfile.NamedTemporaryFile("r", encoding="utf-8") as errors,
     ):
-        told = (list(arguments), dict(environment), output.name, errors.name)
-        process = _PROCESSES.Process(target=_be_aws, args=told)
+        args = (list(arguments), dict(environment), output.name, errors.name)
+        process = _PROCESSES.Process(target=_run_in_child, args=args)
         process.start()
         process.join(timeout_seconds)
         if process.exitcode is None:
@@ -31,7 +31,9 @@ def run_aws(
         )
 
 
-def _be_aws(arguments: list[str], environment: dict[str, str], output: str, errors: str) -> None:
+def _run_in_child(
+    arguments: list[str], environment: dict[str, str], output: str, errors: str
+) -> None:
     from awscli import clidriver
 
     data = os.environ["AWS_DATA_PATH"]  # set when awscli was imported

@@ -20,7 +20,7 @@ from tests.support.local_cluster import free_ports
 from tests.support.store_process import CLEAN_ENVIRONMENT
 
 START_SECONDS = 90.0
-PLACE = "events"
+QUEUE_NAME = "events"
 """The name used for every broker's topic, subject, queue or list."""
 
 
@@ -66,13 +66,13 @@ class BrokerServer:
 
     async def start(self) -> None:
         """Start the broker and wait until it accepts connections."""
-        process = self._launched()
+        process = self._launch()
         async with asyncio.timeout(START_SECONDS):
             while not self._is_open():
                 assert process.poll() is None, (self.folder / "log").read_text()[-2000:]
                 await asyncio.sleep(0.1)
 
-    def _launched(self) -> subprocess.Popen[bytes]:
+    def _launch(self) -> subprocess.Popen[bytes]:
         with (self.folder / "log").open("ab") as log:
             self._process = subprocess.Popen(
                 self.command(),
@@ -119,13 +119,15 @@ class RedisServer(BrokerServer):
 
     @property
     def url(self) -> str:
-        return f"redis://127.0.0.1:{self.port}/1?list={PLACE}"
+        return f"redis://127.0.0.1:{self.port}/1?list={QUEUE_NAME}"
 
     async def received(self) -> list[bytes]:
         from redis.asyncio import Redis
 
         async with Redis(port=self.port, db=1, password="olive") as redis:
-            return [each for each in await redis.lrange(PLACE, 0, -1) if isinstance(each, bytes)]
+            return [
+                each for each in await redis.lrange(QUEUE_NAME, 0, -1) if isinstance(each, bytes)
+            ]
 
 
 class NatsServer(BrokerServer):
@@ -137,18 +139,18 @@ class NatsServer(BrokerServer):
 
     @property
     def url(self) -> str:
-        return f"nats://127.0.0.1:{self.port}/{PLACE}.of.ostraka?jetstream"
+        return f"nats://127.0.0.1:{self.port}/{QUEUE_NAME}.of.ostraka?jetstream"
 
     async def listen(self) -> None:
         async with await self._connect() as connection:
-            await connection.jetstream().add_stream(name=PLACE, subjects=[f"{PLACE}.>"])
+            await connection.jetstream().add_stream(name=QUEUE_NAME, subjects=[f"{QUEUE_NAME}.>"])
 
     async def received(self) -> list[bytes]:
         async with await self._connect() as connection:
             manager = connection.jsm()
-            state = (await manager.stream_info(PLACE)).state
+            state = (await manager.stream_info(QUEUE_NAME)).state
             return [
-                (await manager.get_msg(PLACE, number)).data or b""
+                (await manager.get_msg(QUEUE_NAME, number)).data or b""
                 for number in range(1, state.last_seq + 1)
             ]
 
@@ -172,11 +174,11 @@ class MosquittoServer(BrokerServer):
 
     @property
     def url(self) -> str:
-        return f"mqtt://127.0.0.1:{self.port}/{PLACE}/of/ostraka"
+        return f"mqtt://127.0.0.1:{self.port}/{QUEUE_NAME}/of/ostraka"
 
     async def listen(self) -> None:
         client = await asyncio.to_thread(self._session)
-        client.subscribe(f"{PLACE}/#", qos=1)
+        client.subscribe(f"{QUEUE_NAME}/#", qos=1)
         await asyncio.sleep(0.5)
         await asyncio.to_thread(self._leave, client)
 
@@ -192,7 +194,7 @@ class MosquittoServer(BrokerServer):
         from paho.mqtt.enums import CallbackAPIVersion
 
         client = Client(CallbackAPIVersion.VERSION2, "test", clean_session=False)
-        client.on_message = lambda *told: self._received.append(told[2].payload)
+        client.on_message = lambda *args: self._received.append(args[2].payload)
         client.connect("127.0.0.1", self.port)
         client.loop_start()
         return client
@@ -243,15 +245,15 @@ class RabbitServer(BrokerServer):
     async def listen(self) -> None:
         connection = await self._connect()
         channel = await connection.channel()
-        await channel.queue_declare(PLACE, durable=True)
-        await channel.queue_bind(PLACE, "amq.topic", "of.#")
+        await channel.queue_declare(QUEUE_NAME, durable=True)
+        await channel.queue_bind(QUEUE_NAME, "amq.topic", "of.#")
         await connection.close()
 
     async def received(self) -> list[bytes]:
         connection = await self._connect()
         channel = await connection.channel()
         found: list[bytes] = []
-        while (message := await channel.basic_get(PLACE)).body:
+        while (message := await channel.basic_get(QUEUE_NAME)).body:
             found.append(message.body)
         await connection.close()  # not acknowledged: they go back into the queue
         return found
@@ -299,7 +301,7 @@ group.initial.rebalance.delay.ms=0
 
     @property
     def url(self) -> str:
-        return f"kafka://127.0.0.1:{self.port}/{PLACE}"
+        return f"kafka://127.0.0.1:{self.port}/{QUEUE_NAME}"
 
     async def listen(self) -> None:
         from aiokafka.admin import AIOKafkaAdminClient, NewTopic
@@ -309,7 +311,7 @@ group.initial.rebalance.delay.ms=0
             admin = AIOKafkaAdminClient(bootstrap_servers=f"127.0.0.1:{self.port}")
             try:
                 await admin.start()
-                await admin.create_topics([NewTopic(PLACE, 3, 1)])
+                await admin.create_topics([NewTopic(QUEUE_NAME, 3, 1)])
             finally:
                 await admin.close()
 
@@ -321,7 +323,7 @@ group.initial.rebalance.delay.ms=0
 
         found: list[bytes] = []
         consumer = AIOKafkaConsumer(
-            PLACE, bootstrap_servers=f"127.0.0.1:{self.port}", auto_offset_reset="earliest"
+            QUEUE_NAME, bootstrap_servers=f"127.0.0.1:{self.port}", auto_offset_reset="earliest"
         )
         async with consumer:
             while batch := await consumer.getmany(timeout_ms=1500):

@@ -85,8 +85,8 @@ class Browser:
         assert self._driver.stdout is not None
         port = ""
         while not port:
-            found = re.search(r"successfully on port (\d+)", self._driver.stdout.readline())
-            port = found[1] if found else ""
+            match = re.search(r"successfully on port (\d+)", self._driver.stdout.readline())
+            port = match[1] if match else ""
         self._client = httpx.Client(
             base_url=f"http://127.0.0.1:{port}", timeout=60, trust_env=False
         )
@@ -101,9 +101,9 @@ class Browser:
         wanted = {
             "alwaysMatch": {"goog:chromeOptions": chrome, "unhandledPromptBehavior": "ignore"}
         }
-        made = self._client.post("/session", json={"capabilities": wanted}).json()["value"]
-        assert "sessionId" in made, made
-        self._session = f"/session/{made['sessionId']}"
+        created = self._client.post("/session", json={"capabilities": wanted}).json()["value"]
+        assert "sessionId" in created, created
+        self._session = f"/session/{created['sessionId']}"
 
     def __enter__(self) -> "Browser":
         return self
@@ -118,33 +118,33 @@ class Browser:
         assert self._driver.stdout is not None
         self._driver.stdout.close()
 
-    def _ask(self, method: str, path: str, **told: Any) -> Any:
-        body = {"json": told} if method == "POST" else {}
+    def _request(self, method: str, path: str, **parameters: Any) -> Any:
+        body = {"json": parameters} if method == "POST" else {}
         value = self._client.request(method, f"{self._session}/{path}", **body).json()["value"]  # type: ignore[arg-type]
         if isinstance(value, dict) and "error" in value:
             raise AssertionError(f"{value['error']}: {value['message'].splitlines()[0]}")
         return value
 
     def open(self, url: str) -> None:
-        self._ask("POST", "url", url=url)
+        self._request("POST", "url", url=url)
 
     def run(self, script: str, *arguments: Any) -> Any:
         """Run JavaScript in the page and return its result."""
-        return self._ask("POST", "execute/sync", script=script, args=list(arguments))
+        return self._request("POST", "execute/sync", script=script, args=list(arguments))
 
-    def until(self, holds: Callable[[], Any], what: str = "it") -> Any:
+    def until(self, condition: Callable[[], Any], what: str = "it") -> Any:
         """Wait until a condition holds, ignoring errors caused by page changes."""
         end = time.monotonic() + WAIT_SECONDS
         while True:
             try:
-                if found := holds():
+                if found := condition():
                     return found
             except AssertionError:
                 pass
             assert time.monotonic() < end, f"{what} did not happen; the page shows:\n{self.text()}"
             time.sleep(0.05)
 
-    def sees(self, text: str) -> None:
+    def wait_for_text(self, text: str) -> None:
         """Wait until the page shows a text."""
         self.until(lambda: text in self.text(), f"{text!r}")
 
@@ -163,24 +163,24 @@ class Browser:
         found = self.until(lambda: self.run(script, name), name)
         return str(found[_ELEMENT])
 
-    def shows(self, name: str) -> None:
+    def wait_for_element(self, name: str) -> None:
         """Wait until a link, button or element exists."""
         self._find(name)
 
     def click(self, name: str) -> None:
         """Click an element, waiting for it to appear."""
-        self.until(lambda: self._ask("POST", f"element/{self._find(name)}/click") is None, name)
+        self.until(lambda: self._request("POST", f"element/{self._find(name)}/click") is None, name)
 
     def fill(self, name: str, text: str) -> None:
         """Type into a field, or choose files for it."""
         element = self._find(name)
         if self.run("return arguments[0].type", {_ELEMENT: element}) != "file":
-            self._ask("POST", f"element/{element}/clear")
-        self._ask("POST", f"element/{element}/value", text=text)
+            self._request("POST", f"element/{element}/clear")
+        self._request("POST", f"element/{element}/value", text=text)
 
     def drop(self, name: str, path: Path) -> None:
         """Drag a file or directory from the desktop onto an element."""
-        self.shows(name)
+        self.wait_for_element(name)
         place = "const at = document.querySelector(arguments[0]).getBoundingClientRect(); return [at.x + 5, at.y + 5]"
         x, y = self.run(place, name)
         data = {"items": [], "files": [str(path)], "dragOperationsMask": 1}
@@ -190,22 +190,29 @@ class Browser:
     def press(self, key: str) -> None:
         """Press a key in the focused element."""
         strokes = [{"type": kind, "value": key} for kind in ("keyDown", "keyUp")]
-        self._ask("POST", "actions", actions=[{"type": "key", "id": "keys", "actions": strokes}])
+        self._request(
+            "POST", "actions", actions=[{"type": "key", "id": "keys", "actions": strokes}]
+        )
 
     def confirm(self) -> None:
         """Accept the page's confirmation dialog."""
-        self.until(lambda: self._ask("POST", "alert/accept") is None, "a question")
+        self.until(lambda: self._request("POST", "alert/accept") is None, "a question")
 
     def size(self, width: int, height: int) -> None:
         """Set the size of the viewport."""
-        told = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": width < 600}
-        self.command("Emulation.setDeviceMetricsOverride", **told)
+        parameters = {
+            "width": width,
+            "height": height,
+            "deviceScaleFactor": 1,
+            "mobile": width < 600,
+        }
+        self.command("Emulation.setDeviceMetricsOverride", **parameters)
 
     def command(self, name: str, /, **parameters: Any) -> Any:
         """Send a Chrome DevTools Protocol command and return its result."""
-        return self._ask("POST", "goog/cdp/execute", cmd=name, params=parameters)
+        return self._request("POST", "goog/cdp/execute", cmd=name, params=parameters)
 
-    def shade(self, scheme: str) -> None:
+    def set_color_scheme(self, scheme: str) -> None:
         """Emulate the "light" or "dark" color scheme."""
         feature = {"name": "prefers-color-scheme", "value": scheme}
         self.command("Emulation.setEmulatedMedia", features=[feature])
@@ -219,16 +226,16 @@ class Browser:
         self.run("for (const each of document.querySelectorAll('details')) each.open = true")
         for width, scheme in ((1100, "light"), (390, "dark")):
             self.size(width, 800)
-            self.shade(scheme)
+            self.set_color_scheme(scheme)
             if faults := self.run(FAULTS):
                 found[scheme] = faults
             fields.append(self.run(FIELDS))
         if fields[0] != fields[1]:
             found["narrow"] = [f"{fields[1]} of {fields[0]} fields are shown"]
         self.size(1100, 800)
-        self.shade("light")
+        self.set_color_scheme("light")
         return found
 
-    def picture(self, path: Path) -> None:
+    def screenshot(self, path: Path) -> None:
         """Save a screenshot of the window."""
-        path.write_bytes(base64.b64decode(self._ask("GET", "screenshot")))
+        path.write_bytes(base64.b64decode(self._request("GET", "screenshot")))

@@ -100,8 +100,10 @@ def window(store: StoreProcess, console: str, chromium: Browser) -> Browser:
 @pytest.fixture(scope="session")
 def other_account(store: StoreProcess) -> dict[str, str]:
     """A second account, as `ostraka admin account create --json` prints it."""
-    made: dict[str, str] = store.admin("account", "create", "other", "--email", "other@example.com")
-    return made
+    created: dict[str, str] = store.admin(
+        "account", "create", "other", "--email", "other@example.com"
+    )
+    return created
 
 
 @pytest.fixture(scope="session")
@@ -114,8 +116,8 @@ def other_s3(store: StoreProcess, other_account: dict[str, str]) -> Any:
 def account(store: StoreProcess, request: pytest.FixtureRequest) -> dict[str, str]:
     """A separate account for the current test file."""
     name = request.path.stem.removeprefix("test_").replace("_", "-")
-    made: dict[str, str] = store.admin("account", "create", name)
-    return made
+    created: dict[str, str] = store.admin("account", "create", name)
+    return created
 
 
 @pytest.fixture(scope="module")

@@ -23,11 +23,11 @@ from tests.support.local_cluster import LocalCluster
 from tests.support.store_metadata import metadata_of
 from tests.support.store_process import StoreProcess
 
-FOLDER = Path(__file__).parents[2] / "ops" / "docs" / "pictures"
+PICTURES_DIRECTORY = Path(__file__).parents[2] / "ops" / "docs" / "pictures"
 HOUR = SPANS["hour"]
 
 
-def furnish(store: StoreProcess) -> None:
+def add_sample_data(store: StoreProcess) -> None:
     """Create sample buckets, objects and users."""
     s3 = store.client()
     for name in ("backups", "holiday-pictures", "invoices", "website"):
@@ -79,11 +79,11 @@ async def write_history(store: StoreProcess) -> None:
         await metastore.txn(Txn((), tuple(puts)))
 
 
-def take(browser: Browser, name: str) -> None:
+def take_screenshot(browser: Browser, name: str) -> None:
     """Save a screenshot under the given name."""
-    told = {"format": "webp", "quality": 80}
-    shown = browser.command("Page.captureScreenshot", **told)
-    (FOLDER / f"console-{name}.webp").write_bytes(base64.b64decode(shown["data"]))
+    options = {"format": "webp", "quality": 80}
+    screenshot = browser.command("Page.captureScreenshot", **options)
+    (PICTURES_DIRECTORY / f"console-{name}.webp").write_bytes(base64.b64decode(screenshot["data"]))
 
 
 def sign_in(browser: Browser, address: str, credentials: tuple[str, str]) -> None:
@@ -92,27 +92,27 @@ def sign_in(browser: Browser, address: str, credentials: tuple[str, str]) -> Non
     browser.fill("[name=access_key]", credentials[0])
     browser.fill("[name=secret_key]", credentials[1])
     browser.click("Sign in")
-    browser.sees("Sign out")
+    browser.wait_for_text("Sign out")
 
 
-def of_one_machine(browser: Browser, address: str) -> None:
+def capture_single_machine(browser: Browser, address: str) -> None:
     """Take the screenshots of a single-machine store."""
     browser.open(address)
-    browser.sees("Private")
-    take(browser, "buckets")
+    browser.wait_for_text("Private")
+    take_screenshot(browser, "buckets")
     browser.open(f"{address}/store")
-    browser.sees("full in about 5 weeks")
+    browser.wait_for_text("full in about 5 weeks")
     browser.size(1000, 860)
-    take(browser, "home")
+    take_screenshot(browser, "home")
     browser.size(1000, 640)
     browser.open(f"{address}/objects?bucket=holiday-pictures")
     browser.click("tbody tr:nth-child(3) input")
-    browser.sees("1 selected")
-    take(browser, "objects")
+    browser.wait_for_text("1 selected")
+    take_screenshot(browser, "objects")
     browser.open(f"{address}/settings?bucket=holiday-pictures")
     browser.click("#lifecycle summary")
     browser.run("document.getElementById('lifecycle').scrollIntoView()")
-    take(browser, "settings")
+    take_screenshot(browser, "settings")
 
 
 def main() -> None:
@@ -130,18 +130,18 @@ def main() -> None:
         try:
             with Browser(Path(folder) / "profile") as browser:
                 store.start()
-                furnish(store)
+                add_sample_data(store)
                 asyncio.run(write_history(store))
                 with console_of(store) as address:
                     sign_in(browser, address, store.credentials)
-                    of_one_machine(browser, address)
+                    capture_single_machine(browser, address)
                 store.kill()
                 cluster.start()
-                place = StoreEndpoints(cluster.endpoints[0], cluster.admin_urls[0], "us-east-1")
-                with console_at(place) as address:
+                endpoints = StoreEndpoints(cluster.endpoints[0], cluster.admin_urls[0], "us-east-1")
+                with console_at(endpoints) as address:
                     sign_in(browser, address, cluster.credentials)
                     browser.open(f"{address}/drives")
-                    take(browser, "drives")
+                    take_screenshot(browser, "drives")
         finally:
             store.kill()
             cluster.stop()

@@ -22,7 +22,7 @@ def console_of(store: StoreProcess, sign_in: Provider | None = None) -> Abstract
 
 
 @contextlib.contextmanager
-def console_at(place: StoreEndpoints, sign_in: Provider | None = None) -> Iterator[str]:
+def console_at(endpoints: StoreEndpoints, sign_in: Provider | None = None) -> Iterator[str]:
     """Run a console for the store at the given endpoints and yield the console's URL."""
     listener = socket.create_server(("127.0.0.1", 0))
     port = listener.getsockname()[1]
@@ -35,7 +35,7 @@ def console_at(place: StoreEndpoints, sign_in: Provider | None = None) -> Iterat
         stop = asyncio.Event()
         ended.append((asyncio.get_running_loop(), stop))
         await serve_console(
-            place, bytes(KEY_SIZE_BYTES), listener, ("", ""), stop, ready.set, provider
+            endpoints, bytes(KEY_SIZE_BYTES), listener, ("", ""), stop, ready.set, provider
         )
 
     thread = threading.Thread(target=lambda: asyncio.run(run()))

@@ -198,8 +198,8 @@ class DamagedCluster:
         if not (state / "credentials.json").exists():
             shutil.copy(self.credentials, state)
             eventually(lambda: "credentials" in (state / "spare.json").read_text(), HEAL_SECONDS)
-        if kind.left is not None:
-            kind.left(state)
+        if kind.create is not None:
+            kind.create(state)
         if kind.name == "invitation":
             self.victim.invite()
 

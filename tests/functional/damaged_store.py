@@ -23,17 +23,17 @@ from tests.support.health_oracle import check_health
 from tests.support.store_process import StoreProcess
 from tests.support.waiting import eventually
 
-SOON = {
+FAST_SWEEP = {
     "ops.keeper.gc.sweep.FIRST_AFTER_SECONDS": 0.5,
     "ops.keeper.gc.sweep.EVERY_SECONDS": 2.0,
     "ops.keeper.gc.sweep.GRACE_SECONDS": 0.5,
     "ops.keeper.gc.orphan_rules.RETENTION_HOURS": 0.0,
 }
-AT_ONCE = {"ops.keeper.repair.scrub_plan.REST_SECONDS_MAX": 0.0}
+UNTHROTTLED_SCRUB = {"ops.keeper.repair.scrub_plan.REST_SECONDS_MAX": 0.0}
 """Constants that keep the scrub from throttling itself for clients."""
-SCRUBBED = {"OSTRAKA_SCRUB_PASS_SECONDS": "2"}
-GREETING = re.compile(r"ready |admin |no web console|use it with|  export |  aws s3|$")
-WHOLE_SECONDS = 60.0
+FAST_SCRUB = {"OSTRAKA_SCRUB_PASS_SECONDS": "2"}
+STARTUP_BANNER = re.compile(r"ready |admin |no web console|use it with|  export |  aws s3|$")
+HEAL_SECONDS = 60.0
 TOLERANCE = 2
 
 
@@ -44,7 +44,7 @@ RUNNING, STOPPED, KILLED = "running", "stopped", "killed"
 class Outcome:
     """The result of damaging one file. `failure` is empty if all checks passed."""
 
-    told: str
+    message: str
     seconds: float
     failure: str = ""
 
@@ -54,26 +54,26 @@ def status_of(store: StoreProcess) -> dict[str, Any]:
     end = time.monotonic() + 60
     while True:
         store.read(0)  # drain the output pipe, or the store would block on it
-        done = store.run_admin("status", "--json")
-        if done.exit_code == 0:
-            told: dict[str, Any] = json.loads(done.stdout)
-            return told
-        assert time.monotonic() < end, f"no status: {done.output}"
+        result = store.run_admin("status", "--json")
+        if result.exit_code == 0:
+            status: dict[str, Any] = json.loads(result.stdout)
+            return status
+        assert time.monotonic() < end, f"no status: {result.output}"
         time.sleep(0.05)
 
 
-class Told(NamedTuple):
+class RepairReport(NamedTuple):
     """The repairs that status reports for the currently running processes."""
 
     rebuilt_shards: float = 0.0
     damaged_shards: float = 0.0
-    mended: frozenset[tuple[str, str]] = frozenset()
+    repaired: frozenset[tuple[str, str]] = frozenset()
     """Pairs of a drive's path and the repair reported for that drive."""
 
 
-def told_by(status: dict[str, Any]) -> Told:
+def repairs_in(status: dict[str, Any]) -> RepairReport:
     duties, drives = status["duties"], status["drives"]
-    return Told(
+    return RepairReport(
         duties["repair"]["rebuilt_shards"],
         duties["scrub"]["damaged"],
         frozenset((drive["path"], drive["mended"]) for drive in drives if drive["mended"]),
@@ -116,13 +116,16 @@ class DamagedStore:
 
     def __init__(self, folder: Path, *options: str) -> None:
         self.store = KnownStore(
-            folder / "data", options, environment=SCRUBBED, constants=SOON | AT_ONCE
+            folder / "data",
+            options,
+            environment=FAST_SCRUB,
+            constants=FAST_SWEEP | UNTHROTTLED_SCRUB,
         )
         self.directory = folder / "data"
         self._older = folder / "older"
         self._pristine = folder / "pristine"
         self.expected: dict[str, Any] = {}
-        self._before = Told()
+        self._before = RepairReport()
 
     def make(self) -> None:
         """Fill the store and save the earlier states of its directory."""
@@ -133,7 +136,7 @@ class DamagedStore:
         self.store.kill()
         shutil.copytree(self.directory, self._older, ignore=lambda _, names: _sockets(names))
         self.use()
-        self.wait_whole()
+        self.await_healthy()
         assert self.store.stop() == 0
         shutil.copytree(self.directory, self._pristine)
         self.store.start()
@@ -143,14 +146,14 @@ class DamagedStore:
         fill(self.store.start())
         self.expected = contents(self.store)
 
-    def begin_again(self) -> None:
+    def reset(self) -> None:
         """Restore the store to its undamaged state."""
         self.store.kill()
         shutil.rmtree(self.directory)
         shutil.copytree(self._pristine, self.directory)
         self.store.start()
 
-    def struck(self, kind: Kind, when: str, done: Collection[str]) -> tuple[str, Outcome] | None:
+    def strike(self, kind: Kind, when: str, done: Collection[str]) -> tuple[str, Outcome] | None:
         """Apply the next damage that is not in `done` to a file of this kind. Return its name and
         outcome, or None if no damage is left or there is no such file.
         """
@@ -163,36 +166,38 @@ class DamagedStore:
                 self.store.kill()
         self.store.output = ""
         began = time.monotonic()
-        if when == KILLED and kind.left is not None and kind not in files_of(self.directory):
-            kind.left(self.directory)
+        if when == KILLED and kind.create is not None and kind not in files_of(self.directory):
+            kind.create(self.directory)
         # All drives are alike, so pick the largest file, which has the most to damage.
         paths = sorted(files_of(self.directory).get(kind, []), key=lambda path: path.stat().st_size)
         found = damages(kind, paths[-1], self.directory, self._older) if paths else {}
-        self._before = told_by(status_of(self.store)) if when == RUNNING else Told()
+        self._before = repairs_in(status_of(self.store)) if when == RUNNING else RepairReport()
         name = next((name for name in found if name not in done), None)
         if name is None:
             if when != RUNNING:
                 self.store.start()
             return None
-        kept = paths[-1].read_bytes()
+        original = paths[-1].read_bytes()
         struck_at = time.time()
         found[name](paths[-1])
         failure = ""
         try:
-            was_shown = self._judge(kind, when, paths[-1], kept)
-            must_tell = kind.told if when == RUNNING else f"{kind.told}|{kind.told_at_start}"
-            if re.fullmatch(must_tell, name) and not was_shown:
+            was_reported = self._check_recovery(kind, when, paths[-1], original)
+            must_report = (
+                kind.reported if when == RUNNING else f"{kind.reported}|{kind.reported_at_start}"
+            )
+            if re.fullmatch(must_report, name) and not was_reported:
                 # The damage may be in a part of an open upload, which `tolerances` does not see.
                 # Damage to cached pages is found only by the check of all rows, once a minute.
                 eventually(
-                    lambda: self._is_shown(struck_at), 90, "status does not report the damage"
+                    lambda: self._is_reported(struck_at), 90, "status does not report the damage"
                 )
         except (AssertionError, ClientError, BotoCoreError) as error:
             failure = str(error) or repr(error)
-        told = self._told()
+        message = self._first_message()
         if failure:
-            self.begin_again()
-        return name, Outcome(told, time.monotonic() - began, failure)
+            self.reset()
+        return name, Outcome(message, time.monotonic() - began, failure)
 
     def strike_upload(self, damage: str) -> None:
         """Upload an object and damage one of its unfinished shards halfway through. Client errors
@@ -217,74 +222,76 @@ class DamagedStore:
     def _unfinished(self) -> list[Path]:
         return sorted(self.directory.glob("drive*/tmp/*"))
 
-    def _judge(self, kind: Kind, when: str, path: Path, kept: bytes) -> bool:
+    def _check_recovery(self, kind: Kind, when: str, path: Path, original: bytes) -> bool:
         """Check that the store recovers from the damage, and raise AssertionError or a client error
         if it does not. Return whether status reported the damage before a restart.
         """
-        was_shown = False
+        was_reported = False
         if when != RUNNING:
             try:
                 self.store.start()
             except AssertionError as refused:
-                words = str(refused)
+                message = str(refused)
                 # The error must name the file, which the operator then restores.
-                named = kind.refusal and re.search(kind.refusal, words)
-                if not named or "Traceback" in words:
+                named = kind.startup_error and re.search(kind.startup_error, message)
+                if not named or "Traceback" in message:
                     raise
                 self.store.kill()
-                path.write_bytes(kept)
+                path.write_bytes(original)
                 self.store.start()
         try:
-            wrong = self.wrong()
+            wrong = self.read_differences()
         except (ClientError, BotoCoreError):
             if when != RUNNING or not kind.restarts:
                 raise
             eventually(self._is_served, 30)
-            wrong = self.wrong()
+            wrong = self.read_differences()
         assert not wrong, f"wrong contents: {wrong[:3]}"
-        if kind.refusal and not kind.restarts and not _holds(path, kept):  # needs a manual restore
+        if (
+            kind.startup_error and not kind.restarts and not _holds(path, original)
+        ):  # needs a manual restore
             self.store.stop()
-            path.write_bytes(kept)
+            path.write_bytes(original)
             self.store.start()
-        elif when == RUNNING and (kind.regions is fields_of or kind.told_at_start):
-            was_shown = self._is_shown(time.time())
+        elif when == RUNNING and (kind.regions is fields_of or kind.reported_at_start):
+            was_reported = self._is_reported(time.time())
             self.store.stop()  # the next start reads and rewrites the file
             self.store.start()
-            self._before = Told()
+            self._before = RepairReport()
         if self.store.metrics()["ostraka_rebuild_unconfirmed"]:
             self.confirm()
-        self.wait_whole()
-        return was_shown
+        self.await_healthy()
+        return was_reported
 
-    def _is_shown(self, since_seconds: float) -> bool:
+    def _is_reported(self, since_seconds: float) -> bool:
         """Return whether `ostraka admin status` reports damage that was found and repaired."""
         status = status_of(self.store)
-        now, before = told_by(status), self._before
+        now, before = repairs_in(status), self._before
         former = status["duties"]["repair"].get("former_metadata", {})
         return bool(
             now.rebuilt_shards > before.rebuilt_shards
             or now.damaged_shards > before.damaged_shards
-            or now.mended - before.mended
+            or now.repaired - before.repaired
             or former.get("since_seconds", 0.0) >= since_seconds - 1
         )
 
     def _is_served(self) -> bool:
         """Return whether client requests succeed again."""
         try:
-            self.wrong()
+            self.read_differences()
         except (ClientError, BotoCoreError):
             return False
         return True
 
-    def _told(self) -> str:
+    def _first_message(self) -> str:
         """Return the first line of the store's output that is not part of its startup banner."""
         self.store.read(0)
-        said = [line for line in self.store.output.splitlines() if not GREETING.match(line)]
-        return said[0] if said else ""
+        lines = [line for line in self.store.output.splitlines() if not STARTUP_BANNER.match(line)]
+        return lines[0] if lines else ""
 
     # -- checks -----------------------------------------------------------------------------------
 
-    def wrong(self) -> list[str]:
+    def read_differences(self) -> list[str]:
         """Return the differences between the expected contents and what clients read."""
         return differences(self.expected, contents(self.store))
 
@@ -301,7 +308,7 @@ class DamagedStore:
                 )
         return found
 
-    def wait_whole(self, seconds: float = WHOLE_SECONDS) -> None:
+    def await_healthy(self, seconds: float = HEAL_SECONDS) -> None:
         """Wait until every drive is up, no repairs are pending and every object has full
         tolerance.
         """
@@ -323,8 +330,8 @@ class DamagedStore:
 
     def confirm(self) -> None:
         """Confirm a metadata rebuild, as an operator would."""
-        done = CliRunner().invoke(admin, ["rebuild", "confirm", "--dir", str(self.directory)])
-        assert done.exit_code == 0, done.output
+        result = CliRunner().invoke(admin, ["rebuild", "confirm", "--dir", str(self.directory)])
+        assert result.exit_code == 0, result.output
 
 
 def _holds(path: Path, data: bytes) -> bool:

@@ -68,7 +68,7 @@ def main() -> None:
     for line in sys.stdin:
         pid = os.fork()
         if pid == 0:
-            _become(*json.loads(line))
+            _run_in_child(*json.loads(line))
         ended = {}
         while True:
             try:
@@ -79,7 +79,7 @@ def main() -> None:
         print(ended[pid], flush=True)
 
 
-def _become(
+def _run_in_child(
     program: str, words: list[str], environment: dict[str, str], output: str, errors: str
 ) -> None:
     os.setsid()

@@ -25,11 +25,11 @@ def etcdctl(machine, *words):
     ]
     command += [f"--endpoints=https://{machine.address}:{ETCD_PORT}", f"--cacert={tls}/ca.crt"]
     command += [f"--cert={tls}/tls.crt", f"--key={tls}/tls.key", *words]
-    done = subprocess.run(command, capture_output=True, check=False)
+    result = subprocess.run(command, capture_output=True, check=False)
     return (
         None
-        if done.returncode
-        else json.loads(done.stdout if done.stdout[:1] in (b"{", b"[") else "{}")
+        if result.returncode
+        else json.loads(result.stdout if result.stdout[:1] in (b"{", b"[") else "{}")
     )
 
 

@@ -39,11 +39,11 @@ def fill(s3: Any) -> Callable[[Any], None]:
     upload = s3.create_multipart_upload(Bucket="plain", Key="parts", ContentType="text/parts")
     parts = []
     for number, size in ((1, 5 * MIB), (2, 1000)):
-        answer = s3.upload_part(
+        response = s3.upload_part(
             Bucket="plain", Key="parts", UploadId=upload["UploadId"], PartNumber=number,
             Body=bytes_of(f"part {number}", size),
         )  # fmt: skip
-        parts.append({"PartNumber": number, "ETag": answer["ETag"]})
+        parts.append({"PartNumber": number, "ETag": response["ETag"]})
     s3.complete_multipart_upload(
         Bucket="plain", Key="parts", UploadId=upload["UploadId"], MultipartUpload={"Parts": parts}
     )

@@ -45,15 +45,15 @@ OWN_KINDS = (
     Kind("certificate", r"tls/tls\.crt"),
     Kind("certificate's key", r"tls/tls\.key"),
     Kind("etcd's certificate", r"tls/etcd\.(crt|link)", all_of),
-    Kind("crash record", r"etcd/member/last-crash\.json", all_of, left=_leave_crash_record),
-    Kind("replaced member", r"etcd/removed-\d+/.+", all_of, left=_leave_replaced_member),
+    Kind("crash record", r"etcd/member/last-crash\.json", all_of, create=_leave_crash_record),
+    Kind("replaced member", r"etcd/removed-\d+/.+", all_of, create=_leave_replaced_member),
     Kind("invitation", r"invitations/[0-9a-f]{64}", all_of),
-    Kind("log", r"log", all_of, left=_leave_log),
+    Kind("log", r"log", all_of, create=_leave_log),
     Kind(
         "unfinished small file",
         r"(?!etcd/(removed|member/(wal|snap))).*\.tmp",
         all_of,
-        left=_leave_temporary_file,
+        create=_leave_temporary_file,
     ),
 )
 ETCD_KINDS = (
@@ -65,7 +65,7 @@ ETCD_KINDS = (
         "etcd's leftovers",
         r"etcd/member/(snap/(db\.tmp.*|tmp\d+|.*\.snap\.db)|.*\.broken)",
         all_of,
-        left=_leave_unfinished_database,
+        create=_leave_unfinished_database,
     ),
 )
 MACHINE_KINDS = OWN_KINDS + ETCD_KINDS

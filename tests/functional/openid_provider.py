@@ -40,22 +40,22 @@ class OpenIdProvider:
             "token_endpoint_auth_methods_supported": [self.authentication],
         }
 
-    def page(self, asked: dict[str, str]) -> str:
+    def page(self, request: dict[str, str]) -> str:
         """Return the consent page for an authorization request."""
-        assert asked["redirect_uri"] == self.expected_redirect
-        assert (asked["response_type"], asked["code_challenge_method"]) == ("code", "S256")
+        assert request["redirect_uri"] == self.expected_redirect
+        assert (request["response_type"], request["code_challenge_method"]) == ("code", "S256")
         code = f"code-{len(self.codes)}"
-        self.codes[code] = asked
-        answers = {"Let me in": {"code": code}, "No": {"error": "access_denied"}}
+        self.codes[code] = request
+        choices = {"Let me in": {"code": code}, "No": {"error": "access_denied"}}
         return "".join(
-            f'<a href="{html.escape(asked["redirect_uri"])}?'
-            f'{urlencode({**answer, "state": asked["state"]})}">{label}</a> '
-            for label, answer in answers.items()
+            f'<a href="{html.escape(request["redirect_uri"])}?'
+            f'{urlencode({**parameters, "state": request["state"]})}">{label}</a> '
+            for label, parameters in choices.items()
         )
 
     def token(self, form: dict[str, str], authorization: str) -> dict[str, str]:
         """Exchange a single-use code for a token, given the client secret and the PKCE verifier."""
-        asked = self.codes.pop(form["code"], None)
+        request = self.codes.pop(form["code"], None)
         header = b64decode(authorization.removeprefix("Basic ")).decode()
         expected = {  # like Okta, accept the client's credentials in one place only
             "client_secret_basic": (
@@ -70,11 +70,16 @@ class OpenIdProvider:
         ]:
             return {"error": "invalid_client"}
         digest = urlsafe_b64encode(sha256(form["code_verifier"].encode()).digest())
-        if asked is None or digest.rstrip(b"=").decode() != asked["code_challenge"]:
+        if request is None or digest.rstrip(b"=").decode() != request["code_challenge"]:
             return {"error": "invalid_grant"}
-        told = {"iss": self.url, "aud": "console", "nonce": asked["nonce"], "exp": time.time() + 60}
-        claims = {**told, **self.claims}
-        if "groups" not in asked["scope"].split():  # like Dex
+        standard_claims = {
+            "iss": self.url,
+            "aud": "console",
+            "nonce": request["nonce"],
+            "exp": time.time() + 60,
+        }
+        claims = {**standard_claims, **self.claims}
+        if "groups" not in request["scope"].split():  # like Dex
             claims.pop("groups", None)
         return {"id_token": self.maker.token(claims)}
 
@@ -94,21 +99,21 @@ class _Handler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         parts = urlsplit(self.path)
         if parts.path.endswith("/.well-known/openid-configuration"):
-            self._answer(json.dumps(self.provider.discovery()).encode())
+            self._respond(json.dumps(self.provider.discovery()).encode())
         elif parts.path == "/keys":
-            self._answer(self.provider.maker.jwks())
+            self._respond(self.provider.maker.jwks())
         elif parts.path == "/authorize":
             page = self.provider.page(dict(parse_qsl(parts.query)))
-            self._answer(f"<!doctype html>{page}".encode(), "text/html")
+            self._respond(f"<!doctype html>{page}".encode(), "text/html")
         else:
             self.send_error(404)
 
     def do_POST(self) -> None:
         body = self.rfile.read(int(self.headers["Content-Length"])).decode()
-        told = self.provider.token(dict(parse_qsl(body)), self.headers["Authorization"] or "")
-        self._answer(json.dumps(told).encode(), status=400 if "error" in told else 200)
+        response = self.provider.token(dict(parse_qsl(body)), self.headers["Authorization"] or "")
+        self._respond(json.dumps(response).encode(), status=400 if "error" in response else 200)
 
-    def _answer(self, body: bytes, kind: str = "application/json", status: int = 200) -> None:
+    def _respond(self, body: bytes, kind: str = "application/json", status: int = 200) -> None:
         self.send_response(status)
         self.send_header("Content-Type", kind)
         self.send_header("Content-Length", str(len(body)))

@@ -35,18 +35,18 @@ from tests.support.waiting import eventually
 
 DATA_SHARDS = 4
 SOURCES = ("old", "hot", "idle clone", "hot clone", "ahead")
-IMPATIENT = {
+FAST_SWEEP = {
     "ops.keeper.gc.sweep.FIRST_AFTER_SECONDS": 0.0,
     "ops.keeper.gc.sweep.EVERY_SECONDS": 0.2,
     "ops.keeper.gc.sweep.GRACE_SECONDS": 0.0,
     "ops.keeper.gc.garbage.GRACE_SECONDS": 0.0,
 }
-REFUSALS_MAX = 4
+FAILED_STARTS_MAX = 4
 
 
 @dataclass(frozen=True)
 class Mistake:
-    """An operator mistake. `kind` names the `Scene` method that applies it."""
+    """An operator mistake. `kind` names the `CaseRunner` method that applies it."""
 
     kind: str
     parts: tuple[str, ...] = ()
@@ -67,16 +67,16 @@ class Case:
 
 
 def generate(seed):
-    chance = random.Random(seed)
-    condition = chance.choice(("stopped", "stopped", "killed", "killed", "running"))
+    rng = random.Random(seed)
+    condition = rng.choice(("stopped", "stopped", "killed", "killed", "running"))
     weights = {"restore": 12, "swap": 2, "move": 2, "duplicate": 2, "lose_metadata": 1}
     if condition == "running":
         weights["start_copy"] = 4
-    kinds = chance.choices(list(weights), list(weights.values()), k=chance.choice((1, 1, 2, 2, 3)))
+    kinds = rng.choices(list(weights), list(weights.values()), k=rng.choice((1, 1, 2, 2, 3)))
     # The second process must meet the running store before other mistakes take its drives away.
     kinds.sort(key=lambda kind: kind != "start_copy")
-    mistakes = tuple(_mistake(kind, chance) for kind in kinds)
-    return Case(condition, mistakes, chance.randrange(6), chance.choice((0.0, 3.0)))
+    mistakes = tuple(_mistake(kind, rng) for kind in kinds)
+    return Case(condition, mistakes, rng.randrange(6), rng.choice((0.0, 3.0)))
 
 
 def _mistake(kind, chance):
@@ -93,19 +93,19 @@ def _mistake(kind, chance):
     return Mistake(kind, {"swap": some(DRIVES, 2), "move": some(PARTS, 1)}.get(kind, ()))
 
 
-def play(states, case):
+def run_case(states, case):
     """Run one case and return the recovery steps that it required."""
-    scene = Scene(states, case)
+    runner = CaseRunner(states, case)
     try:
-        scene.run()
+        runner.run()
     except AssertionError as error:
-        raise AssertionError(f"{case}\n{scene.sources}\n{error}\n{scene.store.output}") from error
+        raise AssertionError(f"{case}\n{runner.sources}\n{error}\n{runner.store.output}") from error
     finally:
-        scene.store.kill()
-    return scene.steps
+        runner.store.kill()
+    return runner.steps
 
 
-class Scene:
+class CaseRunner:
     """Runs one case. `paths` holds each directory's location, and `sources` the snapshot it came
     from.
     """
@@ -124,7 +124,7 @@ class Scene:
 
     def _new_store(self):
         drives = dict.fromkeys([*(self.paths[part] for part in DRIVES), *self.copies])
-        return StoreProcess(self.paths[DIR], drive_options(drives), constants=IMPATIENT)
+        return StoreProcess(self.paths[DIR], drive_options(drives), constants=FAST_SWEEP)
 
     # -- mistakes -------------------------------------------------------------------------------
 
@@ -192,9 +192,9 @@ class Scene:
 
     def run(self):
         if self.case.condition == "running":
-            self._err_while_running()
+            self._apply_while_running()
         else:
-            self._err()
+            self._apply_mistakes()
         before = self._start_following_advice()
         seen = self._read_all()
         expected = self._check_first_start(seen, before)
@@ -213,11 +213,11 @@ class Scene:
         assert not lost, f"the sweep or the restart cost these objects: {lost}"
         check_health(self.store)
 
-    def _err(self):
+    def _apply_mistakes(self):
         for mistake in self.case.mistakes:
             getattr(self, mistake.kind)(mistake)
 
-    def _err_while_running(self):
+    def _apply_while_running(self):
         """Apply the mistakes to a running store, which may then fail requests but must not return
         wrong data.
         """
@@ -227,7 +227,7 @@ class Scene:
         self.sources = dict.fromkeys(PARTS, State("running", self.states.live, objects, base))
         impatient = self.store.client(read_timeout=1)
         with paused(self.store):
-            self._err()
+            self._apply_mistakes()
         if all(mistake.kind == "start_copy" for mistake in self.case.mistakes):
             assert self._read_all() == objects
             assert {drive["state"] for drive in self.store.admin("status")["drives"]} == {"up"}
@@ -240,7 +240,7 @@ class Scene:
 
     def _start_following_advice(self):
         """Start the store. Returns the checksums of all files from just before the start that succeeded."""
-        for _ in range(REFUSALS_MAX):
+        for _ in range(FAILED_STARTS_MAX):
             self.store = self._new_store()
             before = fingerprint(self.states.live)
             if _try_start(self.store):
@@ -251,9 +251,9 @@ class Scene:
             self._follow(self.store.output.strip().splitlines()[-1])
         raise AssertionError("the advice does not lead to a start")
 
-    def _follow(self, refusal):
+    def _follow(self, message):
         if twins := re.search(
-            r"(\S+) and (\S+) are two copies .* unmount or move the other", refusal
+            r"(\S+) and (\S+) are two copies .* unmount or move the other", message
         ):
             copy = next(path for path in self.copies if str(path) in twins.groups())
             self.copies.remove(copy)
@@ -262,7 +262,7 @@ class Scene:
             self.steps.append("copy unmounted")
             return
         assert self._clear_winner() is None, "a quorum agrees, and the start is refused"
-        commands = re.findall(r"`(ostraka admin [^`]+)`", refusal)
+        commands = re.findall(r"`(ostraka admin [^`]+)`", message)
         assert commands, "the refusal names no way out"
         command = commands[self.case.choice % len(commands)]
         self._run_command(command)
@@ -274,8 +274,8 @@ class Scene:
             self.steps.append(" ".join(command.split()[2:4]))
 
     def _run_command(self, command):
-        done = warm_start.run(shlex.split(command)[1:], CLEAN_ENVIRONMENT, 60)
-        assert done.returncode == 0, f"`{command}` fails: {done.stderr}"
+        result = warm_start.run(shlex.split(command)[1:], CLEAN_ENVIRONMENT, 60)
+        assert result.returncode == 0, f"`{command}` fails: {result.stderr}"
 
     def _await_sweep(self):
         """Wait for two sweeps: the first quarantines orphans, and the second deletes them."""

@@ -47,15 +47,15 @@ def main(stop: Path, credentials: Path, urls: list[str]) -> dict[str, Any]:
     requests = repeated = 0
     slowest = 0.0
 
-    def ask(operation: str, **parameters: Any) -> Any:
+    def send(operation: str, **parameters: Any) -> Any:
         nonlocal requests, repeated, slowest
         requests += 1
         began = time.monotonic()
         order = random.sample(clients, len(clients))
         for attempt, client in enumerate(order, 1):
             try:
-                answer = getattr(client, operation)(Bucket=BUCKET, **parameters)
-                body = answer["Body"].read() if "Body" in answer else b""
+                response = getattr(client, operation)(Bucket=BUCKET, **parameters)
+                body = response["Body"].read() if "Body" in response else b""
             except BotoCoreError as error:  # no response: the connection was refused or reset
                 repeated += 1
                 if attempt == len(order):
@@ -69,7 +69,7 @@ def main(stop: Path, credentials: Path, urls: list[str]) -> dict[str, Any]:
         return None
 
     def check(key: str) -> None:
-        body = ask("get_object", Key=key)
+        body = send("get_object", Key=key)
         if body is not None and hashlib.sha256(body).hexdigest() != digests[key]:
             failures.append(f"{time.strftime('%T')} {key} has other bytes")
 
@@ -79,7 +79,7 @@ def main(stop: Path, credentials: Path, urls: list[str]) -> dict[str, Any]:
             check(key)
         else:
             body = random.randbytes(random.choice((100, 20_000, 300_000)))
-            if ask("put_object", Key=key, Body=body) is not None:
+            if send("put_object", Key=key, Body=body) is not None:
                 digests[key] = hashlib.sha256(body).hexdigest()
         time.sleep(0.01)
     for key in digests:

@@ -20,7 +20,7 @@ SETTINGS = (
     "logging", "notification_configuration", "ownership_controls", "policy", "replication",
     "tagging", "versioning", "website",
 )  # fmt: skip
-UNTOLD = ("ResponseMetadata", "Body", "LastModified", "Date", "AcceptRanges")
+IGNORED_FIELDS = ("ResponseMetadata", "Body", "LastModified", "Date", "AcceptRanges")
 UNTIL = "2099-01-01T00:00:00Z"
 
 
@@ -93,9 +93,9 @@ def _fill_identities(iam: Any) -> tuple[str, str]:
     iam.put_user_policy(UserName="ann", PolicyName="own", PolicyDocument=policy("Allow", "s3:*"))
     iam.create_group(GroupName="readers")
     iam.add_user_to_group(GroupName="readers", UserName="ann")
-    made = iam.create_policy(PolicyName="read", PolicyDocument=policy("Allow", "s3:Get*"))
-    iam.attach_group_policy(GroupName="readers", PolicyArn=made["Policy"]["Arn"])
-    account = made["Policy"]["Arn"].split(":")[4]
+    created = iam.create_policy(PolicyName="read", PolicyDocument=policy("Allow", "s3:Get*"))
+    iam.attach_group_policy(GroupName="readers", PolicyArn=created["Policy"]["Arn"])
+    account = created["Policy"]["Arn"].split(":")[4]
     iam.create_role(
         RoleName="guest", AssumeRolePolicyDocument=trust(f"arn:aws:iam::{account}:user/ann")
     )
@@ -107,16 +107,18 @@ def contents(store: StoreProcess) -> dict[str, Any]:
     version.
     """
     s3 = store.client()
-    told: dict[str, Any] = {}
+    responses: dict[str, Any] = {}
     for bucket in (each["Name"] for each in s3.list_buckets()["Buckets"]):
         for name in SETTINGS:
-            told[f"{bucket} {name}"] = _answer(getattr(s3, f"get_bucket_{name}"), Bucket=bucket)
-        lock = _answer(s3.get_object_lock_configuration, Bucket=bucket)
-        told[f"{bucket} lock"] = lock
-        told |= dict(_objects(s3, bucket, is_locked="ObjectLockConfiguration" in lock))
-        told |= dict(_uploads(s3, bucket))
-    told |= dict(_identities(client_of(store, "iam", *store.credentials)))
-    whole: dict[str, Any] = json.loads(json.dumps(told, default=str, sort_keys=True))
+            responses[f"{bucket} {name}"] = _response_of(
+                getattr(s3, f"get_bucket_{name}"), Bucket=bucket
+            )
+        lock = _response_of(s3.get_object_lock_configuration, Bucket=bucket)
+        responses[f"{bucket} lock"] = lock
+        responses |= dict(_objects(s3, bucket, is_locked="ObjectLockConfiguration" in lock))
+        responses |= dict(_uploads(s3, bucket))
+    responses |= dict(_identities(client_of(store, "iam", *store.credentials)))
+    whole: dict[str, Any] = json.loads(json.dumps(responses, default=str, sort_keys=True))
     return whole
 
 
@@ -133,13 +135,13 @@ def differences(expected: Any, found: Any, path: str = "") -> list[str]:
     return [] if expected == found else [f"{path}: {found!r} instead of {expected!r}"]
 
 
-def _answer(call: Callable[..., Any], **arguments: Any) -> dict[str, Any]:
+def _response_of(call: Callable[..., Any], **arguments: Any) -> dict[str, Any]:
     """Return a call's response or error code, without timestamps and the request ID."""
     try:
-        answer = call(**arguments)
+        response = call(**arguments)
     except ClientError as error:
         return {"Error": error.response["Error"]["Code"]}
-    return {name: value for name, value in answer.items() if name not in UNTOLD}
+    return {name: value for name, value in response.items() if name not in IGNORED_FIELDS}
 
 
 def _objects(s3: Any, bucket: str, *, is_locked: bool) -> Iterator[tuple[str, Any]]:
@@ -148,32 +150,32 @@ def _objects(s3: Any, bucket: str, *, is_locked: bool) -> Iterator[tuple[str, An
     for version in listed.get("Versions", []):
         name = {"Bucket": bucket, "Key": version["Key"], "VersionId": version["VersionId"]}
         key = CUSTOMER_KEY if version["Key"].startswith(CUSTOMER_PREFIX) else {}
-        found = s3.get_object(**name, **key)
-        body = hashlib.sha256(found["Body"].read()).hexdigest()
-        fields = {field: value for field, value in found.items() if field not in UNTOLD}
+        response = s3.get_object(**name, **key)
+        body = hashlib.sha256(response["Body"].read()).hexdigest()
+        fields = {field: value for field, value in response.items() if field not in IGNORED_FIELDS}
         path = f"{bucket}/{version['Key']} {version['VersionId']}"
         yield path, [version["IsLatest"], version["Size"], version["ETag"], body, fields]
-        yield f"{path} tags", _answer(s3.get_object_tagging, **name)
+        yield f"{path} tags", _response_of(s3.get_object_tagging, **name)
         if is_locked:
-            yield f"{path} retention", _answer(s3.get_object_retention, **name)
-            yield f"{path} hold", _answer(s3.get_object_legal_hold, **name)
+            yield f"{path} retention", _response_of(s3.get_object_retention, **name)
+            yield f"{path} hold", _response_of(s3.get_object_legal_hold, **name)
 
 
 def _identities(iam: Any) -> Iterator[tuple[str, Any]]:
     for user in iam.list_users()["Users"]:
         name = {"UserName": user["UserName"]}
         for call in (iam.list_access_keys, iam.list_groups_for_user, iam.list_user_policies):
-            yield f"{user['Arn']} {call.__name__}", _answer(call, **name)
+            yield f"{user['Arn']} {call.__name__}", _response_of(call, **name)
         for own in iam.list_user_policies(**name)["PolicyNames"]:
-            yield f"{user['Arn']} {own}", _answer(iam.get_user_policy, PolicyName=own, **name)
+            yield f"{user['Arn']} {own}", _response_of(iam.get_user_policy, PolicyName=own, **name)
     for group in iam.list_groups()["Groups"]:
-        attached = _answer(iam.list_attached_group_policies, GroupName=group["GroupName"])
+        attached = _response_of(iam.list_attached_group_policies, GroupName=group["GroupName"])
         yield group["Arn"], attached
     for made in iam.list_policies(Scope="Local")["Policies"]:
         version = {"PolicyArn": made["Arn"], "VersionId": made["DefaultVersionId"]}
-        yield made["Arn"], _answer(iam.get_policy_version, **version)
+        yield made["Arn"], _response_of(iam.get_policy_version, **version)
     for role in iam.list_roles()["Roles"]:
-        yield role["Arn"], _answer(iam.get_role, RoleName=role["RoleName"])
+        yield role["Arn"], _response_of(iam.get_role, RoleName=role["RoleName"])
 
 
 def _uploads(s3: Any, bucket: str) -> Iterator[tuple[str, Any]]:

@@ -38,9 +38,9 @@ def fields_of(path: Path) -> Iterator[tuple[str, int, int]]:
 
 
 def _ends(data: bytes, start: int) -> Iterator[int]:
-    found = re.compile(rb"[,}\n]").search(data, start + 1)
-    if found is not None:
-        yield found.start()
+    match = re.compile(rb"[,}\n]").search(data, start + 1)
+    if match is not None:
+        yield match.start()
 
 
 def parts_of(path: Path) -> Iterator[tuple[str, int, int]]:
@@ -111,7 +111,7 @@ def _places_used(index: Path) -> set[tuple[int, int]]:
     return set()
 
 
-def _left_aside(directory: Path) -> None:
+def _leave_quarantined_shard(directory: Path) -> None:
     """Quarantine a shard without updating the index. The largest shard belongs to an object; others
     may be garbage, which is not rebuilt.
     """
@@ -119,30 +119,30 @@ def _left_aside(directory: Path) -> None:
     path.rename(directory / "drive1" / "quarantine" / path.name)
 
 
-def _left_metadata(directory: Path) -> None:
+def _leave_old_metadata(directory: Path) -> None:
     shutil.copy(
         directory / "metadata/metadata.sqlite", directory / "metadata/metadata.sqlite.older"
     )
 
 
-def _left_unfinished(directory: Path) -> None:
+def _leave_unfinished_shard(directory: Path) -> None:
     shutil.copy(next(directory.glob("drive1/files/*/*")), directory / "drive1/tmp/100000001")
 
 
-def _left_small(directory: Path) -> None:
+def _leave_temporary_file(directory: Path) -> None:
     shutil.copy(directory / "drive1/ostraka.drive", directory / "drive1/ostraka.drive.new")
 
 
-def _left_keys(directory: Path) -> None:
+def _leave_key_copy(directory: Path) -> None:
     """Leave the key file that an earlier start with --key-on-drives would have written."""
     shutil.copy(directory / "credentials.json", directory / "drive1/ostraka.key")
 
 
-def _left_choice(directory: Path) -> None:
+def _leave_choice(directory: Path) -> None:
     (directory / "run/keep.json").write_text(json.dumps(with_checksum({"path": str(directory)})))
 
 
-def _left_unshown(directory: Path) -> None:
+def _leave_unshown_key_mark(directory: Path) -> None:
     (directory / "run/root-key-unshown").touch()
 
 
@@ -150,23 +150,23 @@ def _left_unshown(directory: Path) -> None:
 class Kind:
     """A kind of file in a store.
 
-    `pattern` matches the file's path relative to DIR. `refusal` matches the error with which the
+    `pattern` matches the file's path relative to DIR. `startup_error` matches the error with which the
     store may fail to start until the file is restored, if DIR holds the only copy. `restarts` means
-    that a running store returns 503 until it has reopened the damaged file. `told` matches the
+    that a running store returns 503 until it has reopened the damaged file. `reported` matches the
     names of the damages that `ostraka admin status` must report; other damages may hit unused
-    bytes. `told_at_start` matches further damages that must be reported if the store was not
-    running; a running store caches the file's pages and may overwrite the damage. `left` creates a
+    bytes. `reported_at_start` matches further damages that must be reported if the store was not
+    running; a running store caches the file's pages and may overwrite the damage. `create` creates a
     file that usually exists only after the store was killed.
     """
 
     name: str
     pattern: str
     regions: Regions = parts_of
-    refusal: str = field(default="", compare=False)
+    startup_error: str = field(default="", compare=False)
     restarts: bool = False
-    told: str = "(?!)"
-    told_at_start: str = ""
-    left: Callable[[Path], None] | None = None
+    reported: str = "(?!)"
+    reported_at_start: str = ""
+    create: Callable[[Path], None] | None = None
 
     @property
     def is_on_drive(self) -> bool:
@@ -175,14 +175,14 @@ class Kind:
 
 DRIVE = r"drive\d+/"
 KINDS = (
-    Kind("marker", r"ostraka\.json", fields_of, refusal=r"ostraka\.json|another cluster"),
-    Kind("credentials", r"credentials\.json", fields_of, refusal=r"credentials\.json"),
-    Kind("cluster key", r"cluster\.key", refusal=r"cluster\.key is .*restore it from a copy"),
+    Kind("marker", r"ostraka\.json", fields_of, startup_error=r"ostraka\.json|another cluster"),
+    Kind("credentials", r"credentials\.json", fields_of, startup_error=r"credentials\.json"),
+    Kind("cluster key", r"cluster\.key", startup_error=r"cluster\.key is .*restore it from a copy"),
     Kind("ports", r"run/ports\.json", fields_of),
-    Kind("operator's choice", r"run/keep\.json", all_of, left=_left_choice),
+    Kind("operator's choice", r"run/keep\.json", all_of, create=_leave_choice),
     Kind("lock of DIR", r"run/lock"),
-    Kind("mark of keys not shown", r"run/root-key-unshown", left=_left_unshown),
-    Kind("metadata", r"metadata/metadata\.sqlite", restarts=True, told="zeros|empty"),
+    Kind("mark of keys not shown", r"run/root-key-unshown", create=_leave_unshown_key_mark),
+    Kind("metadata", r"metadata/metadata\.sqlite", restarts=True, reported="zeros|empty"),
     Kind("metadata's log", r"metadata/metadata\.sqlite-wal", restarts=True),
     Kind("metadata's index of the log", r"metadata/metadata\.sqlite-shm", restarts=True),
     Kind("metadata's lock", r"metadata/metadata\.sqlite\.lock"),
@@ -191,18 +191,18 @@ KINDS = (
         "metadata set aside",
         r"metadata/metadata\.sqlite\.(?!lock$|reserve$).+",
         all_of,
-        left=_left_metadata,
+        create=_leave_old_metadata,
     ),
-    Kind("identity", DRIVE + r"ostraka\.drive", fields_of, told="(?!bit in name checksum).*"),
-    Kind("copy of the keys", DRIVE + r"ostraka\.key", left=_left_keys),
+    Kind("identity", DRIVE + r"ostraka\.drive", fields_of, reported="(?!bit in name checksum).*"),
+    Kind("copy of the keys", DRIVE + r"ostraka\.key", create=_leave_key_copy),
     Kind("lineage", DRIVE + r"ostraka\.lineage"),
     Kind("age of the metadata", DRIVE + r"ostraka\.metadata"),
     Kind(
         "index",
         DRIVE + r"index\.sqlite",
         database_parts_of,
-        told="zeros|empty",
-        told_at_start="bit in signature|another drive's|gone",
+        reported="zeros|empty",
+        reported_at_start="bit in signature|another drive's|gone",
     ),
     Kind("index's log", DRIVE + r"index\.sqlite-wal"),
     Kind("index's index of the log", DRIVE + r"index\.sqlite-shm"),
@@ -212,12 +212,22 @@ KINDS = (
         "segment",
         DRIVE + r"segments/[0-9a-f]+\.seg",
         records_of,
-        told="bit in (envelope|payload)|zeros",
+        reported="bit in (envelope|payload)|zeros",
     ),
-    Kind("shard file", DRIVE + r"files/../[0-9a-f]{32}\.\d+", told=".*"),
-    Kind("shard set aside", DRIVE + r"quarantine/[0-9a-f]{32}\.\d+", told=".*", left=_left_aside),
-    Kind("unfinished shard", DRIVE + r"tmp/.*", all_of, left=_left_unfinished),
-    Kind("unfinished small file", r"(drive\d+/|run/)?[a-z.]+\.(new|tmp)", all_of, left=_left_small),
+    Kind("shard file", DRIVE + r"files/../[0-9a-f]{32}\.\d+", reported=".*"),
+    Kind(
+        "shard set aside",
+        DRIVE + r"quarantine/[0-9a-f]{32}\.\d+",
+        reported=".*",
+        create=_leave_quarantined_shard,
+    ),
+    Kind("unfinished shard", DRIVE + r"tmp/.*", all_of, create=_leave_unfinished_shard),
+    Kind(
+        "unfinished small file",
+        r"(drive\d+/|run/)?[a-z.]+\.(new|tmp)",
+        all_of,
+        create=_leave_temporary_file,
+    ),
 )
 
 
@@ -263,17 +273,17 @@ def cut(path: Path) -> None:
     os.truncate(path, path.stat().st_size * 2 // 3)
 
 
-def zeroed(path: Path) -> None:
+def zero_fill(path: Path) -> None:
     """Overwrite a file with zeros, keeping its size."""
     with path.open("r+b") as file:
         file.write(bytes(path.stat().st_size))
 
 
-def emptied(path: Path) -> None:
+def truncate_to_zero(path: Path) -> None:
     os.truncate(path, 0)
 
 
-def gone(path: Path) -> None:
+def delete(path: Path) -> None:
     path.unlink()
 
 
@@ -317,8 +327,8 @@ def damages(kind: Kind, path: Path, directory: Path, older: Path) -> dict[str, D
         for name, start, end in kind.regions(path):
             if end > start:
                 found[f"bit in {name}"] = flipped(start, end, random.Random(f"{path} {name}"))
-        found |= {"cut": cut, "zeros": zeroed, "empty": emptied}
-    found["gone"] = gone
+        found |= {"cut": cut, "zeros": zero_fill, "empty": truncate_to_zero}
+    found["gone"] = delete
     if kind.name == "shard file" and (swap := swapped_stripes(path)) is not None:
         found["stripes swapped"] = swap
     place = path.relative_to(directory)

@@ -19,7 +19,7 @@ from tests.support.store_process import StoreProcess
 
 STORES = Path(__file__).parent / "stores"
 ENDINGS = ("stopped", "killed")
-TOLD = "told.json"
+EXPECTED_FILE = "told.json"
 
 
 def pack(source: Path, version: str) -> None:
@@ -33,12 +33,12 @@ def pack(source: Path, version: str) -> None:
             )
             try:
                 user = fill(store.start())
-                told = {"contents": contents(store), "user": user}
+                expected = {"contents": contents(store), "user": user}
                 if ending == "stopped":
                     assert store.stop() == 0, store.output
             finally:
                 store.kill()
-            (store.directory / TOLD).write_text(json.dumps(told))
+            (store.directory / EXPECTED_FILE).write_text(json.dumps(expected))
         STORES.mkdir(exist_ok=True)
         with tarfile.open(STORES / f"{version}.tar.xz", "w:xz", preset=9) as archive:
             for path in sorted(Path(folder).rglob("*")):

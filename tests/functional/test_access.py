@@ -20,7 +20,7 @@ ALL_USERS = "http://acs.amazonaws.com/groups/global/AllUsers"
 
 
 @pytest.fixture(scope="module")
-def nobody(store: StoreProcess) -> Any:
+def anonymous(store: StoreProcess) -> Any:
     """An anonymous client."""
     return SESSION.client(
         "s3",
@@ -46,32 +46,32 @@ def allow(bucket: str, action: Any, resource: str = "/*", **more: Any) -> str:
 
 
 def test_some_operations_need_a_signature_whatever_is_granted(
-    s3: Any, nobody: Any, bucket: str
+    s3: Any, anonymous: Any, bucket: str
 ) -> None:
     resources = [f"arn:aws:s3:::{bucket}", f"arn:aws:s3:::{bucket}/*"]
     s3.put_bucket_policy(Bucket=bucket, Policy=allow(bucket, "s3:*", Resource=resources))
     upload_id = s3.create_multipart_upload(Bucket=bucket, Key="k")["UploadId"]
-    nobody.put_object(Bucket=bucket, Key="k", Body=b"x")
-    nobody.get_bucket_acl(Bucket=bucket)
+    anonymous.put_object(Bucket=bucket, Key="k", Body=b"x")
+    anonymous.get_bucket_acl(Bucket=bucket)
     source = f"{bucket}/k"
     rules = {"Rules": [{"ObjectOwnership": "ObjectWriter"}]}
     part = {"UploadId": upload_id, "PartNumber": 1}
     for call, more in (
-        (nobody.create_multipart_upload, {"Key": "k"}),
-        (nobody.copy_object, {"Key": "c", "CopySource": source}),
-        (nobody.upload_part_copy, {"Key": "k", "CopySource": source, **part}),
-        (nobody.put_bucket_acl, {"ACL": "private"}),
-        (nobody.put_object_acl, {"Key": "k", "ACL": "private"}),
-        (nobody.put_bucket_ownership_controls, {"OwnershipControls": rules}),
-        (nobody.get_bucket_ownership_controls, {}),
-        (nobody.delete_bucket_ownership_controls, {}),
+        (anonymous.create_multipart_upload, {"Key": "k"}),
+        (anonymous.copy_object, {"Key": "c", "CopySource": source}),
+        (anonymous.upload_part_copy, {"Key": "k", "CopySource": source, **part}),
+        (anonymous.put_bucket_acl, {"ACL": "private"}),
+        (anonymous.put_object_acl, {"Key": "k", "ACL": "private"}),
+        (anonymous.put_bucket_ownership_controls, {"OwnershipControls": rules}),
+        (anonymous.get_bucket_ownership_controls, {}),
+        (anonymous.delete_bucket_ownership_controls, {}),
     ):
         assert error_of(call, Bucket=bucket, **more) == DENIED, call.__name__
 
 
-def test_bucket_is_private_by_default(s3: Any, other_s3: Any, nobody: Any, bucket: str) -> None:
+def test_bucket_is_private_by_default(s3: Any, other_s3: Any, anonymous: Any, bucket: str) -> None:
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
-    for client in (other_s3, nobody):
+    for client in (other_s3, anonymous):
         for call, more in (
             (client.get_object, {"Key": "k"}),
             (client.head_bucket, {}),
@@ -87,13 +87,13 @@ def test_bucket_is_private_by_default(s3: Any, other_s3: Any, nobody: Any, bucke
         ):
             code, status = error_of(call, Bucket=bucket, **more)
             assert status == 403, (call, code)
-    assert nobody.list_buckets()["Buckets"] == []
-    assert error_of(nobody.create_bucket, Bucket="nobodys") == DENIED
-    assert error_of(nobody.list_objects_v2, Bucket="no-such-bucket") == ("NoSuchBucket", 404)
+    assert anonymous.list_buckets()["Buckets"] == []
+    assert error_of(anonymous.create_bucket, Bucket="nobodys") == DENIED
+    assert error_of(anonymous.list_objects_v2, Bucket="no-such-bucket") == ("NoSuchBucket", 404)
 
 
 def test_policy_grants_only_its_actions_and_resources(
-    s3: Any, other_s3: Any, nobody: Any, bucket: str
+    s3: Any, other_s3: Any, anonymous: Any, bucket: str
 ) -> None:
     s3.put_object(Bucket=bucket, Key="pub/k", Body=b"x")
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
@@ -102,19 +102,19 @@ def test_policy_grants_only_its_actions_and_resources(
     s3.put_bucket_policy(Bucket=bucket, Policy=text)
     assert s3.get_bucket_policy(Bucket=bucket)["Policy"] == text
     assert s3.get_bucket_policy_status(Bucket=bucket)["PolicyStatus"]["IsPublic"]
-    for client in (s3, other_s3, nobody):
+    for client in (s3, other_s3, anonymous):
         assert client.get_object(Bucket=bucket, Key="pub/k")["Body"].read() == b"x"
-    for client in (other_s3, nobody):
+    for client in (other_s3, anonymous):
         assert error_of(client.get_object, Bucket=bucket, Key="k") == DENIED
         assert error_of(client.get_object, Bucket=bucket, Key="pub/not-there") == DENIED
         assert error_of(client.put_object, Bucket=bucket, Key="pub/k", Body=b"y") == DENIED
     s3.put_bucket_policy(Bucket=bucket, Policy=allow(bucket, "s3:ListBucket", ""))
-    assert error_of(nobody.get_object, Bucket=bucket, Key="not-there") == ("NoSuchKey", 404)
-    assert error_of(nobody.get_object, Bucket=bucket, Key="k") == DENIED
-    assert len(nobody.list_objects_v2(Bucket=bucket)["Contents"]) == 2
+    assert error_of(anonymous.get_object, Bucket=bucket, Key="not-there") == ("NoSuchKey", 404)
+    assert error_of(anonymous.get_object, Bucket=bucket, Key="k") == DENIED
+    assert len(anonymous.list_objects_v2(Bucket=bucket)["Contents"]) == 2
     s3.delete_bucket_policy(Bucket=bucket)
     assert error_of(s3.get_bucket_policy, Bucket=bucket) == ("NoSuchBucketPolicy", 404)
-    assert error_of(nobody.list_objects_v2, Bucket=bucket) == DENIED
+    assert error_of(anonymous.list_objects_v2, Bucket=bucket) == DENIED
 
 
 def test_deny_applies_to_the_owner_except_for_policy_operations(s3: Any, bucket: str) -> None:
@@ -148,8 +148,8 @@ def test_another_account_cannot_change_a_policy_whatever_it_grants(
 
 def test_malformed_policy_is_rejected(s3: Any, bucket: str) -> None:
     for text in ("{", allow("other", "s3:GetObject"), allow(bucket, "GetObject"), "x" * 30_000):
-        refused = error_of(s3.put_bucket_policy, Bucket=bucket, Policy=text)
-        assert refused == ("MalformedPolicy", 400)
+        error = error_of(s3.put_bucket_policy, Bucket=bucket, Policy=text)
+        assert error == ("MalformedPolicy", 400)
 
 
 def test_policy_with_inapplicable_actions_or_conditions_is_rejected(s3: Any, bucket: str) -> None:
@@ -168,30 +168,30 @@ def test_policy_with_inapplicable_actions_or_conditions_is_rejected(s3: Any, buc
     ):
         with pytest.raises(ClientError) as caught:
             s3.put_bucket_policy(Bucket=bucket, Policy=text)
-        said = caught.value.response["Error"]
-        assert (said["Code"], said["Message"]) == ("MalformedPolicy", message)
+        error = caught.value.response["Error"]
+        assert (error["Code"], error["Message"]) == ("MalformedPolicy", message)
     assert error_of(s3.get_bucket_policy, Bucket=bucket) == ("NoSuchBucketPolicy", 404)
 
 
-def test_conditions_see_the_request_and_the_object(s3: Any, nobody: Any, bucket: str) -> None:
+def test_conditions_see_the_request_and_the_object(s3: Any, anonymous: Any, bucket: str) -> None:
     s3.put_object(Bucket=bucket, Key="a", Body=b"x", Tagging="level=public")
     s3.put_object(Bucket=bucket, Key="b", Body=b"x")
     tagged: dict[str, Any] = {
         "Condition": {"StringEquals": {"s3:ExistingObjectTag/level": "public"}}
     }
     s3.put_bucket_policy(Bucket=bucket, Policy=allow(bucket, "s3:GetObject", **tagged))
-    assert nobody.get_object(Bucket=bucket, Key="a")["Body"].read() == b"x"
-    assert error_of(nobody.get_object, Bucket=bucket, Key="b") == DENIED
+    assert anonymous.get_object(Bucket=bucket, Key="a")["Body"].read() == b"x"
+    assert error_of(anonymous.get_object, Bucket=bucket, Key="b") == DENIED
     listing: dict[str, Any] = {"Condition": {"StringLike": {"s3:prefix": "a*"}}}
     s3.put_bucket_policy(Bucket=bucket, Policy=allow(bucket, "s3:ListBucket", "", **listing))
-    assert nobody.list_objects_v2(Bucket=bucket, Prefix="a")["KeyCount"] == 1
-    assert error_of(nobody.list_objects_v2, Bucket=bucket) == DENIED
+    assert anonymous.list_objects_v2(Bucket=bucket, Prefix="a")["KeyCount"] == 1
+    assert error_of(anonymous.list_objects_v2, Bucket=bucket) == DENIED
     here: dict[str, Any] = {"Condition": {"IpAddress": {"aws:SourceIp": "127.0.0.0/8"}}}
     s3.put_bucket_policy(Bucket=bucket, Policy=allow(bucket, "s3:GetObject", **here))
-    assert nobody.get_object(Bucket=bucket, Key="b")["Body"].read() == b"x"
+    assert anonymous.get_object(Bucket=bucket, Key="b")["Body"].read() == b"x"
     elsewhere: dict[str, Any] = {"Condition": {"IpAddress": {"aws:SourceIp": "10.0.0.0/8"}}}
     s3.put_bucket_policy(Bucket=bucket, Policy=allow(bucket, "s3:GetObject", **elsewhere))
-    assert error_of(nobody.get_object, Bucket=bucket, Key="b") == DENIED
+    assert error_of(anonymous.get_object, Bucket=bucket, Key="b") == DENIED
 
 
 def test_each_key_and_each_source_needs_its_own_permission(
@@ -212,13 +212,13 @@ def test_each_key_and_each_source_needs_its_own_permission(
 
 
 def test_acls_grant_access_to_groups_and_accounts(
-    s3: Any, other_s3: Any, nobody: Any, bucket: str, other_account: dict[str, str]
+    s3: Any, other_s3: Any, anonymous: Any, bucket: str, other_account: dict[str, str]
 ) -> None:
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", ACL="public-read")
-    assert nobody.get_object(Bucket=bucket, Key="k")["Body"].read() == b"x"
-    assert error_of(nobody.list_objects_v2, Bucket=bucket) == DENIED
+    assert anonymous.get_object(Bucket=bucket, Key="k")["Body"].read() == b"x"
+    assert error_of(anonymous.list_objects_v2, Bucket=bucket) == DENIED
     s3.put_object_acl(Bucket=bucket, Key="k", ACL="authenticated-read")
-    assert error_of(nobody.get_object, Bucket=bucket, Key="k") == DENIED
+    assert error_of(anonymous.get_object, Bucket=bucket, Key="k") == DENIED
     assert other_s3.get_object(Bucket=bucket, Key="k")["Body"].read() == b"x"
     s3.put_object_acl(Bucket=bucket, Key="k", ACL="private")
     assert error_of(other_s3.get_object, Bucket=bucket, Key="k") == DENIED
@@ -226,12 +226,12 @@ def test_acls_grant_access_to_groups_and_accounts(
     s3.put_bucket_acl(
         Bucket=bucket, GrantWrite=f'id="{canonical_id}"', GrantRead=f"uri={ALL_USERS}"
     )
-    shown = s3.get_bucket_acl(Bucket=bucket)["Grants"]
-    assert [(each["Grantee"]["Type"], each["Permission"]) for each in shown] == [
+    grants = s3.get_bucket_acl(Bucket=bucket)["Grants"]
+    assert [(each["Grantee"]["Type"], each["Permission"]) for each in grants] == [
         ("Group", "READ"),
         ("CanonicalUser", "WRITE"),
     ]
-    assert nobody.list_objects_v2(Bucket=bucket)["KeyCount"] == 1
+    assert anonymous.list_objects_v2(Bucket=bucket)["KeyCount"] == 1
     other_s3.put_object(Bucket=bucket, Key="theirs", Body=b"y")
     assert error_of(s3.get_object, Bucket=bucket, Key="theirs") == DENIED
     owners = s3.list_objects_v2(Bucket=bucket, FetchOwner=True)["Contents"]
@@ -271,11 +271,11 @@ def test_ownership_setting_determines_the_object_owner(
 
 
 def test_anonymous_uploads_belong_to_the_bucket_owner(
-    s3: Any, other_s3: Any, nobody: Any, bucket: str
+    s3: Any, other_s3: Any, anonymous: Any, bucket: str
 ) -> None:
     s3.put_bucket_policy(Bucket=bucket, Policy=allow(bucket, "s3:PutObject", "/up/*"))
-    nobody.put_object(Bucket=bucket, Key="up/put", Body=b"x")
-    nobody.put_object(Bucket=bucket, Key="up/listed", Body=b"x", ACL="public-read")
+    anonymous.put_object(Bucket=bucket, Key="up/put", Body=b"x")
+    anonymous.put_object(Bucket=bucket, Key="up/listed", Body=b"x", ACL="public-read")
     keys = ("up/put", "up/listed")
     mine = s3.get_bucket_acl(Bucket=bucket)["Owner"]["ID"]
     listed = s3.list_objects_v2(Bucket=bucket, Prefix="up/", FetchOwner=True)["Contents"]
@@ -285,20 +285,20 @@ def test_anonymous_uploads_belong_to_the_bucket_owner(
         grants = s3.get_object_acl(Bucket=bucket, Key=key)["Grants"]
         assert [each["Grantee"].get("ID") for each in grants if "ID" in each["Grantee"]] == [mine]
         if key != "up/listed":  # this object has a public ACL
-            assert error_of(nobody.get_object, Bucket=bucket, Key=key) == DENIED
+            assert error_of(anonymous.get_object, Bucket=bucket, Key=key) == DENIED
             assert error_of(other_s3.get_object, Bucket=bucket, Key=key) == DENIED
     # The bucket policy applies to these objects.
     s3.put_bucket_policy(Bucket=bucket, Policy=allow(bucket, ["s3:GetObject", "s3:DeleteObject"]))
     for key in keys:
-        assert nobody.get_object(Bucket=bucket, Key=key)["Body"].read() == b"x"
+        assert anonymous.get_object(Bucket=bucket, Key=key)["Body"].read() == b"x"
         assert other_s3.get_object(Bucket=bucket, Key=key)["Body"].read() == b"x"
     # The same holds for uploads that an ACL allows.
     s3.delete_bucket_policy(Bucket=bucket)
     s3.put_bucket_acl(Bucket=bucket, ACL="public-read-write")
-    nobody.put_object(Bucket=bucket, Key="up/put", Body=b"y")
+    anonymous.put_object(Bucket=bucket, Key="up/put", Body=b"y")
     assert s3.get_object(Bucket=bucket, Key="up/put")["Body"].read() == b"y"
-    assert error_of(nobody.get_object, Bucket=bucket, Key="up/put") == DENIED
-    assert error_of(nobody.delete_object, Bucket=bucket, Key="up/put") == DENIED
+    assert error_of(anonymous.get_object, Bucket=bucket, Key="up/put") == DENIED
+    assert error_of(anonymous.delete_object, Bucket=bucket, Key="up/put") == DENIED
     # Objects uploaded by another account belong to that account.
     other_s3.put_object(Bucket=bucket, Key="up/theirs", Body=b"z")
     assert error_of(s3.get_object, Bucket=bucket, Key="up/theirs") == DENIED
@@ -307,8 +307,8 @@ def test_anonymous_uploads_belong_to_the_bucket_owner(
 def test_enforced_ownership_disables_acls(s3: Any, bucket: str) -> None:
     rules = {"Rules": [{"ObjectOwnership": "BucketOwnerEnforced"}]}
     s3.put_bucket_acl(Bucket=bucket, ACL="public-read")
-    refused = error_of(s3.put_bucket_ownership_controls, Bucket=bucket, OwnershipControls=rules)
-    assert refused == ("InvalidBucketAclWithObjectOwnership", 400)
+    error = error_of(s3.put_bucket_ownership_controls, Bucket=bucket, OwnershipControls=rules)
+    assert error == ("InvalidBucketAclWithObjectOwnership", 400)
     s3.put_bucket_acl(Bucket=bucket, ACL="private")
     s3.put_bucket_ownership_controls(Bucket=bucket, OwnershipControls=rules)
     unsupported = ("AccessControlListNotSupported", 400)
@@ -320,7 +320,7 @@ def test_enforced_ownership_disables_acls(s3: Any, bucket: str) -> None:
     assert error_of(s3.get_bucket_ownership_controls, Bucket=bucket) == gone
 
 
-def test_public_access_block_settings_take_effect(s3: Any, nobody: Any, bucket: str) -> None:
+def test_public_access_block_settings_take_effect(s3: Any, anonymous: Any, bucket: str) -> None:
     names = ("BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets")
 
     def block(*on: str) -> None:
@@ -336,13 +336,13 @@ def test_public_access_block_settings_take_effect(s3: Any, nobody: Any, bucket: 
     assert error_of(s3.put_bucket_policy, Bucket=bucket, Policy=public) == DENIED
     s3.delete_public_access_block(Bucket=bucket)
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", ACL="public-read")
-    assert nobody.get_object(Bucket=bucket, Key="k")["Body"].read() == b"x"
+    assert anonymous.get_object(Bucket=bucket, Key="k")["Body"].read() == b"x"
     block("IgnorePublicAcls")
-    assert error_of(nobody.get_object, Bucket=bucket, Key="k") == DENIED
+    assert error_of(anonymous.get_object, Bucket=bucket, Key="k") == DENIED
     s3.put_bucket_policy(Bucket=bucket, Policy=public)
-    assert nobody.get_object(Bucket=bucket, Key="k")["Body"].read() == b"x"
+    assert anonymous.get_object(Bucket=bucket, Key="k")["Body"].read() == b"x"
     block("RestrictPublicBuckets", "IgnorePublicAcls")
-    assert error_of(nobody.get_object, Bucket=bucket, Key="k") == DENIED
+    assert error_of(anonymous.get_object, Bucket=bucket, Key="k") == DENIED
     assert s3.get_object(Bucket=bucket, Key="k")["Body"].read() == b"x"
 
 
@@ -359,10 +359,10 @@ def test_wrong_expected_bucket_owner_is_denied(
     ):
         assert error_of(call, Bucket=bucket, ExpectedBucketOwner=wrong, **more)[1] == 403
     source = {"Bucket": bucket, "Key": "k"}
-    refused = error_of(
+    error = error_of(
         s3.copy_object, Bucket=bucket, Key="c", CopySource=source, ExpectedSourceBucketOwner=wrong
     )
-    assert refused == DENIED
+    assert error == DENIED
     assert s3.get_object(Bucket=bucket, Key="k")["Body"].read() == b"x"
 
 
@@ -374,11 +374,11 @@ def test_recreating_a_bucket_does_not_change_its_acl(s3: Any, bucket: str) -> No
 
 
 def test_anonymous_requests_cannot_override_response_headers(
-    s3: Any, nobody: Any, bucket: str
+    s3: Any, anonymous: Any, bucket: str
 ) -> None:
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", ACL="public-read")
-    refused = error_of(nobody.get_object, Bucket=bucket, Key="k", ResponseContentType="text/html")
-    assert refused == ("InvalidRequest", 400)
+    error = error_of(anonymous.get_object, Bucket=bucket, Key="k", ResponseContentType="text/html")
+    assert error == ("InvalidRequest", 400)
 
 
 def test_anonymous_upload_bodies_are_decoded_and_verified(
@@ -395,21 +395,21 @@ def test_anonymous_upload_bodies_are_decoded_and_verified(
         named = {f"x-amz-{name.replace('_', '-')}": text for name, text in headers.items()}
         request = urllib.request.Request(url, body, named, method="PUT")
         try:
-            with urllib.request.urlopen(request) as answer:
-                return int(answer.status)
+            with urllib.request.urlopen(request) as response:
+                return int(response.status)
         except urllib.error.HTTPError as error:
             return error.code
 
     chunked = "STREAMING-UNSIGNED-PAYLOAD-TRAILER"
     framed = b"3\r\nabc\r\n0\r\nx-amz-checksum-crc32:NSRBwg==\r\n\r\n"
-    told = {"decoded_content_length": "3", "trailer": "x-amz-checksum-crc32"}
-    assert put(framed, content_sha256=chunked, **told) == 200
+    trailer_headers = {"decoded_content_length": "3", "trailer": "x-amz-checksum-crc32"}
+    assert put(framed, content_sha256=chunked, **trailer_headers) == 200
     assert s3.head_object(Bucket=bucket, Key="key")["ContentLength"] == 3
     s3.delete_object(Bucket=bucket, Key="key")
     for body, headers in (
-        (framed.replace(b"NSRB", b"AAAA"), {"content_sha256": chunked, **told}),
+        (framed.replace(b"NSRB", b"AAAA"), {"content_sha256": chunked, **trailer_headers}),
         (framed, {"content_sha256": chunked, "trailer": "x-amz-checksum-crc32"}),
-        (framed, {"content_sha256": "STREAMING-AWS4-HMAC-SHA256-PAYLOAD", **told}),
+        (framed, {"content_sha256": "STREAMING-AWS4-HMAC-SHA256-PAYLOAD", **trailer_headers}),
         (b"abc", {"content_sha256": hashlib.sha256(b"other").hexdigest()}),
         (b"abc", {"content_sha256": "no-hash"}),
     ):

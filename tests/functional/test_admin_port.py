@@ -77,9 +77,9 @@ def test_a_cluster_keeper_has_tls_and_an_audit_log_that_sighup_reopens(tmp_path)
 
         def create_account(name):
             url = cluster.keeper_url.replace("http:", "https:")
-            words = ["account", "create", name, "--url", url]
-            done = CliRunner().invoke(admin, words, env=environment)
-            assert done.exit_code == 0, done.output
+            argv = ["account", "create", name, "--url", url]
+            result = CliRunner().invoke(admin, argv, env=environment)
+            assert result.exit_code == 0, result.output
             eventually(lambda: any(name in line["identity"] for line in audited(log)), 10)
 
         create_account("before")

@@ -37,34 +37,34 @@ def test_deleting_an_invalid_account_name_reports_not_found(store: StoreProcess,
 
 def test_validation_error_names_the_field_but_not_its_value(store: StoreProcess) -> None:
     document = {"name": "x", "access_key": "operator", "secret_key": "short"}
-    with pytest.raises(AdminRequestError, match=r"^secret_key: [^\n{]+$") as refused:
+    with pytest.raises(AdminRequestError, match=r"^secret_key: [^\n{]+$") as raised:
         call(store.admin_url, store.directory, "POST", "/api/v1/accounts", document)
-    assert "'short'" not in str(refused.value)
+    assert "'short'" not in str(raised.value)
 
 
 def test_unreadable_file_is_named_in_the_error(tmp_path: Path) -> None:
     garbled = tmp_path / "garbled"
     garbled.write_bytes(b"\xff")
     for file, reason in ((tmp_path / "none", "No such file"), (garbled, "is not UTF-8 text")):
-        words = ["destination", "create", "here", "http://x", "--authorization-file", str(file)]
-        done = CliRunner().invoke(admin, words)
-        assert done.exit_code == 2
-        assert str(file) in done.stderr
-        assert reason in done.stderr
+        argv = ["destination", "create", "here", "http://x", "--authorization-file", str(file)]
+        result = CliRunner().invoke(admin, argv)
+        assert result.exit_code == 2
+        assert str(file) in result.stderr
+        assert reason in result.stderr
 
 
 def test_drive_add_requires_either_drives_or_all() -> None:
     for words in ([], ["--all", "3083e3ea"]):
-        done = CliRunner().invoke(admin, ["drive", "add", *words])
-        assert done.exit_code == 2
-        assert "name the drives to add, or use --all" in done.stderr
+        result = CliRunner().invoke(admin, ["drive", "add", *words])
+        assert result.exit_code == 2
+        assert "name the drives to add, or use --all" in result.stderr
 
 
 def test_local_store_is_found_by_its_directory(store: StoreProcess) -> None:
     """The store's admin port is not the default, 9001."""
-    done = CliRunner().invoke(admin, ["status", "--dir", str(store.directory), "--json"])
-    assert done.exit_code == 0, done.output
-    assert len(json.loads(done.stdout)["drives"]) == 6
+    result = CliRunner().invoke(admin, ["status", "--dir", str(store.directory), "--json"])
+    assert result.exit_code == 0, result.output
+    assert len(json.loads(result.stdout)["drives"]) == 6
     assert store.directory in find_running_stores()
 
 
@@ -72,15 +72,15 @@ def test_node_list_without_a_cluster_suggests_status(
     store: StoreProcess, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setenv("OSTRAKA_DIR", str(tmp_path))
-    done = CliRunner().invoke(admin, ["node", "list"])
-    assert done.exit_code == 2
-    assert "`ostraka admin status` shows its drives" in done.stderr
+    result = CliRunner().invoke(admin, ["node", "list"])
+    assert result.exit_code == 2
+    assert "`ostraka admin status` shows its drives" in result.stderr
 
 
 def test_backup_into_a_missing_directory_fails(tmp_path: Path) -> None:
-    done = CliRunner().invoke(admin, ["backup", "create", str(tmp_path / "none" / "b.tar")])
-    assert done.exit_code == 1
+    result = CliRunner().invoke(admin, ["backup", "create", str(tmp_path / "none" / "b.tar")])
+    assert result.exit_code == 1
     assert (
-        done.stderr
+        result.stderr
         == f"ostraka: the directory {tmp_path / 'none'} does not exist: create it first\n"
     )

@@ -97,7 +97,7 @@ class Apt:
             for name, value in CLEAN_ENVIRONMENT.items()
             if not name.lower().endswith("_proxy")
         }
-        done = subprocess.run(
+        result = subprocess.run(
             ["apt-get", "--assume-yes", *arguments],
             env={**environment, "APT_CONFIG": str(self.settings)},
             stdout=subprocess.PIPE,
@@ -105,8 +105,8 @@ class Apt:
             text=True,
             timeout=60,
         )
-        assert done.returncode == 0, done.stdout
-        return done.stdout
+        assert result.returncode == 0, result.stdout
+        return result.stdout
 
 
 @pytest.fixture(params=["S3", "website"])
@@ -123,10 +123,10 @@ def apt(request: pytest.FixtureRequest, store: StoreProcess, tmp_path: Path) -> 
 
 
 def test_unchanged_package_lists_are_not_downloaded_again(apt: Apt) -> None:
-    said = apt("update")
-    assert "If-Modified-Since" in said
-    assert "304 Not Modified" in said
-    assert "200 OK" not in said
+    output = apt("update")
+    assert "If-Modified-Since" in output
+    assert "304 Not Modified" in output
+    assert "200 OK" not in output
 
 
 @pytest.mark.parametrize("changed", [False, True])
@@ -138,7 +138,7 @@ def test_interrupted_download_is_resumed(store: StoreProcess, apt: Apt, changed:
     half.write_bytes(b"an older package" if changed else package[:50_000])
     begun = stored["LastModified"].timestamp() - 60 * changed
     os.utime(half, (begun, begun))
-    said = apt("install", "--download-only", "amphora")
-    assert "If-Range" in said
-    assert ("200 OK" if changed else "206 Partial Content") in said
+    output = apt("install", "--download-only", "amphora")
+    assert "If-Range" in output
+    assert ("200 OK" if changed else "206 Partial Content") in output
     assert (apt.archives / name).read_bytes() == package

@@ -35,9 +35,9 @@ def aws(store: StoreProcess, tmp_path: Path) -> Aws:
     }
 
     def run(*arguments: str) -> str:
-        done = run_aws(arguments, environment, 300)
-        assert done.returncode == 0, done.stdout + done.stderr
-        return done.stdout
+        result = run_aws(arguments, environment, 300)
+        assert result.returncode == 0, result.stdout + result.stderr
+        return result.stdout
 
     return run
 
@@ -86,8 +86,8 @@ def test_high_level_s3_commands(aws: Aws, tmp_path: Path) -> None:
     assert differences(filecmp.dircmp(tree, back)) == []
     assert aws("s3", "sync", str(tree), "s3://cli-bucket/tree", "--no-progress") == ""
     url = aws("s3", "presign", "s3://cli-bucket/big.bin").strip()
-    with urllib.request.urlopen(url, timeout=60) as answer:
-        assert answer.read() == big.read_bytes()
+    with urllib.request.urlopen(url, timeout=60) as response:
+        assert response.read() == big.read_bytes()
     aws("s3", "mv", "s3://cli-bucket/big.bin", "s3://cli-bucket/moved.bin")
     aws("s3", "rm", "--recursive", "s3://cli-bucket")
     aws("s3", "rb", "s3://cli-bucket")
@@ -131,8 +131,10 @@ def test_storage_classes(store: StoreProcess, s3: Any, aws: Aws, tmp_path: Path)
     eventually(lambda: all(offered() for _ in range(10)), 30)
 
     def storage_class() -> str | None:
-        told = json.loads(aws("s3api", "head-object", "--bucket", "cli-classes", "--key", "file"))
-        return told.get("StorageClass")  # type: ignore[no-any-return]
+        response = json.loads(
+            aws("s3api", "head-object", "--bucket", "cli-classes", "--key", "file")
+        )
+        return response.get("StorageClass")  # type: ignore[no-any-return]
 
     aws("s3", "cp", str(file), "s3://cli-classes/file", "--storage-class", "ONEZONE_IA")
     assert storage_class() == "ONEZONE_IA"

@@ -40,8 +40,8 @@ def put(store: StoreProcess, path: str, data: bytes, checksum: str) -> tuple[int
     try:
         headers = {name: str(value) for name, value in request.headers.items()}
         connection.request("PUT", path, body(), headers, encode_chunked=True)
-        answer = connection.getresponse()
-        return answer.status, answer.read()
+        response = connection.getresponse()
+        return response.status, response.read()
     finally:
         connection.close()
 
@@ -51,11 +51,11 @@ def test_a_body_without_length_is_stored_and_its_trailer_verified(
 ) -> None:
     data = bytes(range(256)) * 8192  # 2 MiB
     right = base64.b64encode(zlib.crc32(data).to_bytes(4, "big")).decode()
-    status, answer = put(store, f"/{bucket}/chunked", data, right)
-    assert status == 200, answer
+    status, body = put(store, f"/{bucket}/chunked", data, right)
+    assert status == 200, body
     assert s3.get_object(Bucket=bucket, Key="chunked")["Body"].read() == data
     wrong = base64.b64encode(bytes(4)).decode()
-    status, answer = put(store, f"/{bucket}/other", data, wrong)
+    status, body = put(store, f"/{bucket}/other", data, wrong)
     assert status == 400
-    assert b"BadDigest" in answer
+    assert b"BadDigest" in body
     assert s3.list_objects_v2(Bucket=bucket)["KeyCount"] == 1

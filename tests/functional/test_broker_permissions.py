@@ -6,7 +6,7 @@ import subprocess
 import pytest
 
 from tests.functional.broker_servers import (
-    PLACE,
+    QUEUE_NAME,
     BrokerServer,
     MosquittoServer,
     NatsServer,
@@ -46,7 +46,7 @@ class RestrictedJetStream(RestrictedBroker, NatsServer):
     error = "permissions violation"
 
     def command(self):
-        subject = f"{PLACE}.>" if self.is_allowed else "other.>"
+        subject = f"{QUEUE_NAME}.>" if self.is_allowed else "other.>"
         (self.folder / "conf").write_text(
             f'listen: 127.0.0.1:{self.port}\njetstream {{store_dir: "{self.folder}/store"}}\n'
             "authorization {users = [{user: ann, password: olive},"
@@ -76,7 +76,7 @@ class RestrictedMosquitto(RestrictedBroker, MosquittoServer):
             conf.write(f"password_file {users}\nacl_file {self.folder}/acl\n")
 
     def command(self):
-        topic = PLACE if self.is_allowed else "other"
+        topic = QUEUE_NAME if self.is_allowed else "other"
         (self.folder / "acl").write_text(f"topic read #\nuser writer\ntopic write {topic}/#\n")
         return super().command()
 
@@ -85,7 +85,7 @@ class RestrictedRedis(RestrictedBroker, RedisServer):
     error = "NoPermissionError"
 
     def command(self):
-        key = PLACE if self.is_allowed else "other"
+        key = QUEUE_NAME if self.is_allowed else "other"
         rules = ("on", ">olive", f"~{key}", "+rpush", "+select")
         return [*super().command(), "--user", "writer", *rules]
 
@@ -101,7 +101,7 @@ class UnboundRabbit(RabbitServer):
 
     async def deny(self):
         connection = await self._connect()
-        await (await connection.channel()).queue_unbind(PLACE, "amq.topic", "of.#")
+        await (await connection.channel()).queue_unbind(QUEUE_NAME, "amq.topic", "of.#")
         await connection.close()
 
 

@@ -40,11 +40,11 @@ def assert_in_order(records: list[dict[str, Any]]) -> None:
     newest: dict[str, str] = {}
     seen = set()
     for record in records:
-        told = record["s3"]["object"]
-        if told["sequencer"] not in seen:
-            assert newest.get(told["key"], "") < told["sequencer"]
-            newest[told["key"]] = told["sequencer"]
-            seen.add(told["sequencer"])
+        entry = record["s3"]["object"]
+        if entry["sequencer"] not in seen:
+            assert newest.get(entry["key"], "") < entry["sequencer"]
+            newest[entry["key"]] = entry["sequencer"]
+            seen.add(entry["sequencer"])
 
 
 @pytest.mark.soak
@@ -59,7 +59,7 @@ def test_broker_receives_every_event_even_after_an_outage(
     folder.mkdir()
     server = kind(folder)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         await server.start()
         await server.listen()
         with served(tmp_path / "data") as store, ThreadPoolExecutor(8) as threads:
@@ -100,6 +100,6 @@ def test_broker_receives_every_event_even_after_an_outage(
             )
 
     try:
-        asyncio.run(scene())
+        asyncio.run(scenario())
     finally:
         server.stop()

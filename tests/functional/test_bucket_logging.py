@@ -60,8 +60,8 @@ def test_requests_are_logged_with_all_fields(store: StoreProcess) -> None:
     lines = log_of(s3, "logs", "of-source/")
     assert all(len(line) == 27 for line in lines), lines
     assert {(line[0], line[1], line[3]) for line in lines} == {(owner, "source", "127.0.0.1")}
-    told = sorted((line[6], line[7], line[9], line[10]) for line in lines)
-    assert told == [
+    logged = sorted((line[6], line[7], line[9], line[10]) for line in lines)
+    assert logged == [
         ("BATCH.DELETE.OBJECT", "a%2520key", "204", "-"),
         ("BATCH.DELETE.OBJECT", "n" * 1025, "400", "KeyTooLongError"),
         ("REST.COPY.OBJECT_GET", "a%2520key", "200", "-"),
@@ -124,7 +124,7 @@ def test_the_configuration_is_kept_and_logs_stay_within_an_account(store: StoreP
     assert s3.get_bucket_logging(Bucket="source")["LoggingEnabled"] == expected
     for target in ("theirs", "nowhere"):
         refused = {"LoggingEnabled": {"TargetBucket": target, "TargetPrefix": ""}}
-        answer = error_of(s3.put_bucket_logging, Bucket="source", BucketLoggingStatus=refused)
-        assert answer == ("InvalidTargetBucketForLogging", 400)
+        error = error_of(s3.put_bucket_logging, Bucket="source", BucketLoggingStatus=refused)
+        assert error == ("InvalidTargetBucketForLogging", 400)
     s3.put_bucket_logging(Bucket="source", BucketLoggingStatus={})
     assert "LoggingEnabled" not in s3.get_bucket_logging(Bucket="source")

@@ -187,15 +187,15 @@ def test_error_responses_include_the_bucket_region(
 ) -> None:
     """SDKs send a request without permission or for another region, and read a response header."""
 
-    def told(call: Any, name: str) -> str | None:
-        with pytest.raises(ClientError) as refused:
+    def region_header(call: Any, name: str) -> str | None:
+        with pytest.raises(ClientError) as raised:
             call(Bucket=name)
-        headers = refused.value.response["ResponseMetadata"]["HTTPHeaders"]
+        headers = raised.value.response["ResponseMetadata"]["HTTPHeaders"]
         region: str | None = headers.get("x-amz-bucket-region")
         return region
 
-    assert told(other_s3.head_bucket, bucket) == "us-east-1"
-    assert told(other_s3.head_bucket, "none-of-this-name") is None
+    assert region_header(other_s3.head_bucket, bucket) == "us-east-1"
+    assert region_header(other_s3.head_bucket, "none-of-this-name") is None
     elsewhere = SESSION.client(
         "s3",
         endpoint_url=store.endpoint,

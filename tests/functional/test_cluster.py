@@ -102,10 +102,10 @@ def admin(cluster: LocalCluster, *arguments: str) -> Any:
     if the command fails.
     """
     environment = cluster._environment_of("admin") | cluster._root()
-    done = CliRunner().invoke(admin_commands, [*arguments, "--json"], env=environment)
-    if done.exit_code:
-        raise ClusterFailed(done.output)
-    return json.loads(done.stdout)
+    result = CliRunner().invoke(admin_commands, [*arguments, "--json"], env=environment)
+    if result.exit_code:
+        raise ClusterFailed(result.output)
+    return json.loads(result.stdout)
 
 
 class Clients:
@@ -130,22 +130,22 @@ class Clients:
         for thread in self._threads:
             thread.join()
 
-    def go_on(self) -> None:
+    def await_progress(self) -> None:
         """Wait until ten more objects are acknowledged or a request fails."""
         wanted = len(self.acknowledged) + 10
         eventually(lambda: bool(self.errors) or len(self.acknowledged) >= wanted, 60)
 
     def _work(self, seed: int) -> None:
-        chance = random.Random(seed)
+        rng = random.Random(seed)
         while not self._stop.is_set():
             key = f"{self._prefix}/{next(self._numbers)}"
             # Prefer small objects, because everything written here is later moved and read again.
-            body = chance.randbytes(chance.choice((*SIZES[:-1], *SIZES[:-1], *SIZES)))
+            body = rng.randbytes(rng.choice((*SIZES[:-1], *SIZES[:-1], *SIZES)))
             time.sleep(0.1)
             try:
                 self._s3.put_object(Bucket=BUCKET, Key=key, Body=body)
                 self.acknowledged[key] = hashlib.sha256(body).hexdigest()
-                known = chance.choice(list(self.acknowledged))
+                known = rng.choice(list(self.acknowledged))
                 check(self._s3, known, self.acknowledged[known])
             except (ClientError, OSError) as error:
                 self.errors.append(f"{key} of {len(body)}: {error}")
@@ -159,8 +159,8 @@ def check(s3: Any, key: str, digest: str) -> None:
 
 def fetch(url: str) -> tuple[int, bytes]:
     try:
-        with urllib.request.urlopen(url, timeout=5) as answer:
-            return answer.status, answer.read()
+        with urllib.request.urlopen(url, timeout=5) as response:
+            return response.status, response.read()
     except urllib.error.HTTPError as error:
         with error:
             return error.code, error.read()
@@ -198,10 +198,10 @@ def test_admin_commands_show_drives_nodes_and_the_map(cluster: LocalCluster, s3:
     assert {drive["condition"] for drive in drives} == {"up"}
     nodes = admin(cluster, "node", "list")
     assert [node["state"] for node in nodes] == ["live"] * 4
-    shown = admin(cluster, "map", "show")
-    assert (shown["epoch"], shown["scheme"], shown["warnings"]) == (1, "4+2", [])
-    assert shown["balanced"]
-    assert max(shown["above_share"], shown["below_share"]) <= 0.05
+    cluster_map = admin(cluster, "map", "show")
+    assert (cluster_map["epoch"], cluster_map["scheme"], cluster_map["warnings"]) == (1, "4+2", [])
+    assert cluster_map["balanced"]
+    assert max(cluster_map["above_share"], cluster_map["below_share"]) <= 0.05
     with pytest.raises(ClusterFailed, match="already balanced"):
         admin(cluster, "map", "balance", "--dry-run")
     assert fetch(f"{cluster.admin_urls[0]}/health/ready")[0] == 200
@@ -254,15 +254,15 @@ def test_node_is_live_but_not_ready_while_etcd_is_unreachable(tmp_path: Path) ->
     key.chmod(0o600)
     (tmp_path / "drive").mkdir()
     port, nobody = free_ports(2)
-    words = [
+    argv = [
         "node", "--listen", "127.0.0.1:0", "--drive", str(tmp_path / "drive"),
         "--admin-port", str(port), "--etcd", f"http://127.0.0.1:{nobody}",
         "--cluster-key-file", str(key),
     ]  # fmt: skip
     with open(os.devnull, "w") as nowhere:
-        node = warm_start.start(words, CLEAN_ENVIRONMENT, nowhere.fileno(), nowhere.fileno())
+        node = warm_start.start(argv, CLEAN_ENVIRONMENT, nowhere.fileno(), nowhere.fileno())
     try:
-        eventually(lambda: answers(f"http://127.0.0.1:{port}/health/live"), 30)
+        eventually(lambda: is_responding(f"http://127.0.0.1:{port}/health/live"), 30)
         assert fetch(f"http://127.0.0.1:{port}/health/ready")[0] == 503
         assert fetch(f"http://127.0.0.1:{port}/metrics")[0] == 200
     finally:
@@ -270,7 +270,7 @@ def test_node_is_live_but_not_ready_while_etcd_is_unreachable(tmp_path: Path) ->
         assert node.wait(20) == 0
 
 
-def answers(url: str) -> bool:
+def is_responding(url: str) -> bool:
     try:
         return fetch(url)[0] == 200
     except OSError:
@@ -280,14 +280,14 @@ def answers(url: str) -> bool:
 def test_killed_and_restarted_node_causes_no_client_errors(cluster: LocalCluster, s3: Any) -> None:
     node = cluster.members["node2"]
     with Clients(s3, "killed") as clients:
-        clients.go_on()
+        clients.await_progress()
         node.kill()
         time.sleep(3)
-        clients.go_on()
+        clients.await_progress()
         assert check_health(cluster).state == "degraded"
         node.start()
         node.await_output("ready ")
-        clients.go_on()
+        clients.await_progress()
     assert clients.errors == []
     assert len(clients.acknowledged) > 20
     for key, digest in clients.acknowledged.items():
@@ -299,12 +299,12 @@ def test_killed_and_restarted_node_causes_no_client_errors(cluster: LocalCluster
 def test_hung_node_causes_no_client_errors(cluster: LocalCluster, s3: Any) -> None:
     node = cluster.members["node3"]
     with Clients(s3, "stopped") as clients:
-        clients.go_on()
+        clients.await_progress()
         node.signal(signal.SIGSTOP)
         time.sleep(4)
-        clients.go_on()
+        clients.await_progress()
         node.signal(signal.SIGCONT)
-        clients.go_on()
+        clients.await_progress()
     check_health(cluster)
     assert clients.errors == []
     for key, digest in clients.acknowledged.items():
@@ -366,7 +366,7 @@ def test_gateway_is_stateless_and_drains_on_sigterm(cluster: LocalCluster, s3: A
             yield bytes(1 << 20)
 
     def put() -> None:
-        answer = urllib.request.urlopen(
+        response = urllib.request.urlopen(
             urllib.request.Request(
                 s3.generate_presigned_url(
                     "put_object", Params={"Bucket": BUCKET, "Key": "gateway/slow"}
@@ -377,8 +377,8 @@ def test_gateway_is_stateless_and_drains_on_sigterm(cluster: LocalCluster, s3: A
             ),
             timeout=60,
         )
-        with answer:
-            done.append(answer.status)
+        with response:
+            done.append(response.status)
 
     writer = threading.Thread(target=put)
     writer.start()
@@ -396,10 +396,10 @@ def test_node_with_wrong_key_or_drives_exits_with_a_one_line_error(
 ) -> None:
     def refused(*options: str, key: Path) -> str:
         where = ("--listen", "127.0.0.1:0", "--etcd", cluster.etcd_urls[0])
-        words = ["node", *where, "--cluster-key-file", str(key), *options]
-        done = warm_start.run(words, CLEAN_ENVIRONMENT, 30)
-        assert done.returncode in (1, 2), done.stdout + done.stderr
-        return done.stderr.splitlines()[-1]
+        argv = ["node", *where, "--cluster-key-file", str(key), *options]
+        result = warm_start.run(argv, CLEAN_ENVIRONMENT, 30)
+        assert result.returncode in (1, 2), result.stdout + result.stderr
+        return result.stderr.splitlines()[-1]
 
     other_key = tmp_path / "other.key"
     other_key.write_bytes(bytes(32))
@@ -425,20 +425,20 @@ def test_node_with_wrong_key_or_drives_exits_with_a_one_line_error(
     )
 
 
-async def inside(cluster: LocalCluster, work: Callable[[ClusterClients], Awaitable[T]]) -> T:
+async def run_as_member(cluster: LocalCluster, work: Callable[[ClusterClients], Awaitable[T]]) -> T:
     """Run `work` as a cluster member that stores no shards."""
     settings = cluster_settings(cluster.etcd_urls, None, None, None, cluster.key_file)
     async with cluster_session(settings) as clients:
         return await work(clients)
 
 
-def look(cluster: LocalCluster) -> tuple[ClusterMap, list[DriveView]]:
+def read_cluster_state(cluster: LocalCluster) -> tuple[ClusterMap, list[DriveView]]:
     """Return the latest cluster map and all drives, without starting a process."""
 
     async def work(clients: ClusterClients) -> tuple[ClusterMap, list[DriveView]]:
         return clients.topology.map, await cluster_drives(clients)
 
-    return asyncio.run(inside(cluster, work))
+    return asyncio.run(run_as_member(cluster, work))
 
 
 def test_a_storage_class_and_a_bucket_have_schemes_of_their_own(
@@ -452,21 +452,21 @@ def test_a_storage_class_and_a_bucket_have_schemes_of_their_own(
             s3.put_object(Bucket=BUCKET, Key=key, Body=body, **options)
         except ClientError:
             return False  # the gateway has not seen the change yet
-        return shown(key) == (scheme, int(scheme[-1]), {"whole"})
+        return locate(key) == (scheme, int(scheme[-1]), {"whole"})
 
-    def shown(key: str) -> tuple[str, int, set[str]]:
+    def locate(key: str) -> tuple[str, int, set[str]]:
         (place,) = admin(cluster, "object", "locate", BUCKET, key)
         healths = {shard["health"] for shard in place["shards"]}
         return place["scheme"], place["tolerance"], healths
 
-    told = admin(cluster, "scheme", "class", "set", "COLD", "2+1", *root)
-    assert told["classes"] == {"COLD": "2+1"}
+    result = admin(cluster, "scheme", "class", "set", "COLD", "2+1", *root)
+    assert result["classes"] == {"COLD": "2+1"}
     assert admin(cluster, "map", "show")["classes"] == {"COLD": "2+1"}
     eventually(lambda: stored_under("cold", "2+1", StorageClass="COLD"), 30)
     assert admin(cluster, "bucket", "scheme", BUCKET, "3+2", *root)["scheme"] == "3+2"
     eventually(lambda: stored_under("wide", "3+2"), 30)
     s3.copy_object(Bucket=BUCKET, Key="copy", CopySource=f"{BUCKET}/cold", StorageClass="COLD")
-    assert shown("copy") == ("2+1", 1, {"whole"})
+    assert locate("copy") == ("2+1", 1, {"whole"})
     listed = s3.list_objects_v2(Bucket=BUCKET, Prefix="c")["Contents"]
     assert {(item["Key"], item["StorageClass"]) for item in listed} >= {
         ("cold", "COLD"),
@@ -486,16 +486,16 @@ def test_objects_unreadable_due_to_offline_nodes_are_listed_with_drives(
     nodes = [cluster.members[f"node{number}"] for number in (1, 2, 3)]
     for node in nodes:  # two nodes might hold only two of the shards
         node.stop()
-    hosts = {d.drive.hex(): d.host for d in look(cluster)[1] if d.host != "host4"}
+    hosts = {d.drive.hex(): d.host for d in read_cluster_state(cluster)[1] if d.host != "host4"}
 
     def listed() -> Any:
         return admin(cluster, "object", "lost", bucket, "--prefix", "kept/", *root)
 
     eventually(lambda: listed()["lost"] == 1, 30)
     assert not check_health(cluster).reads_work
-    told = listed()
-    (lost,) = told["objects"]
-    assert (told["examined"], lost["key"], lost["shards_needed"]) == (1, "kept/1", 4)
+    result = listed()
+    (lost,) = result["objects"]
+    assert (result["examined"], lost["key"], lost["shards_needed"]) == (1, "kept/1", 4)
     assert {drive["id"]: drive["host"] for drive in lost["drives"]}.items() <= hosts.items()
     assert len(lost["drives"]) == 6 - lost["shards_left"]
     for node in nodes:
@@ -515,7 +515,7 @@ def test_root_drains_and_replaces_drives_in_the_console(cluster: LocalCluster, s
     form = dict(zip(("access_key", "secret_key"), cluster.credentials, strict=True))
 
     def drive(path: str) -> DriveView:
-        return next(drive for drive in look(cluster)[1] if drive.path.endswith(path))
+        return next(drive for drive in read_cluster_state(cluster)[1] if drive.path.endswith(path))
 
     with (
         console_at(place) as address,
@@ -528,15 +528,15 @@ def test_root_drains_and_replaces_drives_in_the_console(cluster: LocalCluster, s
         # Gateways record their request counts every 30 seconds.
         eventually(lambda: requests_on(browser.get("/store?span=day").text) > 0, 60)
         leaving = drive("node1/drive1")
-        asked = {"change": "drain", "drive": leaving.drive.hex()}
-        plan = browser.get("/drives/plan", params=asked).text
+        change = {"change": "drain", "drive": leaving.drive.hex()}
+        plan = browser.get("/drives/plan", params=change).text
         assert "Empty host1 " in plan
         assert re.search(r"1[0-9]\.[0-9] % of all shards: about", plan)
         assert drive("node1/drive1").state == "up", "a plan changes nothing"
-        assert "takes no new shards" in browser.post("/drives/change", data=asked).text
+        assert "takes no new shards" in browser.post("/drives/change", data=change).text
         eventually(lambda: drive("node1/drive1").shards == 0, 60)
-        asked["change"] = "remove"
-        eventually(lambda: browser.post("/drives/change", data=asked).status_code == 200, 60)
+        change["change"] = "remove"
+        eventually(lambda: browser.post("/drives/change", data=change).status_code == 200, 60)
         assert drive("node1/drive1").state == "new"
 
         dead = drive("node2/drive1")
@@ -544,9 +544,9 @@ def test_root_drains_and_replaces_drives_in_the_console(cluster: LocalCluster, s
         Path(dead.path).rename(f"{dead.path}.dead")
         Path(dead.path).mkdir()
         eventually(lambda: drive("node2/drive1").condition in ("missing", "failed"), 30)
-        asked = {"change": "adopt", "drive": dead.drive.hex()}
-        assert "Nothing is mounted" in browser.post("/drives/change", data=asked).text
-        taken = browser.post("/drives/change", data={**asked, "no_mount": "on"})
+        change = {"change": "adopt", "drive": dead.drive.hex()}
+        assert "Nothing is mounted" in browser.post("/drives/change", data=change).text
+        taken = browser.post("/drives/change", data={**change, "no_mount": "on"})
         assert "filled with what the old one held" in taken.text
         eventually(lambda: drive("node2/drive1").condition == "up", 60)
         assert drive("node2/drive1").drive != dead.drive

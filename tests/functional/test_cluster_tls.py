@@ -29,7 +29,7 @@ def small_cluster(folder: Path, environment: dict[str, str], *, etcd_members: in
     )
 
 
-def keeps_objects(cluster: LocalCluster) -> None:
+def check_round_trip(cluster: LocalCluster) -> None:
     s3 = client_of(cluster)
     s3.create_bucket(Bucket=BUCKET)
     for size in SIZES:
@@ -53,7 +53,7 @@ def test_nodes_use_tls_and_require_clients_to_have_the_ca(
         cluster.start()
         drives = cluster.admin("drive", "list")
         assert [drive["condition"] for drive in drives] == ["up"] * 3
-        keeps_objects(cluster)
+        check_round_trip(cluster)
         del cluster._environment["OSTRAKA_NODE_CA"]
         drives = cluster.admin("drive", "list")
         assert [drive["condition"] for drive in drives] == ["silent"] * 3
@@ -79,10 +79,10 @@ def test_cluster_works_with_etcd_that_requires_client_certificates(tmp_path: Pat
     cluster = small_cluster(tmp_path, environment, etcd_members=0)
     try:
         cluster.start()
-        keeps_objects(cluster)
-        stranger = ssl.create_default_context(cafile=str(tmp_path / "ca.pem"))
+        check_round_trip(cluster)
+        anonymous = ssl.create_default_context(cafile=str(tmp_path / "ca.pem"))
         with pytest.raises(OSError, match="certificate"):
-            urllib.request.urlopen(f"{etcd.endpoints[0]}/health", timeout=10, context=stranger)
+            urllib.request.urlopen(f"{etcd.endpoints[0]}/health", timeout=10, context=anonymous)
     finally:
         cluster.stop()
         etcd.close()

@@ -78,50 +78,50 @@ async def served_by(
 ) -> Counter[str]:
     """Open several connections at once and count how many each worker serves."""
     streams = [await server.connect(context) for _ in range(connections)]
-    answers: Counter[str] = Counter()
+    counts: Counter[str] = Counter()
     for reader, writer in streams:
         writer.write(REQUEST)
         await reader.readuntil(b"\r\n\r\n")
-        answers[(await reader.readexactly(1)).decode()] += 1
+        counts[(await reader.readexactly(1)).decode()] += 1
     for _, writer in streams:
         await close(writer)
-    return answers
+    return counts
 
 
 def test_connections_accepted_by_one_worker_are_balanced(tmp_path: Path) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with workers(tmp_path) as (one, other):
             assert await served_by(one, 4) == {"0": 2, "1": 2}
             await asyncio.sleep(0.1)  # let the workers notice the closed connections
             assert await served_by(other, 9) in ({"0": 4, "1": 5}, {"0": 5, "1": 4})
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_tls_connections_are_balanced(
     tmp_path: Path,
     certificate: tuple[Path, Path],  # noqa: F811
 ) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with workers(tmp_path, certificate) as (one, _):
             context = ssl.create_default_context(cafile=str(certificate[0]))
             assert await served_by(one, 4, context) == {"0": 2, "1": 2}
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_stopped_worker_receives_no_connections(tmp_path: Path) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with workers(tmp_path) as (one, other):
             other.shutdown.set()
             await eventually_async(other.task.done)
             assert await served_by(one, 4) == {"0": 4}
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_connections_queued_for_an_offline_worker_are_accepted_by_another(tmp_path: Path) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         counts = create_shared_counts(2)
         waits = socket.create_server(("127.0.0.1", 0))
         waits.setblocking(False)
@@ -131,7 +131,7 @@ def test_connections_queued_for_an_offline_worker_are_accepted_by_another(tmp_pa
         async def application(request: HttpRequest) -> S3Response:
             return S3Response(200, body=b"0")
 
-        async def answered() -> bytes:
+        async def status_line() -> bytes:
             reader, writer = await asyncio.open_connection(*waits.getsockname())
             writer.write(REQUEST)
             try:
@@ -143,13 +143,13 @@ def test_connections_queued_for_an_offline_worker_are_accepted_by_another(tmp_pa
                 await close(writer)
 
         async with serving(application, balancer=door):
-            assert not await answered()
+            assert not await status_line()
             mark_offline(counts, 1)
-            assert b"200" in await answered()
+            assert b"200" in await status_line()
             os.pwrite(counts, bytes(4), 4)  # mark the worker as online again
             await asyncio.sleep(2 * WORKER_CHECK_SECONDS)
-            assert not await answered()
+            assert not await status_line()
         waits.close()
         os.close(counts)
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

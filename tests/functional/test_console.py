@@ -37,9 +37,9 @@ def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StoreProcess]:
 
 
 def visitor(store: StoreProcess) -> httpx.Client:
-    found = re.search(r"^console (\S+)$", store.output, re.MULTILINE)
-    assert found is not None, store.output
-    return httpx.Client(base_url=found[1], follow_redirects=True, verify=False, trust_env=False)
+    match = re.search(r"^console (\S+)$", store.output, re.MULTILINE)
+    assert match is not None, store.output
+    return httpx.Client(base_url=match[1], follow_redirects=True, verify=False, trust_env=False)
 
 
 def sign_in(browser: httpx.Client, access_key: str, secret_key: str) -> httpx.Response:
@@ -51,8 +51,8 @@ def browser(store: StoreProcess) -> Iterator[httpx.Client]:
     """An HTTP client signed in as root, after creating a versioned bucket."""
     with visitor(store) as client:
         assert sign_in(client, *store.credentials).status_code == 200
-        made = client.post("/buckets", data={"name": "pictures", "versioned": "on"})
-        assert "Created pictures." in made.text
+        created = client.post("/buckets", data={"name": "pictures", "versioned": "on"})
+        assert "Created pictures." in created.text
         yield client
 
 
@@ -72,9 +72,9 @@ def test_pages_require_sign_in(store: StoreProcess, browser: httpx.Client) -> No
         for page in ("/", "/objects?bucket=pictures", "/settings?bucket=pictures", "/store"):
             assert client.get(page).url.path == "/login"
         assert client.put("/objects?bucket=pictures&key=k", content=b"x").status_code == 401
-        refused = sign_in(client, access_key, "wrong")
-        assert (refused.status_code, client.cookies.jar.__len__()) == (403, 0)
-        assert "The secret key is incorrect." in refused.text
+        response = sign_in(client, access_key, "wrong")
+        assert (response.status_code, client.cookies.jar.__len__()) == (403, 0)
+        assert "The secret key is incorrect." in response.text
         (cookie,) = browser.cookies.jar
         assert secret_key not in (cookie.value or "")
         client.cookies.set("ostraka-console", f"{cookie.value}"[:-8] + "AAAAAAAA")
@@ -84,9 +84,9 @@ def test_pages_require_sign_in(store: StoreProcess, browser: httpx.Client) -> No
 def test_session_cookie_is_httponly_and_samesite_strict(store: StoreProcess) -> None:
     with visitor(store) as client:
         client.follow_redirects = False
-        said = sign_in(client, *store.credentials).headers["set-cookie"].lower()
-    assert "httponly" in said
-    assert "samesite=strict" in said
+        cookie_header = sign_in(client, *store.credentials).headers["set-cookie"].lower()
+    assert "httponly" in cookie_header
+    assert "samesite=strict" in cookie_header
 
 
 @pytest.mark.parametrize("access_key", ["", "a\r\nx-more: 1", "é€", "a" * 5000, "\0", "a/b,c=d"])
@@ -148,12 +148,12 @@ def test_file_is_uploaded_listed_and_downloaded(browser: httpx.Client, s3: Any) 
 
 def test_conditional_upload_does_not_overwrite(browser: httpx.Client, s3: Any) -> None:
     """The page first uploads with If-None-Match, and asks for confirmation before it overwrites."""
-    asked = {"bucket": "pictures", "key": "same"}
+    params = {"bucket": "pictures", "key": "same"}
     only_new = {"if-none-match": "*"}
-    assert browser.put("/objects", params=asked, content=b"1", headers=only_new).status_code == 204
-    assert browser.put("/objects", params=asked, content=b"2", headers=only_new).status_code == 412
+    assert browser.put("/objects", params=params, content=b"1", headers=only_new).status_code == 204
+    assert browser.put("/objects", params=params, content=b"2", headers=only_new).status_code == 412
     assert s3.get_object(Bucket="pictures", Key="same")["Body"].read() == b"1"
-    assert browser.put("/objects", params=asked, content=b"2").status_code == 204
+    assert browser.put("/objects", params=params, content=b"2").status_code == 204
     assert s3.get_object(Bucket="pictures", Key="same")["Body"].read() == b"2"
 
 
@@ -181,18 +181,20 @@ def test_share_link_works_without_credentials(browser: httpx.Client, s3: Any) ->
     (link,) = re.findall(r"<textarea[^>]*>([^<]+)</textarea>", page)
     assert httpx.get(html.unescape(link), trust_env=False).content == b"shared"
     assert "X-Amz-Expires=86400" in link
-    refused = browser.post("/link", data={**form, "key": "a/../b"})
-    assert (refused.status_code, "Browsers cannot" in refused.text) == (400, True)
+    response = browser.post("/link", data={**form, "key": "a/../b"})
+    assert (response.status_code, "Browsers cannot" in response.text) == (400, True)
 
 
 def test_versions_are_listed_and_deleted_individually(browser: httpx.Client, s3: Any) -> None:
-    made = [s3.put_object(Bucket="pictures", Key="v", Body=b"x" * n)["VersionId"] for n in (1, 2)]
+    created = [
+        s3.put_object(Bucket="pictures", Key="v", Body=b"x" * n)["VersionId"] for n in (1, 2)
+    ]
     s3.put_object(Bucket="pictures", Key="v2", Body=b"another")
     page = browser.get("/object", params={"bucket": "pictures", "key": "v"}).text
     assert versions_on(page) == 2
-    form = {"bucket": "pictures", "key": "v", "version": made[1], "prefix": ""}
+    form = {"bucket": "pictures", "key": "v", "version": created[1], "prefix": ""}
     assert "Deleted v." in browser.post("/objects/delete", data=form).text
-    assert s3.head_object(Bucket="pictures", Key="v")["VersionId"] == made[0]
+    assert s3.head_object(Bucket="pictures", Key="v")["VersionId"] == created[0]
     for key in ("one", "two"):
         s3.put_object(Bucket="pictures", Key=key, Body=b"")
     form = {"bucket": "pictures", "key": ["one", "two"], "prefix": ""}
@@ -211,9 +213,9 @@ def test_deleted_object_still_lists_its_versions(browser: httpx.Client, s3: Any)
     page = browser.get(html.unescape(older))
     assert versions_on(page.text) == 2
     assert ">Older" not in page.text
-    asked = {"bucket": "pictures", "key": "gone", "version": marker}
-    assert "is a delete marker" in browser.get("/object", params=asked).text
-    browser.post("/objects/delete", data=asked)
+    params = {"bucket": "pictures", "key": "gone", "version": marker}
+    assert "is a delete marker" in browser.get("/object", params=params).text
+    browser.post("/objects/delete", data=params)
     assert s3.get_object(Bucket="pictures", Key="gone")["Body"].read() == b"was here"
 
 
@@ -224,17 +226,17 @@ def test_bucket_is_created_with_the_form_settings(browser: httpx.Client, s3: Any
     assert rule[0]["ApplyServerSideEncryptionByDefault"]["SSEAlgorithm"] == "AES256"
     s3.put_bucket_acl(Bucket="asked", ACL="public-read")
 
-    def facts_of(name: str) -> Any:
-        told = browser.get("/buckets/facts", params={"bucket": ["asked", "pictures", "none"]})
-        return told.json()["buckets"][name]
+    def info_of(name: str) -> Any:
+        response = browser.get("/buckets/facts", params={"bucket": ["asked", "pictures", "none"]})
+        return response.json()["buckets"][name]
 
-    assert facts_of("asked")["access"] == "Public"
-    assert facts_of("pictures")["versions"] == "Enabled"
-    assert facts_of("none") == {}
+    assert info_of("asked")["access"] == "Public"
+    assert info_of("pictures")["versions"] == "Enabled"
+    assert info_of("none") == {}
     s3.put_object(Bucket="asked", Key="k", Body=bytes(3000))
-    eventually(lambda: facts_of("asked").get("size") == "3 kB", 20)
-    assert (facts_of("asked")["day"], facts_of("asked")["month"]) == ("+3 kB", "+3 kB")
-    assert facts_of("asked")["quota"] == "0% of 2.15 GB"
+    eventually(lambda: info_of("asked").get("size") == "3 kB", 20)
+    assert (info_of("asked")["day"], info_of("asked")["month"]) == ("+3 kB", "+3 kB")
+    assert info_of("asked")["quota"] == "0% of 2.15 GB"
     assert 'data-bucket="asked"' in browser.get("/?sort=size&prefix=ask").text
     rule = "3 to 63 lowercase letters, digits, dots and hyphens"
     assert browser.get("/buckets/new").text.count(rule) == 1
@@ -245,8 +247,8 @@ def test_bucket_is_created_with_the_form_settings(browser: httpx.Client, s3: Any
         assert f'value="{html.escape(wrong)}"' in page.text
         assert 'value="1+1"' in page.text
     assert "asked-2" not in browser.get("/?prefix=asked").text
-    refused = browser.post("/buckets", data={"name": "asked-2", "scheme": "2+2"})
-    assert (refused.status_code, "too few drives" in refused.text) == (409, True)
+    rejected = browser.post("/buckets", data={"name": "asked-2", "scheme": "2+2"})
+    assert (rejected.status_code, "too few drives" in rejected.text) == (409, True)
     assert "asked-2" not in browser.get("/?prefix=asked").text
 
 
@@ -304,9 +306,9 @@ def test_deleted_objects_are_listed_and_restored(browser: httpx.Client, s3: Any)
 
 def test_folders_are_created_copied_and_downloaded(browser: httpx.Client, s3: Any) -> None:
     s3.create_bucket(Bucket="folders")
-    made = browser.post("/folders", data={"bucket": "folders", "prefix": "", "name": "a"})
-    assert "The bucket is empty" not in made.text
-    assert "folders? Versioning is off" in made.text
+    created = browser.post("/folders", data={"bucket": "folders", "prefix": "", "name": "a"})
+    assert "The bucket is empty" not in created.text
+    assert "folders? Versioning is off" in created.text
     large = bytes(range(256)) * 5000
     s3.put_object(Bucket="folders", Key="a/../large", Body=large)
     s3.put_object(Bucket="folders", Key="a/small", Body=b"s")
@@ -318,8 +320,8 @@ def test_folders_are_created_copied_and_downloaded(browser: httpx.Client, s3: An
     }  # fmt: skip
     target = {"target_bucket": "folders", "target": "b"}
     assert "3 copied." in browser.post("/objects/copy", data={**form, **target}).text
-    refused = browser.post("/objects/copy", data={**form, **target})
-    assert (refused.status_code, "3 of 3 could not be copied" in refused.text) == (409, True)
+    response = browser.post("/objects/copy", data={**form, **target})
+    assert (response.status_code, "3 of 3 could not be copied" in response.text) == (409, True)
     assert browser.post("/objects/move", data={**form, **target, "target": "a"}).status_code == 400
     assert "3 moved." in browser.post("/objects/move", data={**form, **target, "target": "c"}).text
     keys = [each["Key"] for each in s3.list_objects_v2(Bucket="folders")["Contents"]]
@@ -334,8 +336,10 @@ def test_bulk_delete_resumes_where_the_last_step_ended(browser: httpx.Client, s3
     form = {"bucket": "steps", "folder": quote("é/")}
     done = 0
     while True:
-        answer = browser.post("/objects/delete", data=form, headers={"accept": "application/json"})
-        step = answer.json()
+        response = browser.post(
+            "/objects/delete", data=form, headers={"accept": "application/json"}
+        )
+        step = response.json()
         done += step["done"]
         if not step["following"]:
             break
@@ -352,22 +356,22 @@ def test_tags_and_locks_are_set(browser: httpx.Client, s3: Any) -> None:
     tags = s3.get_object_tagging(Bucket="kept", Key="k")["TagSet"]
     assert tags == [{"Key": "a b", "Value": "x@y"}]
     for names in (["a b", "a b"], ["a b", ""]):
-        refused = browser.post("/object/tags", data={**form, "name": names, "value": ["1", "2"]})
-        assert (refused.status_code, "a unique key" in refused.text) == (400, True)
-        assert 'name="value" value="2"' in refused.text
+        rejected = browser.post("/object/tags", data={**form, "name": names, "value": ["1", "2"]})
+        assert (rejected.status_code, "a unique key" in rejected.text) == (400, True)
+        assert 'name="value" value="2"' in rejected.text
     assert s3.get_object_tagging(Bucket="kept", Key="k")["TagSet"] == tags
     form = {"bucket": "kept", "key": "k", "target_bucket": "never-made", "target_key": "new"}
-    refused = browser.post("/object/transfer", data=form)
-    assert (refused.status_code, "This bucket does not exist." in refused.text) == (404, True)
-    assert 'name="target_key" value="new"' in refused.text
+    rejected = browser.post("/object/transfer", data=form)
+    assert (rejected.status_code, "This bucket does not exist." in rejected.text) == (404, True)
+    assert 'name="target_key" value="new"' in rejected.text
     form = {"bucket": "kept", "key": "k", "mode": "GOVERNANCE", "until": "2001-01-31"}
-    refused = browser.post("/object/lock", data=form)
-    assert (refused.status_code, 'name="until" value="2001-01-31"' in refused.text) == (400, True)
+    rejected = browser.post("/object/lock", data=form)
+    assert (rejected.status_code, 'name="until" value="2001-01-31"' in rejected.text) == (400, True)
     form = {"bucket": "kept", "key": "k", "mode": "GOVERNANCE", "until": "2099-01-31", "hold": "on"}
     assert "Object lock settings saved." in browser.post("/object/lock", data=form).text
-    told = s3.head_object(Bucket="kept", Key="k")
-    assert told["ObjectLockRetainUntilDate"].isoformat()[:19] == "2099-01-31T23:59:59"
-    assert told["ObjectLockLegalHoldStatus"] == "ON"
+    response = s3.head_object(Bucket="kept", Key="k")
+    assert response["ObjectLockRetainUntilDate"].isoformat()[:19] == "2099-01-31T23:59:59"
+    assert response["ObjectLockLegalHoldStatus"] == "ON"
 
 
 @pytest.mark.parametrize(
@@ -377,12 +381,12 @@ def test_any_key_can_be_used(browser: httpx.Client, s3: Any, key: str) -> None:
     """Forms percent-encode keys, because browsers alter line breaks and control characters in
     values.
     """
-    asked = {"bucket": "odd-keys", "key": key}
+    params = {"bucket": "odd-keys", "key": key}
     with contextlib.suppress(s3.exceptions.BucketAlreadyOwnedByYou):
         s3.create_bucket(Bucket="odd-keys")
-    assert browser.put("/objects", params=asked, content=b"odd").status_code == 204
+    assert browser.put("/objects", params=params, content=b"odd").status_code == 204
     assert s3.get_object(Bucket="odd-keys", Key=key)["Body"].read() == b"odd"
-    page = browser.get("/object", params=asked).text
+    page = browser.get("/object", params=params).text
     fields = dict(re.findall(r'<input type="hidden" name="(\w+)" value="([^"]*)"', page))
     assert f'value="{html.escape(fields["key"])}"' in page
     assert browser.post("/objects/delete", data=fields).status_code == 200
@@ -399,10 +403,10 @@ def test_settings_are_edited_as_documents(browser: httpx.Client, s3: Any) -> Non
     assert "CORS rules saved." in page
     assert "    &lt;AllowedMethod&gt;GET&lt;/AllowedMethod&gt;\n" in page
     assert s3.get_bucket_cors(Bucket="pictures")["CORSRules"][0]["AllowedMethods"] == ["GET"]
-    shown = html.unescape(re.findall(r"<textarea[^>]*>(&lt;CORS[^<]+)</textarea>", page)[0])
-    assert "saved" in browser.post("/settings", data={**form, "text": shown}).text
-    refused = browser.post("/settings", data={**form, "text": "<a/>"})
-    assert (refused.status_code, "MalformedXML" in refused.text) == (400, True)
+    document = html.unescape(re.findall(r"<textarea[^>]*>(&lt;CORS[^<]+)</textarea>", page)[0])
+    assert "saved" in browser.post("/settings", data={**form, "text": document}).text
+    response = browser.post("/settings", data={**form, "text": "<a/>"})
+    assert (response.status_code, "MalformedXML" in response.text) == (400, True)
     assert "saved" in browser.post("/settings", data={**form, "text": ""}).text
     for name in ("notification", "logging", "policy"):
         form = {"bucket": "pictures", "name": name, "text": ""}
@@ -429,9 +433,9 @@ def test_settings_are_filled_in_as_forms(browser: httpx.Client, s3: Any) -> None
     form = {"bucket": "forms", "size": "5 GB", "objects": ""}
     assert 'value="5 GB"' in browser.post("/settings/quota", data=form).text
     for field, wrong in (("size", "five"), ("size", "-5 GB"), ("objects", "-5"), ("objects", "²")):
-        refused = browser.post("/settings/quota", data={**form, field: wrong})
-        assert (refused.status_code, f'value="{wrong}"' in refused.text) == (400, True)
-        assert ("Enter a size" if field == "size" else "as a whole number") in refused.text
+        response = browser.post("/settings/quota", data={**form, field: wrong})
+        assert (response.status_code, f'value="{wrong}"' in response.text) == (400, True)
+        assert ("Enter a size" if field == "size" else "as a whole number") in response.text
 
 
 def test_empty_key_or_bucket_name_is_rejected(browser: httpx.Client, s3: Any) -> None:
@@ -454,26 +458,26 @@ def test_bulk_delete_counts_the_failures(browser: httpx.Client, s3: Any) -> None
     s3.create_bucket(Bucket="locked", ObjectLockEnabledForBucket=True)
     kept = s3.put_object(Bucket="locked", Key="kept", Body=b"", ObjectLockLegalHoldStatus="ON")
     form = {"bucket": "locked", "key": ["kept"], "version": kept["VersionId"]}
-    refused = browser.post("/objects/delete", data=form)
-    assert (refused.status_code, "AccessDenied" in refused.text) == (403, True)
+    response = browser.post("/objects/delete", data=form)
+    assert (response.status_code, "AccessDenied" in response.text) == (403, True)
     form = {"bucket": "nobodys", "key": ["a", "b"]}
-    refused = browser.post("/objects/delete", data=form)
-    assert (refused.status_code, "2 of 2 could not be deleted" in refused.text) == (404, True)
+    response = browser.post("/objects/delete", data=form)
+    assert (response.status_code, "2 of 2 could not be deleted" in response.text) == (404, True)
 
 
 def test_root_sees_live_requests(browser: httpx.Client, s3: Any) -> None:
-    asked = {"watcher": "w", "bucket": "pictures", "status": "4"}
-    assert browser.get("/requests/new", params=asked).json()["requests"] == []
+    params = {"watcher": "w", "bucket": "pictures", "status": "4"}
+    assert browser.get("/requests/new", params=params).json()["requests"] == []
     assert browser.get("/object?bucket=pictures&key=never").status_code == 404
-    (seen, *_) = browser.get("/requests/new", params=asked).json()["requests"]
+    (seen, *_) = browser.get("/requests/new", params=params).json()["requests"]
     assert (seen["key"], seen["status"]) == ("never", 404)
 
 
 def test_root_sees_the_drives_and_creates_accounts(browser: httpx.Client) -> None:
     assert browser.get("/drives").text.count('class="state up"') == 3
     assert "All is well" in browser.get("/store").text
-    made = browser.post("/accounts", data={"name": "visitor", "email": "v@example.com"}).text
-    keys = re.findall(r"<dd>([^<]+)</dd>", made)
+    created = browser.post("/accounts", data={"name": "visitor", "email": "v@example.com"}).text
+    keys = re.findall(r"<dd>([^<]+)</dd>", created)
     assert len(keys) == 2
     assert ">visitor<" in browser.get("/accounts").text
     assert "create an account" in browser.get("/identity").text
@@ -500,8 +504,8 @@ def test_user_sees_only_what_policies_allow(store: StoreProcess, browser: httpx.
         assert client.put("/objects?bucket=pictures&key=k", content=b"x").status_code == 403
         assert client.get("/store").status_code == 403
         assert client.get("/settings?bucket=pictures").status_code == 403
-        refused = client.get("/download?bucket=pictures&key=v")
-        assert (refused.status_code, "You do not have permission" in refused.text) == (403, True)
+        response = client.get("/download?bucket=pictures&key=v")
+        assert (response.status_code, "You do not have permission" in response.text) == (403, True)
         assert client.post("/logout").url.path == "/login"
         assert client.get("/").url.path == "/login"
 
@@ -577,10 +581,10 @@ def test_standalone_console_serves_a_store(store: StoreProcess, tmp_path: Path) 
             assert console.stdout is not None
             console.stdout.close()
     key.write_bytes(b"short")
-    refused = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
-    assert refused.returncode == 2
+    result = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
+    assert result.returncode == 2
     assert (
-        refused.stderr
+        result.stderr
         == f"ostraka: --session-key-file {key} holds 5 bytes, but must hold exactly 32\n"
     )
 

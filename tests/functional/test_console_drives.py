@@ -32,8 +32,10 @@ def test_drives_are_replaced_added_and_removed_in_the_console(tmp_path: Path) ->
         drive.mkdir()
     options = [word for drive in drives for word in ("--drive", str(drive))]
     options += ["--workers", "1"]
-    often = {"OSTRAKA_SNAPSHOT_SECONDS": "20"}  # removing a drive waits for a metadata snapshot
-    with served(tmp_path / "data", tuple(options), often) as store, console_of(store) as at:
+    environment = {
+        "OSTRAKA_SNAPSHOT_SECONDS": "20"
+    }  # removing a drive waits for a metadata snapshot
+    with served(tmp_path / "data", tuple(options), environment) as store, console_of(store) as at:
         store.client().create_bucket(Bucket="bucket")
         store.client().put_object(Bucket="bucket", Key="kept", Body=bytes(100_000))
 
@@ -49,9 +51,9 @@ def test_drives_are_replaced_added_and_removed_in_the_console(tmp_path: Path) ->
             assert f"change=adopt&amp;drive={old}" in page
             assert html.escape(TAG) in page
             for odd in ({"change": TAG}, {"change": "adopt", "drive": TAG}, {"change": "lose"}):
-                refused = root.get("/drives/plan", params=odd)
-                assert 400 <= refused.status_code < 500, odd
-                assert TAG not in refused.text
+                response = root.get("/drives/plan", params=odd)
+                assert 400 <= response.status_code < 500, odd
+                assert TAG not in response.text
             plan = root.get("/drives/plan", params=change).text
             assert "Mount the new, empty drive" in plan
             assert TAG not in page + plan
@@ -63,15 +65,15 @@ def test_drives_are_replaced_added_and_removed_in_the_console(tmp_path: Path) ->
             assert "The new drive will be online" in taken.text
             eventually(lambda: dead()["state"] == "up" and dead()["shards"] > 0, 60)
             change = {"change": "drain", "drive": dead()["id"]}
-            refused = root.post("/drives/change", data=change)
-            assert refused.status_code == 409
-            assert "Add drives first" in refused.text
+            response = root.post("/drives/change", data=change)
+            assert response.status_code == 409
+            assert "Add drives first" in response.text
 
             more = {"change": "add", "drive": str(tmp_path / "d5")}
-            refused = root.get("/drives/plan", params=more)
-            assert refused.status_code == 409
-            assert "is not a directory" in refused.text
-            assert f'value="{more["drive"]}"' in refused.text, (
+            response = root.get("/drives/plan", params=more)
+            assert response.status_code == 409
+            assert "is not a directory" in response.text
+            assert f'value="{more["drive"]}"' in response.text, (
                 "the form must keep the entered value"
             )
             (tmp_path / "d5").mkdir()

@@ -10,7 +10,7 @@ PICTURE = b'<svg xmlns="http://www.w3.org/2000/svg" width="7" height="7"/>'
 
 
 @pytest.fixture
-def far_away(chromium: Browser) -> Any:
+def slow_network(chromium: Browser) -> Any:
     """Add 500 ms of network latency to the browser."""
     chromium.command("Network.enable")
     line = {"offline": False, "downloadThroughput": -1, "uploadThroughput": -1}
@@ -19,7 +19,7 @@ def far_away(chromium: Browser) -> Any:
     chromium.command("Network.emulateNetworkConditions", latency=0, **line)
 
 
-@pytest.mark.usefixtures("far_away")
+@pytest.mark.usefixtures("slow_network")
 def test_a_double_click_makes_one_access_key(window: Browser, console: str, root_iam: Any) -> None:
     root_iam.create_user(UserName="hasty")
     window.open(f"{console}/identity/user?name=hasty")
@@ -27,7 +27,7 @@ def test_a_double_click_makes_one_access_key(window: Browser, console: str, root
         "const button = document.querySelector('form[action=\"/keys\"] button');"
         "button.click(); setTimeout(() => button.click(), 200);"
     )
-    window.sees("New access key for hasty")
+    window.wait_for_text("New access key for hasty")
     (key,) = root_iam.list_access_keys(UserName="hasty")["AccessKeyMetadata"]
     root_iam.delete_access_key(UserName="hasty", AccessKeyId=key["AccessKeyId"])
     root_iam.delete_user(UserName="hasty")
@@ -44,11 +44,11 @@ def test_rejected_form_keeps_its_input_and_can_be_corrected(
     window.fill(".rows [name=name]", "colour")
     window.fill(".rows [name=value]", "red;")
     window.click("form[action='/object/tags'] button")
-    window.sees("Each tag needs a unique key.")
+    window.wait_for_text("Each tag needs a unique key.")
     assert window.run("return document.querySelector('.rows [name=name]').value") == "colour"
     window.fill(".rows [name=value]", "red")
     window.click("form[action='/object/tags'] button")
-    window.sees("Tags saved.")
+    window.wait_for_text("Tags saved.")
 
 
 def test_form_with_an_expired_session_returns_to_its_page_after_sign_in(
@@ -59,6 +59,6 @@ def test_form_with_an_expired_session_returns_to_its_page_after_sign_in(
     window.open(page)
     window.command("Network.clearBrowserCookies")
     window.click("form[action='/object/tags'] button")
-    window.sees("Sign in")
+    window.wait_for_text("Sign in")
     back = window.run("return document.querySelector('form[action=\"/login\"] [name=back]').value")
     assert f"{console}{back}" == page

@@ -30,13 +30,13 @@ def test_folder_is_uploaded_downloaded_deleted_and_restored(
     (folder / f"{TAG}.txt").write_text("two")
     window.open(f"{console}/objects?bucket={bucket}")
     window.drop(".drop", folder)
-    window.shows("trip/")
+    window.wait_for_element("trip/")
     assert sorted(keys_in(s3, bucket)) == [f"trip/{TAG}.txt", "trip/day 1/a&b.txt"]
     window.click("trip/")
-    window.sees(TAG)
+    window.wait_for_text(TAG)
     window.open(f"{console}/objects?bucket={bucket}")
     window.click("tbody [name=folder]")
-    window.sees("1 selected")
+    window.wait_for_text("1 selected")
     window.click("Download")
     (saved,) = window.until(
         lambda: [file for file in window.downloads.glob("*.zip") if zipfile.is_zipfile(file)],
@@ -48,13 +48,13 @@ def test_folder_is_uploaded_downloaded_deleted_and_restored(
     ]
     window.click("Delete")
     window.confirm()
-    window.sees("2 deleted.")
-    window.sees("All objects here have been deleted")
+    window.wait_for_text("2 deleted.")
+    window.wait_for_text("All objects here have been deleted")
     assert keys_in(s3, bucket) == []
     window.click("Show deleted")
     window.click("tbody [name=folder]")
     window.click("Restore selected")
-    window.sees("2 restored.")
+    window.wait_for_text("2 restored.")
     assert len(keys_in(s3, bucket)) == 2
     assert "run" not in window.run("return document.title")
 
@@ -78,30 +78,30 @@ def test_uploads_survive_errors_and_can_be_retried_and_canceled(
     refused: list[bool] = []
     ended: list[bool] = []
 
-    async def with_faults(self: StoreClient, *asked: Any) -> None:
-        if asked[1] == "week/film":
-            parts.append(dict(asked[-1])["partNumber"])
+    async def with_faults(self: StoreClient, *args: Any) -> None:
+        if args[1] == "week/film":
+            parts.append(dict(args[-1])["partNumber"])
             if len(parts) == 2:
                 raise ConsoleError(403, "AccessDenied", "Not yet")
-        if asked[1] == "week/busy at first" and not refused:
+        if args[1] == "week/busy at first" and not refused:
             refused.append(True)
             raise ConsoleError(503, "SlowDown", "The store is busy")
-        if asked[1] == "week/endless":
+        if args[1] == "week/endless":
             while not ended:  # noqa: ASYNC110 - it is set in another thread
                 await asyncio.sleep(0.05)
             raise ConsoleError(403, "AccessDenied", "Too late")
-        await upload(self, *asked)
+        await upload(self, *args)
 
     monkeypatch.setattr(StoreClient, "upload", with_faults)
     window.open(f"{console}/objects?bucket={bucket}")
     window.fill("input[webkitdirectory]", str(folder))
-    window.sees("film: Not yet")
+    window.wait_for_text("film: Not yet")
     window.click("Retry")
     window.until(lambda: len(keys_in(s3, bucket)) == 2, "the upload of two files")
     assert "2 of 3 uploaded" in window.text()
     assert re.search(r"[kM]?B/s · .* left", window.text())
     window.click("Cancel")
-    window.shows("week/")
+    window.wait_for_element("week/")
     ended.append(True)
     assert parts == ["1", "2", "2", "3"], "uploaded parts must not be sent again"
     assert s3.get_object(Bucket=bucket, Key="week/film")["Body"].read() == body
@@ -114,23 +114,23 @@ def test_object_is_previewed_restored_shared_moved_and_deleted(
     for text in ("<b>first</b>", "second"):
         s3.put_object(Bucket=bucket, Key="notes.txt", Body=text.encode())
     window.open(f"{console}/object?bucket={bucket}&key=notes.txt")
-    window.sees("second")
+    window.wait_for_text("second")
     window.click("Restore")
-    window.sees("<b>first</b>")
+    window.wait_for_text("<b>first</b>")
     window.click("Share")
     window.click("Create link")
-    window.sees("Anyone with this link")
+    window.wait_for_text("Anyone with this link")
     window.click("Copy")
-    window.sees("Copied")
+    window.wait_for_text("Copied")
     window.click("notes.txt")
     window.click("Rename, copy or move")
     window.fill("[name=target_key]", "old/notes.txt")
     window.click("Move")
-    window.sees("Moved to old/notes.txt.")
+    window.wait_for_text("Moved to old/notes.txt.")
     assert keys_in(s3, bucket) == ["old/notes.txt"]
     window.click("Delete")
     window.confirm()
-    window.sees("Deleted old/notes.txt.")
+    window.wait_for_text("Deleted old/notes.txt.")
 
 
 def test_graphs_show_their_values_and_refresh(
@@ -147,15 +147,15 @@ def test_graphs_show_their_values_and_refresh(
     window.run(f"{graph}.focus()")
     for key in "\ue012\ue012\ue014":  # left, left, right
         window.press(key)
-    told = window.run(
+    result = window.run(
         f"return [{graph}.parentElement.querySelector('output').textContent, {graph}.dataset.column]"
     )
-    assert told[1] == "238"
-    assert re.search(r"\d/(s|min)$", told[0])
+    assert result[1] == "238"
+    assert re.search(r"\d/(s|min)$", result[0])
     window.run(f"{graph}.blur(); document.querySelector('h1').textContent = 'outdated'")
     window.run("document.dispatchEvent(new Event('visibilitychange'))")
     window.until(lambda: "outdated" not in window.text())
-    window.shows("Last month")
+    window.wait_for_element("Last month")
 
 
 def test_requests_appear_as_they_finish(
@@ -171,21 +171,21 @@ def test_requests_appear_as_they_finish(
     window.until(is_seen)
     assert window.faults() == {}
     window.click("Pause")
-    window.shows("Resume")
+    window.wait_for_element("Resume")
 
 
 def test_ring_shows_shard_placement_and_previews_changes(window: Browser, console: str) -> None:
     window.open(f"{console}/drives")
-    shown = "return [...document.querySelectorAll('.file')].findIndex((each) => !each.hasAttribute('hidden'))"
-    assert window.run(shown) == 0
+    visible_example = "return [...document.querySelectorAll('.file')].findIndex((each) => !each.hasAttribute('hidden'))"
+    assert window.run(visible_example) == 0
     window.click("Show another example")
-    assert window.run(shown) == 1
+    assert window.run(visible_example) == 1
     window.click("Preview adding a drive")
-    window.sees("14.")  # one seventh of the shards
+    window.wait_for_text("14.")  # one seventh of the shards
     window.click("Back")
     window.click("tbody tr:nth-child(2) summary")
     window.click("Preview failure")
-    window.sees("All objects would remain readable.")
+    window.wait_for_text("All objects would remain readable.")
     assert not window.run("return document.querySelector('button.main')"), (
         "a simulated failure cannot be applied"
     )
@@ -201,9 +201,9 @@ def test_sizes_appear_once_buckets_are_counted(window: Browser, console: str, bu
           .then(() => true);
     """
     sizes = {"size": "3.12 MB", "day": "+3.12 MB", "month": "+3.12 MB", "objects": "1,234,567"}
-    facts = {"quota": "85% of 2.15 GB", "versions": "Suspended", "access": "Private"}
-    window.run(script, bucket, sizes | facts)
-    window.sees("3.12 MB")
+    settings = {"quota": "85% of 2.15 GB", "versions": "Suspended", "access": "Private"}
+    window.run(script, bucket, sizes | settings)
+    window.wait_for_text("3.12 MB")
     assert window.faults() == {}
     for width in (1000, 900, 730):
         window.size(width, 640)
@@ -222,16 +222,16 @@ def test_files_are_sorted_and_found_however_many_there_are(
     names = "return [...document.querySelectorAll('tbody a')].map((each) => each.innerText[0])"
     window.open(f"{console}/objects?bucket={bucket}")
     window.click("Size")
-    window.sees("Searched all 4 names.")
+    window.wait_for_text("Searched all 4 names.")
     assert window.run(names) == ["y", "a", "x", "p"]
     assert window.run("return document.querySelector('td time').getClientRects().length") == 1
     assert window.faults() == {}
     window.click("Include subfolders")
-    window.sees("Searched all 4 names.")
+    window.wait_for_text("Searched all 4 names.")
     assert window.run(names) == ["y", "p", "a", "x"]
     window.fill("[name=find]", "report")
     window.click("Search")
-    window.sees("Searched all 4 names.")
+    window.wait_for_text("Searched all 4 names.")
     assert "plans/Report" in window.text()
     assert window.run(names) == ["p"]
 

@@ -22,7 +22,7 @@ def test_deleted_file_is_restored_in_three_clicks(
     window.click(bucket)
     window.click("Show deleted")
     window.click("Restore")
-    window.sees("Restored gone & back.txt.")
+    window.wait_for_text("Restored gone & back.txt.")
     assert s3.get_object(Bucket=bucket, Key="gone & back.txt")["Body"].read() == b"a"
 
 
@@ -31,9 +31,11 @@ def test_unversioned_bucket_explains_that_deletes_are_permanent(
 ) -> None:
     window.open(f"{console}/objects?bucket={bucket}")
     window.click("Show deleted")
-    window.sees("Versioning is off for this bucket, so deleted objects cannot be restored.")
+    window.wait_for_text(
+        "Versioning is off for this bucket, so deleted objects cannot be restored."
+    )
     window.click("Turn on versioning")
-    window.sees("Enable versioning")
+    window.wait_for_text("Enable versioning")
 
 
 def test_a_colleague_reads_one_folder_for_a_week(
@@ -50,7 +52,7 @@ def test_a_colleague_reads_one_folder_for_a_week(
     window.fill("[name=name]", "ben")
     assert window.faults() == {}
     window.click(".menu[open] button")
-    window.sees("New access key for ben")
+    window.wait_for_text("New access key for ben")
     address, key, secret = window.run(
         "return [...document.querySelectorAll('input[readonly]')].map((each) => each.value)"
     )
@@ -59,21 +61,21 @@ def test_a_colleague_reads_one_folder_for_a_week(
     assert re.search(r"DateLessThanEquals.*T23:59:59Z", str(document))
 
     window.click("Sign out")
-    window.shows("[name=access_key]")
+    window.wait_for_element("[name=access_key]")
     window.open(address)
     window.fill("[name=access_key]", key)
     window.fill("[name=secret_key]", secret)
     window.click("form[action='/login'] .main")
-    window.sees("may.txt")
+    window.wait_for_text("may.txt")
     window.click("Buckets")
-    window.sees("Open the URL that you were given")
+    window.wait_for_text("Open the URL that you were given")
     assert "Create bucket" not in window.text()
-    window.shows(f"{bucket}/reports/")  # recently opened
+    window.wait_for_element(f"{bucket}/reports/")  # recently opened
     window.click("Open by name")
     window.fill("[name=bucket]", bucket)
     window.fill(".menu [name=folder]", "reports")
     window.click("Open")
-    window.sees("may.txt")
+    window.wait_for_text("may.txt")
     root_iam.delete_user_policy(UserName="ben", PolicyName=policy)
     root_iam.delete_access_key(UserName="ben", AccessKeyId=key)
     root_iam.delete_user(UserName="ben")
@@ -82,20 +84,20 @@ def test_a_colleague_reads_one_folder_for_a_week(
 def test_overview_explains_why_the_store_is_degraded(
     store: StoreProcess, chromium: Browser, console: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    asked = StoreClient.admin_request
+    original = StoreClient.admin_request
 
-    async def with_a_drive_away(self: StoreClient, *told: Any, **more: Any) -> Any:
-        answer = await asked(self, *told, **more)
-        if told[1] == "v1/status":
-            answer = document(machine("muuuuu"))
-        return answer
+    async def with_an_offline_drive(self: StoreClient, *args: Any, **more: Any) -> Any:
+        response = await original(self, *args, **more)
+        if args[1] == "v1/status":
+            response = document(machine("muuuuu"))
+        return response
 
-    monkeypatch.setattr(StoreClient, "admin_request", with_a_drive_away)
+    monkeypatch.setattr(StoreClient, "admin_request", with_an_offline_drive)
     chromium.command("Network.clearBrowserCookies")
     chromium.open(console)
     chromium.fill("[name=access_key]", store.credentials[0])
     chromium.fill("[name=secret_key]", store.credentials[1])
     chromium.click("form[action='/login'] .main")
-    chromium.sees("A drive is offline: /mnt/d1")
+    chromium.wait_for_text("A drive is offline: /mnt/d1")
     chromium.click(".finding summary")
-    chromium.sees("What it means")
+    chromium.wait_for_text("What it means")

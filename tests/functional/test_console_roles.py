@@ -15,20 +15,20 @@ def test_role_is_created_changed_and_deleted(window: Browser, console: str, root
     window.fill("[name=url]", "https://login.example.com/realms/main")
     window.fill("[name=client]", TAG)
     window.click("Add")
-    window.sees(TAG)
+    window.wait_for_text(TAG)
     window.click("Create role")
     window.fill("[name=name]", "auditors")
     window.click("A single user")
     window.run("document.querySelector('[name=person]').value = ''")
     window.click("Create")
-    window.sees("Select who can assume the role.")
+    window.wait_for_text("Select who can assume the role.")
     assert window.run("return document.querySelector('[name=name]').value") == "auditors"
     assert window.faults() == {}
     window.click("Users of an identity provider")
     window.fill("[name=claim]", "groups")
     window.fill("[name=value]", TAG)
     window.click("Create")
-    window.sees("Role created.")
+    window.wait_for_text("Role created.")
     role = root_iam.get_role(RoleName="auditors")["Role"]
     (statement,) = role["AssumeRolePolicyDocument"]["Statement"]
     assert statement["Condition"]["ForAnyValue:StringEquals"] == {
@@ -38,29 +38,29 @@ def test_role_is_created_changed_and_deleted(window: Browser, console: str, root
 
     window.click("A single user")
     window.click("Save")
-    window.sees("Policy saved.")
+    window.wait_for_text("Policy saved.")
     trusted = root_iam.get_role(RoleName="auditors")["Role"]["AssumeRolePolicyDocument"]
     assert trusted["Statement"][0]["Principal"]["AWS"].endswith(":user/ann")
     window.fill("[name=text]", json.dumps({"Version": TAG}))
     window.click("Save document")
-    window.sees("options that the form does not support")
+    window.wait_for_text("options that the form does not support")
     assert TAG in window.run("return document.querySelector('[name=text]').value")
     window.open(f"{console}/identity/role?name=auditors")
     window.run("document.querySelector('[name=MaxSessionDuration]').value = 7200")
     window.click("[name=MaxSessionDuration] ~ button, .bar:has([name=MaxSessionDuration]) button")
-    window.sees("Maximum session duration updated.")
+    window.wait_for_text("Maximum session duration updated.")
     assert root_iam.get_role(RoleName="auditors")["Role"]["MaxSessionDuration"] == 7200
     window.click("Attach")  # nothing is selected, so nothing happens
     assert root_iam.list_attached_role_policies(RoleName="auditors")["AttachedPolicies"] == []
     window.run("document.querySelector('[name=PolicyArn]').selectedIndex = 1")
     window.click("Attach")
-    window.sees("Policy attached.")
+    window.wait_for_text("Policy attached.")
     window.click("Delete role")
     window.confirm()
-    window.sees("Deleted auditors.")
+    window.wait_for_text("Deleted auditors.")
     window.click("Delete")
     window.confirm()
-    window.sees("Provider client removed.")
+    window.wait_for_text("Provider client removed.")
     assert root_iam.list_open_id_connect_providers()["OpenIDConnectProviderList"] == []
     assert window.run("return document.title") != "run"
     root_iam.delete_user(UserName="ann")

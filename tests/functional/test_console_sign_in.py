@@ -28,7 +28,7 @@ def provider() -> Iterator[OpenIdProvider]:
 
 
 @pytest.fixture(scope="module")
-def doorway(
+def sso_console(
     store: StoreProcess,
     root_iam: Any,
     provider: OpenIdProvider,
@@ -37,8 +37,8 @@ def doorway(
     """A console where members of the provider's "storage" group can sign in."""
     secret = tmp_path_factory.mktemp("sign-in") / "secret"
     secret.write_text(f"{SECRET}\n")
-    made = root_iam.create_open_id_connect_provider(Url=provider.url, ClientIDList=["console"])
-    arn = made["OpenIDConnectProviderArn"]
+    created = root_iam.create_open_id_connect_provider(Url=provider.url, ClientIDList=["console"])
+    arn = created["OpenIDConnectProviderArn"]
     roles = []
     for name, group in (("nobody", "nobody"), ("readers", "storage")):
         trust = trust_policy(Trust("provider", arn, "console", "groups", group))
@@ -74,32 +74,32 @@ def doorway(
 
 
 def test_people_sign_in_and_out_with_their_provider(
-    chromium: Browser, doorway: str, provider: OpenIdProvider, bucket: str
+    chromium: Browser, sso_console: str, provider: OpenIdProvider, bucket: str
 ) -> None:
     chromium.command("Network.clearBrowserCookies")
     provider.claims |= {"groups": ["staff", "storage"], "preferred_username": TAG}
-    chromium.open(f"{doorway}/objects?bucket={bucket}")
+    chromium.open(f"{sso_console}/objects?bucket={bucket}")
     assert chromium.faults() == {}
     chromium.click(f"Sign in with Example {TAG}")
     chromium.click("No")
-    chromium.sees("did not sign you in. Try again")
+    chromium.wait_for_text("did not sign you in. Try again")
     chromium.click(f"Sign in with Example {TAG}")
     chromium.click("Let me in")
-    chromium.sees("The bucket is empty.")
+    chromium.wait_for_text("The bucket is empty.")
     text = chromium.text()
     assert (TAG in text, "Users" in text, "Settings" in text) == (True, False, True)
     chromium.click(TAG)
-    chromium.sees("readers")
+    chromium.wait_for_text("readers")
     assert chromium.faults() == {}
     ends = chromium.run("return new Date(document.querySelector('time').dateTime) - new Date()")
     assert 6_900_000 < ends < 7_200_000, "the longest session that the role allows"
     chromium.click("Sign out")
-    chromium.sees(f"signed out of the console, but not of Example {TAG}.")
+    chromium.wait_for_text(f"signed out of the console, but not of Example {TAG}.")
     assert chromium.run("return document.title") != "run"
 
 
 def test_sign_in_failures_show_a_clear_message(
-    doorway: str,
+    sso_console: str,
     provider: OpenIdProvider,
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,
@@ -108,12 +108,12 @@ def test_sign_in_failures_show_a_clear_message(
 
     def sign_in(**claims: Any) -> str:
         monkeypatch.setattr(provider, "claims", {"sub": "1", "groups": ["storage"], **claims})
-        with httpx.Client(base_url=doorway, trust_env=False) as browser:
-            asked = dict(httpx.URL(browser.get("/login/provider").headers["location"]).params)
-            provider.page(asked)
-            answer = {"code": list(provider.codes)[-1], "state": asked["state"]}
-            page = browser.get("/login/return", params=answer)
-            assert "replaced by a newer one" in browser.get("/login/return", params=answer).text
+        with httpx.Client(base_url=sso_console, trust_env=False) as browser:
+            request = dict(httpx.URL(browser.get("/login/provider").headers["location"]).params)
+            provider.page(request)
+            callback = {"code": list(provider.codes)[-1], "state": request["state"]}
+            page = browser.get("/login/return", params=callback)
+            assert "replaced by a newer one" in browser.get("/login/return", params=callback).text
             return page.text
 
     assert "You are signed in." in sign_in()
@@ -130,10 +130,11 @@ def test_sign_in_failures_show_a_clear_message(
     with monkeypatch.context() as changed:
         elsewhere = {**provider.discovery(), "token_endpoint": "http://192.0.2.1/token"}
         changed.setattr(provider, "discovery", lambda: elsewhere)
-        assert "is not set up correctly" in httpx.get(f"{doorway}/login/provider").text
+        assert "is not set up correctly" in httpx.get(f"{sso_console}/login/provider").text
     assert SECRET not in caplog.text
     assert (
-        httpx.get(f"{doorway}/login/return", params={"state": "é", "code": "1"}).status_code == 400
+        httpx.get(f"{sso_console}/login/return", params={"state": "é", "code": "1"}).status_code
+        == 400
     )
 
 

@@ -28,8 +28,8 @@ def signed_in(console: str, access_key: str, secret_key: str) -> Iterator[httpx.
 
 
 def change(browser: httpx.Client, action: str, **fields: str) -> str:
-    answer = browser.post("/identity/change", data={"action": action, **fields})
-    return answer.text
+    response = browser.post("/identity/change", data={"action": action, **fields})
+    return response.text
 
 
 def test_a_colleague_gets_access_to_a_folder(
@@ -53,15 +53,15 @@ def test_a_colleague_gets_access_to_a_folder(
         assert "expired on <time" in browser.post("/identity/grant", data=over).text
         form = {"UserName": "ann", "until": "2001-01-31"}
         assert "must be in the future" in browser.post("/keys", data=form).text
-        made = browser.post("/keys", data={**form, "until": "2099-01-31"}).text
-        shown = browser.get("/identity/user?name=ann").text
-        assert re.search(r"AKIA\w+<span>valid through <time data-day>2099-01-31", shown)
-        key, secret = re.findall(r'class="(?:one|two)" value="([^"]+)"', made)
-        asked = {"name": "ann", "bucket": "shared-files", "key": "week/plan"}
-        answer = browser.get("/identity/try", params={**asked, "action": "s3:GetObject"}).text
-        assert "Allowed." in answer
-        answer = browser.get("/identity/try", params={**asked, "action": "s3:DeleteObject"}).text
-        assert "No policy allows this action." in answer
+        created = browser.post("/keys", data={**form, "until": "2099-01-31"}).text
+        user_page = browser.get("/identity/user?name=ann").text
+        assert re.search(r"AKIA\w+<span>valid through <time data-day>2099-01-31", user_page)
+        key, secret = re.findall(r'class="(?:one|two)" value="([^"]+)"', created)
+        params = {"name": "ann", "bucket": "shared-files", "key": "week/plan"}
+        response = browser.get("/identity/try", params={**params, "action": "s3:GetObject"}).text
+        assert "Allowed." in response
+        response = browser.get("/identity/try", params={**params, "action": "s3:DeleteObject"}).text
+        assert "No policy allows this action." in response
     let_changes_arrive(client_of(store, "iam", account["access_key"], account["secret_key"]))
     with signed_in(console, key, secret) as browser:
         assert "Users</a>" not in browser.get("/").text
@@ -94,8 +94,8 @@ def test_granting_one_folder_keeps_the_grants_for_other_folders(
     with signed_in(console, account["access_key"], account["secret_key"]) as browser:
         form = {"kind": "user", "name": "carl", "bucket": "many-folders", "may": "read"}
         for missing in ("many-foldres", "Many_Folders"):
-            refused = browser.post("/identity/grant", data={**form, "bucket": missing})
-            assert f"The bucket {missing} does not exist." in refused.text
+            response = browser.post("/identity/grant", data={**form, "bucket": missing})
+            assert f"The bucket {missing} does not exist." in response.text
         for folder, until in (("a-b", ""), ("отчёты", ""), ("отчёты", "2099-01-31")):
             browser.post("/identity/grant", data={**form, "folder": folder, "until": until})
 
@@ -134,9 +134,9 @@ def test_upload_only_user_can_upload_but_not_list(
     with signed_in(console, account["access_key"], account["secret_key"]) as browser:
         grant = {"kind": "user", "name": "dora", "bucket": "letter-box", "folder": "in"}
         browser.post("/identity/grant", data={**grant, "may": "store", "days": "7"})
-        made = browser.post("/keys", data={"UserName": "dora"}).text
-        assert "/objects?bucket=letter-box&amp;prefix=in%2F" in made
-        key, secret = re.findall(r'class="(?:one|two)" value="([^"]+)"', made)
+        created = browser.post("/keys", data={"UserName": "dora"}).text
+        assert "/objects?bucket=letter-box&amp;prefix=in%2F" in created
+        key, secret = re.findall(r'class="(?:one|two)" value="([^"]+)"', created)
     with signed_in(console, key, secret) as browser:
         page = browser.get("/objects?bucket=letter-box&prefix=in/")
         assert (page.status_code, "data-unlisted" in page.text) == (200, True)
@@ -164,17 +164,17 @@ def test_groups_and_policies(console: str, store: StoreProcess, account: dict[st
         root.create_bucket(Bucket="ship")
         grant = {"kind": "group", "name": "crew", "bucket": "ship", "folder": "log", "may": "read"}
         browser.post("/identity/grant", data=grant)
-        made = browser.post("/keys", data={"UserName": "bob"}).text
-        assert "/objects?bucket=ship&amp;prefix=log%2F" in made
-        asked = {"bucket": "ship", "folder": "<b>", "may": "write", "write": "", "name": ""}
-        written = browser.post("/identity/policy", data=asked).text
+        created = browser.post("/keys", data={"UserName": "bob"}).text
+        assert "/objects?bucket=ship&amp;prefix=log%2F" in created
+        params = {"bucket": "ship", "folder": "<b>", "may": "write", "write": "", "name": ""}
+        written = browser.post("/identity/policy", data=params).text
         assert "ship/&lt;b&gt;/*&#34;" in written
         assert (
             "ship/&lt;b&gt;/*: Read object, Read version, Upload object, Delete object." in written
         )
-        refused = browser.post("/identity/policy", data={"name": "rules", "text": '{"<b>": 1}'})
-        assert refused.status_code == 400
-        assert "{&#34;&lt;b&gt;&#34;: 1}" in refused.text
+        response = browser.post("/identity/policy", data={"name": "rules", "text": '{"<b>": 1}'})
+        assert response.status_code == 400
+        assert "{&#34;&lt;b&gt;&#34;: 1}" in response.text
         text = '{"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Action": "s3:Get*", "Resource": "*"}]}'
         saved = browser.post("/identity/policy", data={"name": "rules", "text": text})
         arn = saved.url.params["arn"]

@@ -42,42 +42,42 @@ def test_rules_are_kept_until_they_are_deleted(s3: Any, shared: str) -> None:
 
 def test_other_account_cannot_access_cors_rules(other_s3: Any, shared: str) -> None:
     wanted = {"CORSRules": RULES}
-    refused = error_of(other_s3.put_bucket_cors, Bucket=shared, CORSConfiguration=wanted)
-    assert refused == ("AccessDenied", 403)
+    error = error_of(other_s3.put_bucket_cors, Bucket=shared, CORSConfiguration=wanted)
+    assert error == ("AccessDenied", 403)
     assert error_of(other_s3.get_bucket_cors, Bucket=shared) == ("AccessDenied", 403)
     assert error_of(other_s3.delete_bucket_cors, Bucket=shared) == ("AccessDenied", 403)
 
 
 def test_rule_with_an_unsupported_method_is_rejected(s3: Any, bucket: str) -> None:
     rule = {"AllowedOrigins": ["*"], "AllowedMethods": ["PATCH"]}
-    refused = error_of(s3.put_bucket_cors, Bucket=bucket, CORSConfiguration={"CORSRules": [rule]})
-    assert refused == ("InvalidRequest", 400)
+    error = error_of(s3.put_bucket_cors, Bucket=bucket, CORSConfiguration={"CORSRules": [rule]})
+    assert error == ("InvalidRequest", 400)
 
 
 def test_preflight_needs_no_signature(store: StoreProcess, shared: str) -> None:
     url = f"{store.endpoint}/{shared}/key"
-    answer = _preflight(url, "PUT", **{"Access-Control-Request-Headers": "X-Amz-Date"})
-    assert answer.status_code == 200
-    assert answer.headers["access-control-allow-origin"] == ORIGIN
-    assert answer.headers["access-control-allow-methods"] == "GET, PUT"
-    assert answer.headers["access-control-allow-headers"] == "x-amz-date"
-    assert answer.headers["access-control-max-age"] == "60"
-    assert answer.headers["access-control-allow-credentials"] == "true"
-    assert "Origin" in answer.headers["vary"]
+    response = _preflight(url, "PUT", **{"Access-Control-Request-Headers": "X-Amz-Date"})
+    assert response.status_code == 200
+    assert response.headers["access-control-allow-origin"] == ORIGIN
+    assert response.headers["access-control-allow-methods"] == "GET, PUT"
+    assert response.headers["access-control-allow-headers"] == "x-amz-date"
+    assert response.headers["access-control-max-age"] == "60"
+    assert response.headers["access-control-allow-credentials"] == "true"
+    assert "Origin" in response.headers["vary"]
 
 
 def test_a_preflight_that_no_rule_allows_is_forbidden(
     store: StoreProcess, s3: Any, shared: str
 ) -> None:
     url = f"{store.endpoint}/{shared}/key"
-    for answer in (
+    for response in (
         _preflight(url, "DELETE"),
         _preflight(url, "PUT", **{"Access-Control-Request-Headers": "x-other"}),
     ):
-        assert answer.status_code == 403
-        assert "<Code>AccessForbidden</Code>" in answer.text
-        assert "CORSResponse: This CORS request is not allowed." in answer.text
-        assert "access-control-allow-origin" not in answer.headers
+        assert response.status_code == 403
+        assert "<Code>AccessForbidden</Code>" in response.text
+        assert "CORSResponse: This CORS request is not allowed." in response.text
+        assert "access-control-allow-origin" not in response.headers
     s3.delete_bucket_cors(Bucket=shared)
     no_method = httpx.options(url, headers={"Origin": ORIGIN})
     assert (no_method.status_code, "<Method>OPTIONS</Method>" in no_method.text) == (403, True)
@@ -98,10 +98,10 @@ def test_responses_have_cors_headers_only_if_a_rule_matches(
     s3.put_object(Bucket=shared, Key="key", Body=b"x")
     arguments = {"Bucket": shared, "Key": "key"}
     url = s3.generate_presigned_url("get_object", arguments)
-    answer = httpx.get(url, headers={"Origin": ORIGIN})
-    assert answer.status_code == 200
-    assert answer.headers["access-control-allow-origin"] == ORIGIN
-    assert answer.headers["access-control-expose-headers"] == "ETag"
+    response = httpx.get(url, headers={"Origin": ORIGIN})
+    assert response.status_code == 200
+    assert response.headers["access-control-allow-origin"] == ORIGIN
+    assert response.headers["access-control-expose-headers"] == "ETag"
     head = httpx.head(
         s3.generate_presigned_url("head_object", arguments), headers={"Origin": "http://else"}
     )
@@ -109,11 +109,11 @@ def test_responses_have_cors_headers_only_if_a_rule_matches(
     assert "access-control-allow-origin" not in httpx.get(url).headers
     wanted = {"Origin": ORIGIN, "Access-Control-Request-Headers": "x-other"}
     assert "access-control-allow-origin" not in httpx.get(url, headers=wanted).headers
-    stranger = httpx.get(url, headers={"Origin": "http://else"})
-    assert "access-control-allow-origin" not in stranger.headers
+    other_origin = httpx.get(url, headers={"Origin": "http://else"})
+    assert "access-control-allow-origin" not in other_origin.headers
 
 
 def test_error_responses_have_cors_headers(store: StoreProcess, shared: str) -> None:
-    refused = httpx.get(f"{store.endpoint}/{shared}/key", headers={"Origin": ORIGIN})
-    assert refused.status_code == 403
-    assert refused.headers["access-control-allow-origin"] == ORIGIN
+    response = httpx.get(f"{store.endpoint}/{shared}/key", headers={"Origin": ORIGIN})
+    assert response.status_code == 403
+    assert response.headers["access-control-allow-origin"] == ORIGIN

@@ -40,7 +40,7 @@ def test_damaged_keys_are_restored_from_copies_on_the_drives(tmp_path: Path) -> 
         damaged.make()
         for kind in KINDS:
             if kind.name in ("cluster key", "credentials", "copy of the keys"):
-                strike_all(damaged, replace(kind, refusal=""), STOPPED)
+                strike_all(damaged, replace(kind, startup_error=""), STOPPED)
     finally:
         damaged.store.kill()
 
@@ -53,13 +53,13 @@ def strike_all(damaged: DamagedStore, kind: Kind, *times: str) -> None:
     tried = 0
     for when in times:
         done: list[str] = []
-        while (struck := damaged.struck(kind, when, done)) is not None:
+        while (struck := damaged.strike(kind, when, done)) is not None:
             name, outcome = struck
             assert len(done) < 99, f"the same damage keeps appearing under new names: {done}"
             done.append(name)
             tried += 1
-            words = outcome.failure or outcome.told or "no output"
-            print(f"{kind.name}, {name}, {when}: {outcome.seconds:.1f} s, {words[:160]}")
+            message = outcome.failure or outcome.message or "no output"
+            print(f"{kind.name}, {name}, {when}: {outcome.seconds:.1f} s, {message[:160]}")
             if outcome.failure:
                 failures.append(f"{name}, {when}: {outcome.failure}")
         if done and when == STOPPED:
@@ -75,7 +75,7 @@ UPLOAD_DAMAGES = ("bit in all", "cut", "zeros", "empty", "gone")
 def test_damage_to_an_unfinished_shard_does_not_lose_its_object(damaged: DamagedStore) -> None:
     for damage in UPLOAD_DAMAGES:
         damaged.strike_upload(damage)
-        damaged.wait_whole()
+        damaged.await_healthy()
 
 
 def test_damaged_files_on_two_drives_lose_no_data(tmp_path: Path) -> None:
@@ -103,14 +103,14 @@ def test_damaged_files_on_two_drives_lose_no_data(tmp_path: Path) -> None:
         strike("drive1", "identity: bit in slot", "index: zeros", "segment: bit in envelope")
         strike("drive2", "identity: gone", "shard file: cut", "index's log: bit in quarter 2")
         damaged.store.start()
-        assert damaged.wrong() == []
-        damaged.wait_whole()
+        assert damaged.read_differences() == []
+        damaged.await_healthy()
         strike("drive3", "segment: bit in payload", "shard file: bit in end")
         strike("drive4", "shard file: gone", "age of the metadata: empty")
         strike("drive4", "shard file: stripes swapped")
         assert len(struck) == 11
-        assert damaged.wrong() == []
-        damaged.wait_whole()
+        assert damaged.read_differences() == []
+        damaged.await_healthy()
         assert damaged.store.stop() == 0
         files_of(directory)
     finally:

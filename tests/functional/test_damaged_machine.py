@@ -12,7 +12,7 @@ import pytest
 from tests.functional.damaged_cluster import DamagedCluster
 from tests.functional.damaged_store import KILLED, RUNNING
 from tests.functional.machine_files import MACHINE_KINDS, machine_files
-from tests.functional.stored_files import cut, gone, zeroed
+from tests.functional.stored_files import cut, delete, zero_fill
 from tests.support.machines import START_SECONDS, killed_at_the_end, new_machines
 from tests.support.waiting import eventually
 
@@ -39,7 +39,7 @@ def test_a_machine_heals_every_damage_to_a_file(cluster, kind):
         while (struck := cluster.strike(kind, when, done)) is not None:
             name, outcome = struck
             done.append(name)
-            result = f"FAILED: {outcome.failure}" if outcome.failure else outcome.told
+            result = f"FAILED: {outcome.failure}" if outcome.failure else outcome.message
             print(f"{kind.name}, {name}, {when}: {outcome.seconds:.1f} s, {result}")
             if outcome.failure:
                 failures.append(f"{name}, {when}")
@@ -47,10 +47,10 @@ def test_a_machine_heals_every_damage_to_a_file(cluster, kind):
     eventually(lambda: cluster.victim.admin("status")["state"] == "ok", 120)
 
 
-def refusal_without_spare(victim, name):
+def startup_error_without_spare(victim, name):
     victim.kill()
-    zeroed(victim.state / name)
-    gone(victim.state / "spare.json")
+    zero_fill(victim.state / name)
+    delete(victim.state / "spare.json")
     assert victim.up().process.wait(START_SECONDS) == 2
     assert f"{victim.state / name} is damaged" in victim.output
     return victim.output
@@ -60,7 +60,7 @@ def refusal_without_spare(victim, name):
 @pytest.mark.parametrize("name", ["cluster.key", "tls/ca.crt", "tls/ca.key"])
 def test_a_key_without_a_spare_is_copied_from_another_machine(cluster, name):
     victim = cluster.victim
-    assert "Copy it from another machine" in refusal_without_spare(victim, name)
+    assert "Copy it from another machine" in startup_error_without_spare(victim, name)
     shutil.copy(cluster.machines[1].state / name, victim.state / name)
     victim.up()
     cluster.await_healthy()
@@ -69,8 +69,8 @@ def test_a_key_without_a_spare_is_copied_from_another_machine(cluster, name):
 @pytest.mark.soak
 def test_a_machine_without_any_settings_joins_again(cluster):
     victim = cluster.victim
-    refusal = refusal_without_spare(victim, "machine.json")
-    assert f"move {victim.state} away and run `ostraka up --join TOKEN`" in refusal
+    message = startup_error_without_spare(victim, "machine.json")
+    assert f"move {victim.state} away and run `ostraka up --join TOKEN`" in message
     victim.state.rename(victim.folder / "damaged")
     victim.up("--join", cluster.machines[1].invite())
     cluster.await_healthy()
@@ -86,7 +86,7 @@ def test_a_single_machine_heals_its_files_and_each_file_has_a_row(tmp_path):
         machine_files(machine.state)
 
         key = (machine.state / "cluster.key").read_bytes()
-        zeroed(machine.state / "cluster.key")
+        zero_fill(machine.state / "cluster.key")
         eventually(lambda: (machine.state / "cluster.key").read_bytes() == key, 20)
 
         machine.kill()

@@ -41,8 +41,8 @@ def s3(store: StoreProcess) -> Any:
 
 def set_to(store: StoreProcess, s3: Any, algorithm: str) -> None:
     """Change the default encryption and wait until the worker applies it."""
-    answer = store.admin("settings", "set", "--default-encryption", algorithm)
-    assert answer["default_encryption"] == algorithm
+    response = store.admin("settings", "set", "--default-encryption", algorithm)
+    assert response["default_encryption"] == algorithm
     probe = {"Bucket": "data", "Key": "probe", "Body": b""}
     eventually(lambda: (SSE in s3.put_object(**probe)) == (algorithm != "none"), 20)
 
@@ -67,8 +67,8 @@ def test_every_kind_of_write_is_encrypted_and_reports_it(store: StoreProcess, s3
     completed = s3.complete_multipart_upload(**named, MultipartUpload=done)
     assert (upload[SSE], part[SSE], completed[SSE]) == ("AES256",) * 3
     post = s3.generate_presigned_post("data", "posted")
-    answer = httpx.post(f"{store.endpoint}/data", data=post["fields"], files={"file": body})
-    assert answer.headers["x-amz-server-side-encryption"] == "AES256"
+    response = httpx.post(f"{store.endpoint}/data", data=post["fields"], files={"file": body})
+    assert response.headers["x-amz-server-side-encryption"] == "AES256"
     s3.upload_fileobj(io.BytesIO(body), "data", "managed")
     for key, expected in (("put", body), ("copy", b"plain"), ("parts", body), ("managed", body)):
         assert s3.head_object(Bucket="data", Key=key)[SSE] == "AES256"

@@ -24,10 +24,10 @@ SIZES = (0, 1, 5_000, 16_384, 16_385, 200_000, 1_048_577, 6_000_000)
 
 def fill_singly(s3: Any, bucket: str, seed: int) -> dict[str, str]:
     """Write objects of all sizes with single PUTs, and return their digests."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     digests = {}
     for number, size in enumerate(SIZES):
-        body = chance.randbytes(size)
+        body = rng.randbytes(size)
         s3.put_object(Bucket=bucket, Key=f"{seed}/{number}", Body=body)
         digests[f"{seed}/{number}"] = hashlib.sha256(body).hexdigest()
     return digests
@@ -36,8 +36,8 @@ def fill_singly(s3: Any, bucket: str, seed: int) -> dict[str, str]:
 def fill(s3: Any, bucket: str, seed: int) -> dict[str, str]:
     """Write objects of all sizes and one multipart object, and return their digests."""
     digests = fill_singly(s3, bucket, seed)
-    chance = random.Random(-seed)
-    parts = [chance.randbytes(5 << 20), chance.randbytes(70_000)]
+    rng = random.Random(-seed)
+    parts = [rng.randbytes(5 << 20), rng.randbytes(70_000)]
     upload = s3.create_multipart_upload(Bucket=bucket, Key=f"{seed}/parts")["UploadId"]
     done = [
         {
@@ -62,19 +62,19 @@ def check(s3: Any, bucket: str, digests: dict[str, str]) -> None:
         assert hashlib.sha256(body).hexdigest() == digest, key
 
 
-def not_up(store: StoreProcess) -> list[str]:
+def offline_drives(store: StoreProcess) -> list[str]:
     """Return the paths of the drives that are offline."""
     return [drive["path"] for drive in store.admin("status")["drives"] if drive["state"] != "up"]
 
 
-def wait_whole(store: StoreProcess, seconds: float = 90) -> None:
+def await_healthy(store: StoreProcess, seconds: float = 90) -> None:
     """Wait until nothing is pending and every drive is up."""
 
-    def is_whole() -> bool:
+    def is_healthy() -> bool:
         status = store.admin("status")
         return bool(status["state"] == "ok" and status["repairs_pending"] == 0)
 
-    eventually(is_whole, seconds)
+    eventually(is_healthy, seconds)
     check_health(store)
 
 
@@ -101,11 +101,11 @@ def test_any_two_drives_can_be_lost_and_replaced(
         for number in pair:
             (store.directory / f"drive{number}").mkdir()
         # The rebuilt shards are read once the next pair of drives is lost.
-        wait_whole(store)
+        await_healthy(store)
     check(store.client(), "pairs", digests)
 
 
-def take_away(drive: Path) -> None:
+def remove_drive(drive: Path) -> None:
     """Remove a drive's directory atomically, because the store still writes there."""
     gone = drive.rename(drive.with_suffix(".gone"))
     shutil.rmtree(gone, ignore_errors=True)
@@ -122,15 +122,15 @@ def test_two_drives_vanish_under_load_and_no_request_fails(own_store: StoreProce
 
     def work(number: int) -> None:
         s3 = store.client()
-        chance = random.Random(number)
+        rng = random.Random(number)
         while not stop.wait(0.05):  # also before the store notices a lost drive
             turns[number] = turn = turns[number] + 1
             try:
-                body = chance.randbytes(chance.choice(SIZES[:-1]))
+                body = rng.randbytes(rng.choice(SIZES[:-1]))
                 s3.put_object(Bucket="load", Key=f"t{number}/{turn}", Body=body)
                 got = s3.get_object(Bucket="load", Key=f"t{number}/{turn}")["Body"].read()
                 assert got == body
-                key = chance.choice(sorted(digests))
+                key = rng.choice(sorted(digests))
                 got = s3.get_object(Bucket="load", Key=key)["Body"].read()
                 assert hashlib.sha256(got).hexdigest() == digests[key]
             except BaseException as error:
@@ -146,9 +146,9 @@ def test_two_drives_vanish_under_load_and_no_request_fails(own_store: StoreProce
         thread.start()
     try:
         let_them_work()
-        for away, number in enumerate((2, 5), 1):
-            take_away(store.directory / f"drive{number}")
-            eventually(lambda away=away: len(not_up(store)) == away, 30)  # type: ignore[misc]
+        for offline, number in enumerate((2, 5), 1):
+            remove_drive(store.directory / f"drive{number}")
+            eventually(lambda offline=offline: len(offline_drives(store)) == offline, 30)  # type: ignore[misc]
             let_them_work()
     finally:
         stop.set()
@@ -158,7 +158,7 @@ def test_two_drives_vanish_under_load_and_no_request_fails(own_store: StoreProce
     check_health(store)
     for number in (2, 5):
         (store.directory / f"drive{number}").mkdir()
-    wait_whole(store)
+    await_healthy(store)
     check(store.client(), "load", digests)
 
 
@@ -167,7 +167,7 @@ def test_corrupted_shards_fail_no_request_and_are_rebuilt(own_store: StoreProces
     s3 = store.client()
     s3.create_bucket(Bucket="flip")
     digests = fill(s3, "flip", 3)
-    chance = random.Random(11)
+    rng = random.Random(11)
     damaged = 0
     for drive in (1, 4):
         for file in sorted((store.directory / f"drive{drive}").rglob("*")):
@@ -175,7 +175,7 @@ def test_corrupted_shards_fail_no_request_and_are_rebuilt(own_store: StoreProces
                 with file.open("r+b") as handle:
                     size = file.stat().st_size
                     for _ in range(64):
-                        position = chance.randrange(min(size, 2 << 20))
+                        position = rng.randrange(min(size, 2 << 20))
                         handle.seek(position)
                         byte = handle.read(1)
                         handle.seek(position)
@@ -186,7 +186,7 @@ def test_corrupted_shards_fail_no_request_and_are_rebuilt(own_store: StoreProces
         check(s3, "flip", digests)
     # A read reports damage to the keeper shortly after it has responded.
     eventually(lambda: store.metrics()["ostraka_repairs_total"] > 0, 60, "nothing was rebuilt")
-    wait_whole(store)
+    await_healthy(store)
     check(s3, "flip", digests)
     assert store.metrics()["ostraka_internal_errors_total"] == 0
 
@@ -209,9 +209,9 @@ def test_too_many_offline_drives_cause_503_until_they_return(
         assert s3.head_object(Bucket="away", Key=key)["ResponseMetadata"]["HTTPStatusCode"] == 200
     assert len(refused) >= 4
     assert not check_health(store).reads_work
-    for answer in refused:
-        assert answer["Error"]["Code"] == "ServiceUnavailable"
-        assert answer["ResponseMetadata"]["HTTPStatusCode"] == 503
+    for response in refused:
+        assert response["Error"]["Code"] == "ServiceUnavailable"
+        assert response["ResponseMetadata"]["HTTPStatusCode"] == 503
     copied = error_of(
         s3.upload_part_copy,
         Bucket="away",
@@ -227,6 +227,6 @@ def test_too_many_offline_drives_cause_503_until_they_return(
     assert rescued == ("ServiceUnavailable", 503)
     for number in (1, 3, 6):
         (store.directory / f"away{number}").rename(store.directory / f"drive{number}")
-    wait_whole(store)
+    await_healthy(store)
     check(s3, "away", digests)
     assert store.metrics()["ostraka_internal_errors_total"] == 0

@@ -56,7 +56,7 @@ def drain(store: StoreProcess, drive: str, stored: dict[str, bytes], kills: int)
     eventually(lambda: not open_files(drive), 20)  # so the drive can be unmounted
 
 
-def use_the_place_again(store: StoreProcess, drive: Path, stored: dict[str, bytes]) -> None:
+def add_drive_at_same_path(store: StoreProcess, drive: Path, stored: dict[str, bytes]) -> None:
     """Add a new drive at the path of the removed drive."""
     store.kill()
     shutil.rmtree(drive)
@@ -83,7 +83,7 @@ def lose_a_drive_and_forget_it(store: StoreProcess, dead: str) -> None:
     write_marker(without_drives(listed, slots))
 
 
-def lose_the_folder(store: StoreProcess) -> None:
+def lose_directory(store: StoreProcess) -> None:
     """Delete everything in DIR except the cluster key."""
     cluster_key = (store.directory / "cluster.key").read_bytes()
     shutil.rmtree(store.directory)
@@ -119,7 +119,7 @@ def test_drive_is_drained_and_removed_despite_kills(tmp_path: Path, kills: int) 
         assert "drain it first" in store.refused("drive", "remove", leaving)
 
         drain(store, leaving, stored, kills)
-        use_the_place_again(store, mounts[2], stored)
+        add_drive_at_same_path(store, mounts[2], stored)
         lose_a_drive_and_forget_it(store, str(mounts[0]))
         store.options = options(1, 3)
         store.start()
@@ -129,7 +129,7 @@ def test_drive_is_drained_and_removed_despite_kills(tmp_path: Path, kills: int) 
         assert contents(store.client()) == stored
         assert store.stop() == 0
 
-        lose_the_folder(store)
+        lose_directory(store)
         store.options = options(1, 4)
         assert "drive 4 of the store is not among those given" in store.run_to_end()[1]
         store.options = options(1)

@@ -50,9 +50,9 @@ def test_a_drain_that_does_not_fit_is_rejected_with_current_figures(tmp_path, mo
         with (drives[0] / "others").open("wb") as file:
             os.posix_fallocate(file.fileno(), 0, space.f_bavail * space.f_frsize - (81 << 20))
         eventually(lambda: store.admin("drive", "list")[0]["free_bytes"] < 82 << 20, 20)
-        refusal = store.refused("drive", "drain", str(drives[2]))
+        message = store.refused("drive", "drain", str(drives[2]))
         assert re.search(
-            rf"{drives[0]} would receive about \d(\.\d+)? MB and has room for", refusal
+            rf"{drives[0]} would receive about \d(\.\d+)? MB and has room for", message
         )
         assert {drive["state"] for drive in store.admin("drive", "list")} == {"up"}
         (drives[0] / "others").unlink()

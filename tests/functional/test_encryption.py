@@ -67,10 +67,10 @@ def keys(store: StoreProcess) -> None:
         store.admin("kms-key", "create", name)
 
 
-def told(answer: dict[str, Any]) -> tuple[Any, ...]:
+def encryption_of(response: dict[str, Any]) -> tuple[Any, ...]:
     """Return the encryption fields of a response."""
     names = ("ServerSideEncryption", "SSEKMSKeyId", "SSECustomerAlgorithm")
-    return tuple(answer.get(name) for name in names)
+    return tuple(response.get(name) for name in names)
 
 
 FORMS = {
@@ -78,26 +78,26 @@ FORMS = {
     "sse-kms": (KMS, {}, ("aws:kms", "test/one", None)),
     "sse-c": (customer(), customer(), (None, None, "AES256")),
 }
-form = pytest.mark.parametrize(("write", "read", "shown"), FORMS.values(), ids=FORMS)
+form = pytest.mark.parametrize(("write", "read", "reported"), FORMS.values(), ids=FORMS)
 
 
 @form
 @pytest.mark.parametrize("size", [0, 1, 65_519, 65_520, 65_521, 300_000, 2 * MIB + 7])
 def test_encrypted_object_is_read_whole_and_in_ranges(
-    s3: Any, bucket: str, write: Any, read: Any, shown: Any, size: int
+    s3: Any, bucket: str, write: Any, read: Any, reported: Any, size: int
 ) -> None:
     data = secrets.token_bytes(size)
     put = s3.put_object(Bucket=bucket, Key="k", Body=data, **write)
-    assert told(put) == shown
+    assert encryption_of(put) == reported
     got = s3.get_object(Bucket=bucket, Key="k", **read)
-    assert told(got) == shown
+    assert encryption_of(got) == reported
     assert got["ContentLength"] == size
     assert got["Body"].read() == data
     head = s3.head_object(Bucket=bucket, Key="k", **read)
-    assert (told(head), head["ContentLength"]) == (shown, size)
+    assert (encryption_of(head), head["ContentLength"]) == (reported, size)
     assert head["ETag"] == put["ETag"]
     is_md5 = head["ETag"].strip('"') == hashlib.md5(data).hexdigest()
-    assert is_md5 == (shown[0] == "AES256")
+    assert is_md5 == (reported[0] == "AES256")
     for first, last in ((0, 0), (65_519, 65_520), (1, 131_100), (size - 3, size - 1)):
         if 0 <= first <= last < size:
             part = s3.get_object(Bucket=bucket, Key="k", Range=f"bytes={first}-{last}", **read)
@@ -108,27 +108,27 @@ def test_encrypted_object_is_read_whole_and_in_ranges(
 
 @form
 def test_a_multipart_upload_is_encrypted_part_by_part(
-    s3: Any, bucket: str, write: Any, read: Any, shown: Any
+    s3: Any, bucket: str, write: Any, read: Any, reported: Any
 ) -> None:
     data = secrets.token_bytes(2 * PART + 1000)
     begun = s3.create_multipart_upload(Bucket=bucket, Key="k", **write)
-    assert told(begun) == shown
+    assert encryption_of(begun) == reported
     named = {"Bucket": bucket, "Key": "k", "UploadId": begun["UploadId"]}
     parts = []
     for number in (1, 2, 3):
         piece = data[(number - 1) * PART : number * PART]
         done = s3.upload_part(PartNumber=number, Body=piece, **named, **read)
-        assert told(done) in (shown, (shown[0], shown[1], shown[2]))
+        assert encryption_of(done) in (reported, (reported[0], reported[1], reported[2]))
         parts.append({"PartNumber": number, "ETag": done["ETag"]})
     sizes = [part["Size"] for part in s3.list_parts(**named)["Parts"]]
     assert sizes == [PART, PART, 1000]
     completed = s3.complete_multipart_upload(
         MultipartUpload={"Parts": parts}, **named, **encoded(read)
     )
-    assert told(completed)[:2] == shown[:2]
+    assert encryption_of(completed)[:2] == reported[:2]
     got = s3.get_object(Bucket=bucket, Key="k", **read)
     assert got["Body"].read() == data
-    assert told(got) == shown
+    assert encryption_of(got) == reported
     for first, last in ((PART - 5, PART + 5), (PART - 70_000, 2 * PART + 17), (2 * PART, 2 * PART)):
         part = s3.get_object(Bucket=bucket, Key="k", Range=f"bytes={first}-{last}", **read)
         assert part["Body"].read() == data[first : last + 1]
@@ -160,11 +160,13 @@ def test_a_read_needs_the_customers_key(s3: Any, bucket: str) -> None:
     assert error_of(s3.get_object_attributes, ObjectAttributes=["ETag"], **named)[1] == 400
     assert error_of(s3.get_object, **named, **customer("other")) == ("AccessDenied", 403)
     s3.put_object(Bucket=bucket, Key="plain", Body=b"plain")
-    asked = {"Bucket": bucket, "Key": "plain", **customer()}
-    assert error_of(s3.get_object, **asked) == ("InvalidRequest", 400)
+    arguments = {"Bucket": bucket, "Key": "plain", **customer()}
+    assert error_of(s3.get_object, **arguments) == ("InvalidRequest", 400)
 
 
-def sent(s3: Any, operation: str, headers: dict[str, str], **arguments: Any) -> tuple[str, int]:
+def error_with_headers(
+    s3: Any, operation: str, headers: dict[str, str], **arguments: Any
+) -> tuple[str, int]:
     """Make a call with extra headers, and return its error code and status."""
 
     def add(params: Any, **_: Any) -> None:
@@ -209,15 +211,15 @@ def test_malformed_or_contradictory_headers_are_rejected(
     s3: Any, bucket: str, headers: dict[str, str], code: str
 ) -> None:
     status = 501 if code == "NotImplemented" else 400
-    answer = sent(s3, "PutObject", headers, Bucket=bucket, Key="k", Body=b"x")
-    assert answer == (code, status)
+    response = error_with_headers(s3, "PutObject", headers, Bucket=bucket, Key="k", Body=b"x")
+    assert response == (code, status)
     assert "Contents" not in s3.list_objects_v2(Bucket=bucket)
 
 
 def test_get_with_an_encryption_header_is_rejected(s3: Any, bucket: str) -> None:
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", **S3)
-    answer = sent(s3, "GetObject", {SSE: "AES256"}, Bucket=bucket, Key="k")
-    assert answer == ("InvalidArgument", 400)
+    response = error_with_headers(s3, "GetObject", {SSE: "AES256"}, Bucket=bucket, Key="k")
+    assert response == ("InvalidArgument", 400)
 
 
 def test_parts_must_use_the_customer_key_of_their_upload(s3: Any, bucket: str) -> None:
@@ -243,16 +245,19 @@ def test_bucket_default_applies_to_writes_without_encryption_headers(s3: Any, bu
         s3.put_bucket_encryption(Bucket=bucket, ServerSideEncryptionConfiguration=configuration)
 
     put(rule("AES256"))
-    assert told(s3.put_object(Bucket=bucket, Key="a", Body=b"a"))[0] == "AES256"
+    assert encryption_of(s3.put_object(Bucket=bucket, Key="a", Body=b"a"))[0] == "AES256"
     put(rule("aws:kms", KMSMasterKeyID="test/two"))
-    shown = s3.get_bucket_encryption(Bucket=bucket)["ServerSideEncryptionConfiguration"]
-    by_default = shown["Rules"][0]["ApplyServerSideEncryptionByDefault"]
+    reported = s3.get_bucket_encryption(Bucket=bucket)["ServerSideEncryptionConfiguration"]
+    by_default = reported["Rules"][0]["ApplyServerSideEncryptionByDefault"]
     assert by_default == {"SSEAlgorithm": "aws:kms", "KMSMasterKeyID": "test/two"}
-    assert told(s3.put_object(Bucket=bucket, Key="b", Body=b"b"))[:2] == ("aws:kms", "test/two")
-    assert told(s3.head_object(Bucket=bucket, Key="b"))[:2] == ("aws:kms", "test/two")
-    assert told(s3.put_object(Bucket=bucket, Key="c", Body=b"c", **S3))[0] == "AES256"
+    assert encryption_of(s3.put_object(Bucket=bucket, Key="b", Body=b"b"))[:2] == (
+        "aws:kms",
+        "test/two",
+    )
+    assert encryption_of(s3.head_object(Bucket=bucket, Key="b"))[:2] == ("aws:kms", "test/two")
+    assert encryption_of(s3.put_object(Bucket=bucket, Key="c", Body=b"c", **S3))[0] == "AES256"
     s3.delete_bucket_encryption(Bucket=bucket)
-    assert told(s3.put_object(Bucket=bucket, Key="d", Body=b"d")) == (None, None, None)
+    assert encryption_of(s3.put_object(Bucket=bucket, Key="d", Body=b"d")) == (None, None, None)
     code = "ServerSideEncryptionConfigurationNotFoundError"
     assert error_of(s3.get_bucket_encryption, Bucket=bucket) == (code, 404)
     for key in "abcd":
@@ -297,7 +302,7 @@ def test_copies_work_between_all_encryption_modes(
     again, read_again, _ = WRITES[target]
     named = {"Bucket": bucket, "CopySource": f"{bucket}/from"}
     copied = s3.copy_object(Key="to", **named, **again, **opening)
-    assert told(copied)[0] == again.get("ServerSideEncryption")
+    assert encryption_of(copied)[0] == again.get("ServerSideEncryption")
     s3.delete_object(Bucket=bucket, Key="from")
     got = s3.get_object(Bucket=bucket, Key="to", **read_again)
     assert got["Body"].read() == data
@@ -312,7 +317,7 @@ def test_a_copy_onto_itself_changes_the_encryption(s3: Any, bucket: str) -> None
     assert error_of(s3.copy_object, **named) == ("InvalidRequest", 400)
     s3.copy_object(**named, **KMS)
     got = s3.get_object(Bucket=bucket, Key="k")
-    assert (told(got)[0], got["Body"].read()) == ("aws:kms", data)
+    assert (encryption_of(got)[0], got["Body"].read()) == ("aws:kms", data)
 
 
 def test_a_copys_source_needs_its_key(s3: Any, bucket: str) -> None:
@@ -383,12 +388,12 @@ def test_post_form_can_request_encryption(s3: Any, bucket: str) -> None:
     post = s3.generate_presigned_post(bucket, "k", Fields=fields, Conditions=[fields])
     for size in (10, 3 * MIB):
         data = secrets.token_bytes(size)
-        answer = httpx.post(
+        response = httpx.post(
             post["url"], data=post["fields"], files={"file": ("f", data)}, timeout=30
         )
-        assert (answer.status_code, answer.headers[SSE]) == (204, "AES256")
+        assert (response.status_code, response.headers[SSE]) == (204, "AES256")
         got = s3.get_object(Bucket=bucket, Key="k")
-        assert (told(got)[0], got["Body"].read()) == ("AES256", data)
+        assert (encryption_of(got)[0], got["Body"].read()) == ("AES256", data)
 
 
 def test_a_presigned_url_carries_a_customers_key(s3: Any, bucket: str) -> None:
@@ -406,7 +411,7 @@ def test_a_store_may_encrypt_everything_at_rest_and_lose_drives(directory: Path)
         s3.create_bucket(Bucket="rest")
         mark = b"never in the clear " * 60_000
         put = s3.put_object(Bucket="rest", Key="a", Body=mark)
-        assert told(put) == (None, None, None)
+        assert encryption_of(put) == (None, None, None)
         assert put["ETag"].strip('"') == hashlib.md5(mark).hexdigest()
         s3.put_object(Bucket="rest", Key="asked", Body=mark, **S3)
         s3.copy_object(Bucket="rest", Key="b", CopySource="rest/a")
@@ -421,8 +426,8 @@ def test_a_store_may_encrypt_everything_at_rest_and_lose_drives(directory: Path)
         s3 = store.start().client()
         for key in ("a", "b"):  # the keys survive a restart without the option
             got = s3.get_object(Bucket="rest", Key=key)
-            assert (told(got), got["Body"].read()) == ((None, None, None), mark)
-        assert told(s3.head_object(Bucket="rest", Key="asked"))[0] == "AES256"
+            assert (encryption_of(got), got["Body"].read()) == ((None, None, None), mark)
+        assert encryption_of(s3.head_object(Bucket="rest", Key="asked"))[0] == "AES256"
         small = s3.get_object(Bucket="rest", Key="small", **customer())
         assert small["Body"].read() == mark[:500]
         part = s3.get_object(Bucket="rest", Key="asked", Range="bytes=65000-1100000")
@@ -446,7 +451,7 @@ def test_versions_keep_their_own_encryption(s3: Any, bucket: str) -> None:
     origin = {"Bucket": bucket, "Key": "k", "VersionId": versions[1]}
     s3.copy_object(Bucket=bucket, Key="k", CopySource=origin, **KMS)
     got = s3.get_object(Bucket=bucket, Key="k")
-    assert (told(got)[0], got["Body"].read()) == ("aws:kms", b"1")
+    assert (encryption_of(got)[0], got["Body"].read()) == ("aws:kms", b"1")
 
 
 def test_vault_may_hold_the_master_keys(directory: Path) -> None:
@@ -488,10 +493,10 @@ def test_checksums_are_of_the_plain_bytes(
     checksum = base64.b64encode(zlib.crc32(data).to_bytes(4, "big")).decode()
     assert put_chunked(store, f"/{bucket}/k", data, checksum)[0] == 200
     head = s3.head_object(Bucket=bucket, Key="k", ChecksumMode="ENABLED")
-    assert (told(head)[0], head["ChecksumCRC32"]) == ("AES256", checksum)
+    assert (encryption_of(head)[0], head["ChecksumCRC32"]) == ("AES256", checksum)
     assert s3.get_object(Bucket=bucket, Key="k")["Body"].read() == data
-    status, answer = put_chunked(store, f"/{bucket}/other", data[1:] + b"x", checksum)
-    assert (status, b"BadDigest" in answer) == (400, True)
+    status, response = put_chunked(store, f"/{bucket}/other", data[1:] + b"x", checksum)
+    assert (status, b"BadDigest" in response) == (400, True)
     wrong = {
         "Bucket": bucket,
         "Key": "other",

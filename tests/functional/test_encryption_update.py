@@ -28,10 +28,10 @@ def update(s3: Any, bucket: str, key: str, arn: str = NEW, **more: Any) -> None:
     )
 
 
-def all_but_encryption(answer: dict[str, Any]) -> dict[str, Any]:
+def all_but_encryption(response: dict[str, Any]) -> dict[str, Any]:
     """Return the response fields that must not change."""
     names = ("ETag", "LastModified", "ContentLength", "ChecksumCRC64NVME", "Metadata", "VersionId")
-    return {name: answer.get(name) for name in names}
+    return {name: response.get(name) for name in names}
 
 
 @pytest.mark.parametrize("form", [S3, OLD], ids=["sse-s3", "sse-kms"])
@@ -66,9 +66,9 @@ def test_updating_a_multipart_object_does_not_affect_its_copy(s3: Any, bucket: s
     s3.copy_object(Bucket=bucket, Key="copy", CopySource=f"{bucket}/k", **OLD)
     update(s3, bucket, "k")
     for key, master_key in (("k", "update/new"), ("copy", "update/old")):
-        answer = s3.get_object(Bucket=bucket, Key=key)
-        assert answer["Body"].read() == b"".join(bodies)
-        assert answer["SSEKMSKeyId"] == master_key
+        response = s3.get_object(Bucket=bucket, Key=key)
+        assert response["Body"].read() == b"".join(bodies)
+        assert response["SSEKMSKeyId"] == master_key
 
 
 def test_noncurrent_version_is_updated_in_place(s3: Any, bucket: str) -> None:
@@ -93,8 +93,10 @@ def test_invalid_encryption_updates_are_rejected(s3: Any, bucket: str) -> None:
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", **S3)
 
     def refused(key: str, arn: str = NEW) -> tuple[str, int]:
-        asked = {"SSEKMS": {"KMSKeyArn": arn}}
-        return error_of(s3.update_object_encryption, Bucket=bucket, Key=key, ObjectEncryption=asked)
+        encryption = {"SSEKMS": {"KMSKeyArn": arn}}
+        return error_of(
+            s3.update_object_encryption, Bucket=bucket, Key=key, ObjectEncryption=encryption
+        )
 
     assert refused("plain") == ("InvalidRequest", 400)
     assert refused("customer") == ("InvalidRequest", 400)
@@ -111,9 +113,9 @@ def test_a_locked_version_keeps_its_encryption(s3: Any) -> None:
     held = {"Mode": "GOVERNANCE", "RetainUntilDate": until}
     s3.put_object(Bucket=name, Key="k", Body=b"x", **S3)
     s3.put_object_retention(Bucket=name, Key="k", Retention=held)
-    asked = {"SSEKMS": {"KMSKeyArn": NEW}}
-    refused = error_of(s3.update_object_encryption, Bucket=name, Key="k", ObjectEncryption=asked)
-    assert refused == ("AccessDenied", 403)
+    encryption = {"SSEKMS": {"KMSKeyArn": NEW}}
+    error = error_of(s3.update_object_encryption, Bucket=name, Key="k", ObjectEncryption=encryption)
+    assert error == ("AccessDenied", 403)
     s3.put_object_retention(Bucket=name, Key="k", Retention={}, BypassGovernanceRetention=True)
     update(s3, name, "k")
     empty_and_delete(s3, name)
@@ -123,8 +125,8 @@ def test_policy_conditions_see_the_requested_key(
     s3: Any, other_s3: Any, other_account: dict[str, str], bucket: str
 ) -> None:
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", **S3)
-    asked = {"SSEKMS": {"KMSKeyArn": NEW}}
-    call = {"Bucket": bucket, "Key": "k", "ObjectEncryption": asked}
+    encryption = {"SSEKMS": {"KMSKeyArn": NEW}}
+    call = {"Bucket": bucket, "Key": "k", "ObjectEncryption": encryption}
     assert error_of(other_s3.update_object_encryption, **call) == ("AccessDenied", 403)
     for arn in (NEW.replace("new", "old"), NEW):
         statement = {

@@ -15,7 +15,7 @@ from tests.functional.conftest import error_of
 from tests.support.store_process import StoreProcess
 
 MODEL = get_session().get_service_model("s3")
-STRANGER = "999999999999"
+OTHER_ACCOUNT_ID = "999999999999"
 OWNER_ID = "000000000000"
 HEADER = "x-amz-expected-bucket-owner"
 SOURCE_HEADER = "x-amz-source-expected-bucket-owner"
@@ -139,7 +139,7 @@ def test_tests_cover_every_operation_with_an_expected_owner() -> None:
 @pytest.mark.parametrize("name", [name for name in EXPECTING if name != "DeleteBucket"])
 def test_wrong_expected_owner_is_denied(s3: Any, target: str, name: str) -> None:
     call, arguments = method_of(s3, name), arguments_of(name, target)
-    assert code_of(call, {**arguments, "ExpectedBucketOwner": STRANGER}) == "AccessDenied"
+    assert code_of(call, {**arguments, "ExpectedBucketOwner": OTHER_ACCOUNT_ID}) == "AccessDenied"
     assert code_of(call, {**arguments, "ExpectedBucketOwner": OWNER_ID}) != "AccessDenied"
     if name == "PutBucketPolicy":
         s3.delete_bucket_policy(Bucket=target)
@@ -147,7 +147,7 @@ def test_wrong_expected_owner_is_denied(s3: Any, target: str, name: str) -> None
 
 def test_delete_bucket_with_wrong_expected_owner_is_denied(s3: Any) -> None:
     s3.create_bucket(Bucket="kept-for-its-owner")
-    arguments = {"Bucket": "kept-for-its-owner", "ExpectedBucketOwner": STRANGER}
+    arguments = {"Bucket": "kept-for-its-owner", "ExpectedBucketOwner": OTHER_ACCOUNT_ID}
     assert error_of(s3.delete_bucket, **arguments) == ("AccessDenied", 403)
     s3.delete_bucket(Bucket="kept-for-its-owner", ExpectedBucketOwner=OWNER_ID)
 
@@ -158,16 +158,21 @@ def test_wrong_expected_source_owner_is_denied(s3: Any, target: str, name: str) 
     if name == "UploadPartCopy":
         upload = s3.create_multipart_upload(Bucket=target, Key="k")
         arguments["UploadId"] = upload["UploadId"]
-    assert code_of(call, {**arguments, "ExpectedSourceBucketOwner": STRANGER}) == "AccessDenied"
+    assert (
+        code_of(call, {**arguments, "ExpectedSourceBucketOwner": OTHER_ACCOUNT_ID})
+        == "AccessDenied"
+    )
     assert code_of(call, {**arguments, "ExpectedSourceBucketOwner": OWNER_ID}) == ""
 
 
-@pytest.mark.parametrize("said", ["abc", "0000000000000", "00000000000 "])
-def test_malformed_account_id_is_rejected(store: StoreProcess, target: str, said: str) -> None:
+@pytest.mark.parametrize("account_id", ["abc", "0000000000000", "00000000000 "])
+def test_malformed_account_id_is_rejected(
+    store: StoreProcess, target: str, account_id: str
+) -> None:
     for header in (HEADER, SOURCE_HEADER):
-        answer = httpx.get(presigned(store, f"/{target}/k", {header: said}))
-        assert answer.status_code == 400
-        assert "<Code>InvalidBucketOwnerAWSAccountID</Code>" in answer.text
+        response = httpx.get(presigned(store, f"/{target}/k", {header: account_id}))
+        assert response.status_code == 400
+        assert "<Code>InvalidBucketOwnerAWSAccountID</Code>" in response.text
 
 
 def presigned(store: StoreProcess, path: str, arguments: dict[str, str]) -> str:
@@ -182,16 +187,16 @@ def test_presigned_url_can_have_the_expected_owner_in_its_query(
     store: StoreProcess, target: str
 ) -> None:
     assert httpx.get(presigned(store, f"/{target}/k", {HEADER: OWNER_ID})).status_code == 200
-    refused = httpx.get(presigned(store, f"/{target}/k", {HEADER: STRANGER}))
-    assert (refused.status_code, "<Code>AccessDenied</Code>" in refused.text) == (403, True)
+    response = httpx.get(presigned(store, f"/{target}/k", {HEADER: OTHER_ACCOUNT_ID}))
+    assert (response.status_code, "<Code>AccessDenied</Code>" in response.text) == (403, True)
 
 
 def test_a_form_may_expect_an_owner(store: StoreProcess, s3: Any, target: str) -> None:
-    for expected, status in ((STRANGER, 403), (OWNER_ID, 204), ("abc", 400)):
+    for expected, status in ((OTHER_ACCOUNT_ID, 403), (OWNER_ID, 204), ("abc", 400)):
         post = s3.generate_presigned_post(
             target, "posted", Fields={HEADER: expected}, Conditions=[{HEADER: expected}]
         )
-        answer = httpx.post(
+        response = httpx.post(
             f"{store.endpoint}/{target}", data=post["fields"], files={"file": b"posted"}
         )
-        assert answer.status_code == status, answer.text
+        assert response.status_code == status, response.text

@@ -44,8 +44,8 @@ def test_a_setting_that_is_absent_is_not_found(
     ],
 )
 def test_deleting_an_absent_setting_succeeds(s3: Any, bucket: str, call: str) -> None:
-    answer = getattr(s3, call)(Bucket=bucket)
-    assert answer["ResponseMetadata"]["HTTPStatusCode"] == 204
+    response = getattr(s3, call)(Bucket=bucket)
+    assert response["ResponseMetadata"]["HTTPStatusCode"] == 204
     assert error_of(getattr(s3, call), Bucket="no-such-bucket") == ("NoSuchBucket", 404)
 
 
@@ -116,8 +116,8 @@ def test_fixed_settings_accept_only_their_fixed_value(
     assert error_of(put, Bucket="no-such-bucket", **{argument: holds}) == ("NoSuchBucket", 404)
     others = error_of(getattr(other_s3, call), Bucket=bucket, **{argument: holds})
     assert others == ("AccessDenied", 403)
-    for asked in unoffered:
-        assert error_of(put, Bucket=bucket, **{argument: asked}) == ("NotImplemented", 501)
+    for value in unoffered:
+        assert error_of(put, Bucket=bucket, **{argument: value}) == ("NotImplemented", 501)
     test_fixed_settings_return_their_only_value(s3, bucket)
 
 
@@ -152,17 +152,17 @@ def test_each_setting_has_a_permission_of_its_own(
         if call == allowed:
             put(Bucket=bucket, **{argument: holds})
             continue
-        for asked in (holds, *unoffered):
-            assert error_of(put, Bucket=bucket, **{argument: asked}) == ("AccessDenied", 403)
+        for value in (holds, *unoffered):
+            assert error_of(put, Bucket=bucket, **{argument: value}) == ("AccessDenied", 403)
 
 
 def test_unknown_payer_is_rejected(s3: Any, bucket: str) -> None:
-    refused = error_of(
+    error = error_of(
         s3.put_bucket_request_payment,
         Bucket=bucket,
         RequestPaymentConfiguration={"Payer": "Somebody"},
     )
-    assert refused == ("MalformedXML", 400)
+    assert error == ("MalformedXML", 400)
 
 
 def test_acceleration_has_no_state_until_it_is_suspended(s3: Any, bucket: str) -> None:

@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 
-from tests.functional.damaged_store import AT_ONCE, SCRUBBED
+from tests.functional.damaged_store import FAST_SCRUB, UNTHROTTLED_SCRUB
 from tests.functional.stored_files import Kind, files_of, flipped
 from tests.support.repair_watch import wait_repaired
 from tests.support.store_process import StoreProcess
@@ -36,7 +36,7 @@ SMALL_KEYS = 200
 metadata's database file instead of staying in its write-ahead log.
 """
 SMALL_SIZE_BYTES = 900
-OFTEN = {
+FREQUENT_CHECKS = {
     "storage_node.drive.supervisor.IDENTITY_CHECK_SECONDS": 5.0,
     "ops.keeper.repair.scrub_plan.BATCH_PARTITIONS_MAX": 1 << 16,
 }
@@ -71,7 +71,7 @@ class Client(threading.Thread):
         changed = [f"{self._number}/changed/{key}" for key in range(KEYS)]
         for write, keys in ((self._write, kept), (self._write_small, small)):
             for key in keys:
-                while not self._does(write, key):
+                while not self._attempt(write, key):
                     time.sleep(0.2)
         self.ready.set()
         while not self.stop.is_set():
@@ -79,10 +79,10 @@ class Client(threading.Thread):
             act = self._random.choice((self._write, self._remove, *(self.read,) * 8))
             if act == self.read:
                 key = self._random.choice(self._random.choice((kept, small, changed)))
-            self._does(act, key)
+            self._attempt(act, key)
             time.sleep(0.02)
 
-    def _does(self, act: Callable[[str], None], key: str) -> bool:
+    def _attempt(self, act: Callable[[str], None], key: str) -> bool:
         """Run an operation and return whether it succeeded."""
         try:
             act(key)
@@ -117,8 +117,8 @@ class Client(threading.Thread):
         except self._s3.exceptions.NoSuchKey:
             found = None
         if found not in self.expected.get(key, {None}):
-            said = "gone" if found is None else f"{len(found)} other bytes"
-            self.wrong.append(f"{key}: {said}")
+            problem = "gone" if found is None else f"{len(found)} other bytes"
+            self.wrong.append(f"{key}: {problem}")
 
 
 def files_in(directory: Path, place: str) -> dict[Kind, list[Path]]:
@@ -149,10 +149,12 @@ def flip(files: dict[Kind, list[Path]], chance: random.Random) -> str:
 @pytest.mark.soak
 @pytest.mark.timeout(SECONDS + REPAIRED_SECONDS + 300)
 def test_flipped_bits_under_load_lose_no_object(tmp_path: Path) -> None:
-    store = StoreProcess(tmp_path / "data", environment=SCRUBBED, constants=AT_ONCE | OFTEN)
-    chance = random.Random(SEED)
+    store = StoreProcess(
+        tmp_path / "data", environment=FAST_SCRUB, constants=UNTHROTTLED_SCRUB | FREQUENT_CHECKS
+    )
+    rng = random.Random(SEED)
     # Visit every location once per round.
-    places = (place for _ in itertools.count() for place in chance.sample(PLACES, len(PLACES)))
+    places = (place for _ in itertools.count() for place in rng.sample(PLACES, len(PLACES)))
     struck: Counter[str] = Counter()
     began = time.monotonic()
     try:
@@ -170,7 +172,7 @@ def test_flipped_bits_under_load_lose_no_object(tmp_path: Path) -> None:
             place = next(places)
             files = files_in(store.directory, place)
             for _ in range(min(FLIPS_AT_ONCE, FLIPS - struck.total())):
-                struck[flip(files, chance)] += 1
+                struck[flip(files, rng)] += 1
                 time.sleep(0.02)
             wait_repaired(store, REPAIRED_SECONDS)
             print(f"{struck.total()} flips, {time.monotonic() - began:.0f} s", flush=True)

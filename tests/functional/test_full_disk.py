@@ -64,10 +64,10 @@ def test_a_store_on_a_disk_without_a_free_byte_starts_reads_and_deletes(disk: Pa
             assert s3.get_object(Bucket=BUCKET, Key="large1")["Body"].read() == large
             assert s3.list_objects_v2(Bucket=BUCKET)["KeyCount"] == 40
             for body in (small, large):
-                with pytest.raises(ClientError) as refused:
+                with pytest.raises(ClientError) as raised:
                     s3.put_object(Bucket=BUCKET, Key="more", Body=body)
-                assert refused.value.response["ResponseMetadata"]["HTTPStatusCode"] == 503
-                assert "The store is full" in str(refused.value)
+                assert raised.value.response["ResponseMetadata"]["HTTPStatusCode"] == 503
+                assert "The store is full" in str(raised.value)
             assert not check_health(store).writes_work
             s3.close()
             ending()

@@ -85,12 +85,12 @@ def test_tolerance_of_serve_holds_while_drives_are_permanently_lost(start, count
     """With nine drives the keeper rebuilds lost shards on spares, which a restart cannot count on."""
     store, oracle = start("--drives", str(count), objects=60)
     drives = sorted(store.directory.glob("drive?"))
-    chance = random.Random(count)
+    rng = random.Random(count)
     for lost in range(3):
         if lost:
-            shutil.rmtree(drives.pop(chance.randrange(len(drives))))
+            shutil.rmtree(drives.pop(rng.randrange(len(drives))))
         oracle.check(lambda health, lost=lost: health.tolerance.drives == 2 - lost)
-        oracle.check_tolerance(drives, restart_of(store), chance)
+        oracle.check_tolerance(drives, restart_of(store), rng)
 
 
 @pytest.mark.soak

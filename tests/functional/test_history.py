@@ -5,11 +5,11 @@ from typing import Any
 
 from tests.support.store_process import StoreProcess
 
-SLOT_UNDER_WAY = {"ops.history.traffic.WRITTEN_WITHIN_SECONDS": -30.0}
+SHOW_CURRENT_SLOT = {"ops.history.traffic.WRITTEN_WITHIN_SECONDS": -30.0}
 """A constant that makes the current time slot visible immediately."""
 
 
-def asked(store: StoreProcess, span: str) -> Any:
+def history_of(store: StoreProcess, span: str) -> Any:
     from ops.cli.admin.client import call
 
     return call(store.admin_url, store.directory, "GET", f"/api/v1/history?span={span}")
@@ -17,7 +17,7 @@ def asked(store: StoreProcess, span: str) -> Any:
 
 def test_request_history_survives_a_restart(tmp_path: Path) -> None:
     options = ("--workers", "1", "--drives", "1")
-    store = StoreProcess(tmp_path / "data", options, constants=SLOT_UNDER_WAY)
+    store = StoreProcess(tmp_path / "data", options, constants=SHOW_CURRENT_SLOT)
     try:
         s3 = store.start().client()
         s3.create_bucket(Bucket="bucket")
@@ -27,10 +27,10 @@ def test_request_history_survives_a_restart(tmp_path: Path) -> None:
         assert store.stop() == 0
         store.start()
         for span in ("hour", "day", "month"):
-            told = asked(store, span)
-            stored = sum(told["rates"]["received_bytes"]) * told["slot_seconds"]
+            history = history_of(store, span)
+            stored = sum(history["rates"]["received_bytes"]) * history["slot_seconds"]
             assert stored >= 9000, span
-            assert max(told["rates"]["most_seconds"]) > 0
-            assert told["full_in_seconds"] is None
+            assert max(history["rates"]["most_seconds"]) > 0
+            assert history["full_in_seconds"] is None
     finally:
         store.kill()

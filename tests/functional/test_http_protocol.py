@@ -59,13 +59,13 @@ class Server:
             "127.0.0.1", self.port, ssl=context, server_hostname=name, limit=1 << 26
         )
 
-    async def ask(self, data: bytes, context: ssl.SSLContext | None = None) -> bytes:
+    async def exchange(self, data: bytes, context: ssl.SSLContext | None = None) -> bytes:
         """Send bytes and return everything received until the server closes the connection."""
         reader, writer = await self.connect(context)
         writer.write(data)
-        answer = await asyncio.wait_for(reader.read(), 10)
+        response = await asyncio.wait_for(reader.read(), 10)
         await close(writer)
-        return answer
+        return response
 
 
 async def close(writer: asyncio.StreamWriter) -> None:
@@ -111,7 +111,7 @@ async def serving(
         await asyncio.wait_for(task, 10)
 
 
-async def whole(request: HttpRequest) -> S3Response:
+async def echo(request: HttpRequest) -> S3Response:
     return S3Response(200, body=await request.body.read_all(1 << 26))
 
 
@@ -148,10 +148,10 @@ def certificate(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
 def test_http_1_0_gets_a_response_and_the_connection_closes() -> None:
     async def scenario() -> None:
         async with serving(hello) as server:
-            answer = await server.ask(b"GET / HTTP/1.0\r\n\r\n")
-            assert answer.startswith(b"HTTP/1.1 200 OK\r\n")
-            assert b"\r\nConnection: close\r\n" in answer
-            assert answer.endswith(b"\r\n\r\nhello")
+            response = await server.exchange(b"GET / HTTP/1.0\r\n\r\n")
+            assert response.startswith(b"HTTP/1.1 200 OK\r\n")
+            assert b"\r\nConnection: close\r\n" in response
+            assert response.endswith(b"\r\n\r\nhello")
 
     run(scenario())
 
@@ -160,18 +160,18 @@ def test_head_has_the_headers_of_get_without_the_body() -> None:
     async def scenario() -> None:
         async with serving(hello) as server:
             close_after = b"Host: h\r\nConnection: close\r\n\r\n"
-            answer = await server.ask(b"HEAD / HTTP/1.1\r\n" + close_after)
-            assert b"Content-Length: 5\r\n" in answer
-            assert answer.endswith(b"\r\n\r\n")
+            response = await server.exchange(b"HEAD / HTTP/1.1\r\n" + close_after)
+            assert b"Content-Length: 5\r\n" in response
+            assert response.endswith(b"\r\n\r\n")
             for name in (b"x-amz-request-id: ", b"x-amz-id-2: ", b"Date: ", b"Server: Ostraka"):
-                assert name in answer
+                assert name in response
 
     run(scenario())
 
 
 def test_100_continue_is_sent_when_the_body_is_read() -> None:
     async def scenario() -> None:
-        async with serving(whole) as server:
+        async with serving(echo) as server:
             reader, writer = await server.connect()
             writer.write(b"PUT / HTTP/1.1\r\nHost: h\r\nExpect: 100-continue\r\n")
             writer.write(b"Content-Length: 5\r\n\r\n")
@@ -186,7 +186,7 @@ def test_100_continue_is_sent_when_the_body_is_read() -> None:
 def test_a_large_body_arrives_whole_plain_and_chunked() -> None:
     async def scenario() -> None:
         body = os.urandom(5_000_001)
-        async with serving(whole) as server:
+        async with serving(echo) as server:
             reader, writer = await server.connect()
             writer.write(b"PUT / HTTP/1.1\r\nHost: h\r\nContent-Length: %d\r\n\r\n" % len(body))
             writer.write(body)
@@ -206,11 +206,11 @@ def test_a_large_body_arrives_whole_plain_and_chunked() -> None:
 
 def test_stalled_clients_are_disconnected() -> None:
     async def scenario() -> None:
-        async with serving(whole) as server:
+        async with serving(echo) as server:
             idle, head, body = await asyncio.gather(
-                server.ask(b""),
-                server.ask(b"GET / HT"),
-                server.ask(b"PUT / HTTP/1.1\r\nHost: h\r\nContent-Length: 9\r\n\r\nabc"),
+                server.exchange(b""),
+                server.exchange(b"GET / HT"),
+                server.exchange(b"PUT / HTTP/1.1\r\nHost: h\r\nContent-Length: 9\r\n\r\nabc"),
             )
             assert idle == b""
             assert b"<Code>RequestTimeout</Code>" in head
@@ -226,30 +226,30 @@ def test_early_response_reaches_a_client_that_sends_a_large_body() -> None:
 
         async with serving(refuse) as server:
             head = b"PUT / HTTP/1.1\r\nHost: h\r\nContent-Length: 4000000\r\n\r\n"
-            answer = await server.ask(head + bytes(4_000_000))
-            assert answer.startswith(b"HTTP/1.1 403 Forbidden\r\n")
-            assert answer.endswith(b"\r\nConnection: close\r\n\r\ndenied")
+            response = await server.exchange(head + bytes(4_000_000))
+            assert response.startswith(b"HTTP/1.1 403 Forbidden\r\n")
+            assert response.endswith(b"\r\nConnection: close\r\n\r\ndenied")
 
     run(scenario())
 
 
-class Reused:
+class ReusedBufferStream:
     """A stream whose groups share one buffer, as pooled buffers do."""
 
     def __init__(self, groups: int, group_bytes: int) -> None:
         self.size_bytes = groups * group_bytes
         self.groups, self.group_bytes = groups, group_bytes
-        self.asked = 0
+        self.groups_read = 0
 
     async def chunks(self) -> AsyncIterator[Sequence[Buffer]]:
         buffer = bytearray(self.group_bytes)
         for index in range(self.groups):
-            self.asked += 1
+            self.groups_read += 1
             buffer[:] = bytes([index % 251]) * self.group_bytes
             yield [memoryview(buffer)[:1000], memoryview(buffer)[1000:]]
 
 
-async def read_reused(reader: asyncio.StreamReader, stream: Reused) -> None:
+async def read_reused(reader: asyncio.StreamReader, stream: ReusedBufferStream) -> None:
     await reader.readuntil(b"\r\n\r\n")
     for index in range(stream.groups):
         group = await reader.readexactly(stream.group_bytes)
@@ -259,13 +259,13 @@ async def read_reused(reader: asyncio.StreamReader, stream: Reused) -> None:
 def test_buffers_of_a_stream_may_be_reused_also_under_tls(certificate: tuple[Path, Path]) -> None:
     async def scenario() -> None:
         for tls, group_bytes in ((None, 1 << 20), (None, 1500), (certificate, 1 << 20)):
-            stream = Reused(40, group_bytes)
+            stream = ReusedBufferStream(40, group_bytes)
 
-            async def answer(_: HttpRequest, stream: Reused = stream) -> S3Response:
+            async def respond(_: HttpRequest, stream: ReusedBufferStream = stream) -> S3Response:
                 return S3Response(200, body=stream)
 
             context = ssl.create_default_context(cafile=str(certificate[0])) if tls else None
-            async with serving(answer, tls=tls) as server:
+            async with serving(respond, tls=tls) as server:
                 reader, writer = await server.connect(context)
                 writer.write(GET)
                 await asyncio.wait_for(read_reused(reader, stream), 20)
@@ -276,13 +276,13 @@ def test_buffers_of_a_stream_may_be_reused_also_under_tls(certificate: tuple[Pat
 
 def test_stalled_reader_does_not_grow_memory_and_is_disconnected() -> None:
     async def scenario() -> None:
-        stream = Reused(2000, 1 << 20)
+        stream = ReusedBufferStream(2000, 1 << 20)
         log: list[HttpRequest] = []
 
-        async def answer(_: HttpRequest) -> S3Response:
+        async def respond(_: HttpRequest) -> S3Response:
             return S3Response(200, body=stream)
 
-        async with serving(answer, finished=log.append) as server:
+        async with serving(respond, finished=log.append) as server:
             client = socket.create_connection(("127.0.0.1", server.port))
             client.sendall(GET)
             before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
@@ -292,7 +292,7 @@ def test_stalled_reader_does_not_grow_memory_and_is_disconnected() -> None:
                     break
             grown_kibibytes = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before
             client.close()
-            assert stream.asked < 30, "only the kernel's buffers may be filled"
+            assert stream.groups_read < 30, "only the kernel's buffers may be filled"
             assert grown_kibibytes < 32 * 1024
             assert log[0].error_code == "ClientDisconnected"
 
@@ -301,13 +301,13 @@ def test_stalled_reader_does_not_grow_memory_and_is_disconnected() -> None:
 
 def test_slow_but_steady_reader_gets_the_whole_body() -> None:
     async def scenario() -> None:
-        stream = Reused(12, 1 << 20)
+        stream = ReusedBufferStream(12, 1 << 20)
         loop = asyncio.get_running_loop()
 
-        async def answer(_: HttpRequest) -> S3Response:
+        async def respond(_: HttpRequest) -> S3Response:
             return S3Response(200, body=stream)
 
-        async with serving(answer) as server:
+        async with serving(respond) as server:
             client = socket.socket()
             client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 64 * 1024)
             client.connect(("127.0.0.1", server.port))
@@ -332,7 +332,7 @@ def test_tls_serves_and_keeps_the_connection(certificate: tuple[Path, Path]) -> 
 
         async def secure(request: HttpRequest) -> S3Response:
             seen.append(request.secure)
-            return await whole(request)
+            return await echo(request)
 
         context = ssl.create_default_context(cafile=str(certificate[0]))
         body = os.urandom(1_000_000)
@@ -343,8 +343,8 @@ def test_tls_serves_and_keeps_the_connection(certificate: tuple[Path, Path]) -> 
                 await reader.readuntil(b"\r\n\r\n")
                 assert await reader.readexactly(len(body)) == body
             await close(writer)
-            answer = await server.ask(b"GET / HTTP/1.0\r\n\r\n", context)
-            assert answer.endswith(b"Connection: close\r\n\r\n")
+            response = await server.exchange(b"GET / HTTP/1.0\r\n\r\n", context)
+            assert response.endswith(b"Connection: close\r\n\r\n")
         assert seen == [True] * 4
 
     run(scenario())
@@ -355,7 +355,7 @@ def test_plain_http_on_the_tls_port_and_tls_on_the_plain_port_fail_cleanly(
 ) -> None:
     async def scenario() -> None:
         async with serving(hello, tls=certificate) as server:
-            assert b"HTTP" not in await server.ask(GET)
+            assert b"HTTP" not in await server.exchange(GET)
         async with serving(hello) as server:
             with pytest.raises((ssl.SSLError, OSError)):
                 await server.connect(ssl.create_default_context(cafile=str(certificate[0])))
@@ -365,13 +365,13 @@ def test_plain_http_on_the_tls_port_and_tls_on_the_plain_port_fail_cleanly(
 
 def test_disconnect_during_the_body_raises_in_the_handler() -> None:
     async def scenario() -> None:
-        told = asyncio.Event()
+        disconnected = asyncio.Event()
 
         async def read(request: HttpRequest) -> S3Response:
             try:
-                return await whole(request)
+                return await echo(request)
             except ClientDisconnected:
-                told.set()
+                disconnected.set()
                 raise
 
         async with serving(read) as server:
@@ -379,7 +379,7 @@ def test_disconnect_during_the_body_raises_in_the_handler() -> None:
             writer.write(b"PUT / HTTP/1.1\r\nHost: h\r\nContent-Length: 9\r\n\r\nabc")
             await asyncio.sleep(0.1)
             writer.transport.abort()
-            await asyncio.wait_for(told.wait(), 5)
+            await asyncio.wait_for(disconnected.wait(), 5)
 
     run(scenario())
 
@@ -397,8 +397,8 @@ def test_shutdown_finishes_requests_and_cuts_those_that_take_too_long() -> None:
             return S3Response(200, body=b"done")
 
         async with serving(slow) as server:
-            soon = asyncio.create_task(server.ask(GET))
-            never = asyncio.create_task(server.ask(b"GET /never HTTP/1.1\r\nHost: h\r\n\r\n"))
+            soon = asyncio.create_task(server.exchange(GET))
+            never = asyncio.create_task(server.exchange(b"GET /never HTTP/1.1\r\nHost: h\r\n\r\n"))
             await asyncio.sleep(0.1)
             server.shutdown.set()
             assert (await soon).endswith(b"Connection: close\r\n\r\ndone")
@@ -419,20 +419,20 @@ def test_the_access_log_has_a_line_for_each_request_and_no_secrets(tmp_path: Pat
         async def noted(request: HttpRequest) -> S3Response:
             request.operation, request.bucket = "PutObject", "b"
             request.key, request.access_key = 'a "key"\n é', "AKIA"
-            return await whole(request)
+            return await echo(request)
 
         async with serving(noted, finished=log.write) as server:
-            answer = await server.ask(
+            response = await server.exchange(
                 b"PUT /b/k?X-Amz-Signature=secret HTTP/1.1\r\nHost: h\r\nConnection: close\r\n"
                 b'User-Agent: a "b"\r\nContent-Length: 5\r\n\r\nhello'
             )
-            await server.ask(b"nonsense")
+            await server.exchange(b"nonsense")
         log.reopen()
         await log.close()
         first, second = path.read_text().splitlines()
         fields = first.split(" ")
         assert fields[1] == "127.0.0.1"
-        assert f"x-amz-request-id: {fields[2]}".encode() in answer
+        assert f"x-amz-request-id: {fields[2]}".encode() in response
         assert fields[3:10] == [
             "PutObject", "b", "a%20%22key%22%0A%20%C3%A9", "200", "-", "5", "5",
         ]  # fmt: skip
@@ -449,13 +449,13 @@ def test_a_rotated_access_log_is_opened_again(tmp_path: Path) -> None:
         path = tmp_path / "access.log"
         log = AccessLog(path, clock=SystemClock())
         async with serving(hello, finished=log.write) as server:
-            await server.ask(b"GET / HTTP/1.0\r\n\r\n")
+            await server.exchange(b"GET / HTTP/1.0\r\n\r\n")
             path.rename(tmp_path / "access.log.1")
             log.reopen()
             async with asyncio.timeout(5):
                 while not path.exists():  # noqa: ASYNC110 - no further request is needed
                     await asyncio.sleep(0.01)
-            await server.ask(b"GET / HTTP/1.0\r\n\r\n")
+            await server.exchange(b"GET / HTTP/1.0\r\n\r\n")
         await log.close()
         assert len((tmp_path / "access.log.1").read_text().splitlines()) == 1
         assert len(path.read_text().splitlines()) == 1

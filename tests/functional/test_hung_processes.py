@@ -21,9 +21,9 @@ from tests.support.waiting import eventually
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
 OPTIONS = ("--workers", "1", "--drives", "3")
-SOON = {HUNG_SECONDS: "3"}
+SHORT_HUNG_TIMEOUT = {HUNG_SECONDS: "3"}
 """Shortens the default of 30 seconds. The storage process gets twice this time."""
-QUICKLY = {
+FAST_SUPERVISOR = {
     "ops.processes.supervisor.HUNG_SECONDS_MIN": 1.0,
     "ops.processes.supervisor.CHECK_SECONDS": 0.5,
 }
@@ -35,7 +35,7 @@ def is_replaced(store: StoreProcess, role: str, stopped: int) -> bool:
 
 
 def test_hung_worker_and_keeper_are_replaced(tmp_path: Path) -> None:
-    store = StoreProcess(tmp_path / "data", OPTIONS, SOON, constants=QUICKLY)
+    store = StoreProcess(tmp_path / "data", OPTIONS, SHORT_HUNG_TIMEOUT, constants=FAST_SUPERVISOR)
     try:
         store.start()
         s3 = store.client()
@@ -70,7 +70,7 @@ def test_hung_worker_and_keeper_are_replaced(tmp_path: Path) -> None:
 def test_hung_storage_process_is_killed_before_it_is_replaced(
     tmp_path: Path,
 ) -> None:
-    store = StoreProcess(tmp_path / "data", OPTIONS, SOON, constants=QUICKLY)
+    store = StoreProcess(tmp_path / "data", OPTIONS, SHORT_HUNG_TIMEOUT, constants=FAST_SUPERVISOR)
     try:
         store.start()
         s3 = store.client()
@@ -108,7 +108,7 @@ def test_no_connection_waits_for_a_hung_worker(tmp_path: Path) -> None:
         place = urlsplit(store.endpoint)
         os.kill(stopped, signal.SIGSTOP)
 
-        def is_answered() -> bool:
+        def gets_response() -> bool:
             with socket.create_connection((place.hostname, place.port), 1) as connection:
                 connection.sendall(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
                 try:
@@ -116,7 +116,7 @@ def test_no_connection_waits_for_a_hung_worker(tmp_path: Path) -> None:
                 except TimeoutError:
                     return False
 
-        eventually(lambda: all(is_answered() for _ in range(20)), 60)
+        eventually(lambda: all(gets_response() for _ in range(20)), 60)
         assert stopped in processes_of(store, "worker")
         os.kill(other, signal.SIGSTOP)
         assert store.admin("status")["state"] == "unavailable"

@@ -46,15 +46,17 @@ def user(store: StoreProcess, iam: Any) -> User:
 
 
 def test_user_is_created_read_renamed_and_deleted(iam: Any, account: dict[str, str]) -> None:
-    made = iam.create_user(UserName="Ann", Path="/a/b/", Tags=[{"Key": "k", "Value": "v"}])["User"]
-    assert made["Arn"] == f"arn:aws:iam::{account['account_id']}:user/a/b/Ann"
-    assert made["UserId"].startswith("AIDA")
-    assert iam.get_user(UserName="ann")["User"] == made
+    created = iam.create_user(UserName="Ann", Path="/a/b/", Tags=[{"Key": "k", "Value": "v"}])[
+        "User"
+    ]
+    assert created["Arn"] == f"arn:aws:iam::{account['account_id']}:user/a/b/Ann"
+    assert created["UserId"].startswith("AIDA")
+    assert iam.get_user(UserName="ann")["User"] == created
     assert error_of(iam.create_user, UserName="aNN") == ("EntityAlreadyExists", 409)
     iam.update_user(UserName="Ann", NewUserName="Anna", NewPath="/c/")
     assert error_of(iam.get_user, UserName="Ann") == ("NoSuchEntity", 404)
     renamed = iam.get_user(UserName="Anna")["User"]
-    assert (renamed["UserId"], renamed["Path"]) == (made["UserId"], "/c/")
+    assert (renamed["UserId"], renamed["Path"]) == (created["UserId"], "/c/")
     iam.delete_user(UserName="Anna")
     assert error_of(iam.delete_user, UserName="Anna") == ("NoSuchEntity", 404)
 
@@ -62,8 +64,8 @@ def test_user_is_created_read_renamed_and_deleted(iam: Any, account: dict[str, s
 def test_a_user_cannot_take_the_name_of_another(iam: Any) -> None:
     iam.create_user(UserName="first")
     iam.create_user(UserName="second")
-    refused = error_of(iam.update_user, UserName="first", NewUserName="SECOND")
-    assert refused == ("EntityAlreadyExists", 409)
+    error = error_of(iam.update_user, UserName="first", NewUserName="SECOND")
+    assert error == ("EntityAlreadyExists", 409)
     iam.update_user(UserName="first", NewUserName="FIRST")
     assert iam.get_user(UserName="first")["User"]["UserName"] == "FIRST"
 
@@ -100,8 +102,8 @@ def test_access_keys_sign_until_they_are_inactive_or_deleted(
 ) -> None:
     iam.attach_user_policy(UserName=user.name, PolicyArn=READ_ONLY)
     second = iam.create_access_key(UserName=user.name)["AccessKey"]
-    refused = error_of(iam.create_access_key, UserName=user.name)
-    assert refused == ("LimitExceeded", 409)
+    error = error_of(iam.create_access_key, UserName=user.name)
+    assert error == ("LimitExceeded", 409)
     other = store.client(second["AccessKeyId"], second["SecretAccessKey"])
     for each in (user.s3, other):
         assert each.get_object(Bucket=own_bucket, Key="key")["Body"].read() == b"body"
@@ -123,12 +125,12 @@ def test_access_keys_sign_until_they_are_inactive_or_deleted(
 def test_account_root_can_rotate_its_access_key(
     store: StoreProcess, iam: Any, account: dict[str, str]
 ) -> None:
-    made = iam.create_access_key()["AccessKey"]
-    second = store.client(made["AccessKeyId"], made["SecretAccessKey"])
+    created = iam.create_access_key()["AccessKey"]
+    second = store.client(created["AccessKeyId"], created["SecretAccessKey"])
     second.list_buckets()
     listed = {each["AccessKeyId"] for each in iam.list_access_keys()["AccessKeyMetadata"]}
-    assert listed == {account["access_key"], made["AccessKeyId"]}
-    iam.delete_access_key(AccessKeyId=made["AccessKeyId"])
+    assert listed == {account["access_key"], created["AccessKeyId"]}
+    iam.delete_access_key(AccessKeyId=created["AccessKeyId"])
     assert error_of(second.list_buckets) == ("InvalidAccessKeyId", 403)
 
 
@@ -159,8 +161,8 @@ def test_entities_with_dependents_cannot_be_deleted(iam: Any, user: User) -> Non
 
 
 def test_an_account_with_users_is_not_deleted(store: StoreProcess) -> None:
-    made = store.admin("account", "create", "crowded")
-    client_of(store, "iam", made["access_key"], made["secret_key"]).create_user(UserName="u")
+    created = store.admin("account", "create", "crowded")
+    client_of(store, "iam", created["access_key"], created["secret_key"]).create_user(UserName="u")
     with pytest.raises(AssertionError, match="users"):
         store.admin("account", "delete", "crowded")
 
@@ -220,16 +222,16 @@ def test_policy_variables_expand_to_the_calling_user(iam: Any, user: User, own_b
 
 def test_group_policies_apply_to_members(iam: Any, user: User, own_bucket: str) -> None:
     group = f"group-{next(_numbers)}"
-    made = iam.create_group(GroupName=group, Path="/g/")["Group"]
+    created = iam.create_group(GroupName=group, Path="/g/")["Group"]
     iam.put_group_policy(
         GroupName=group, PolicyName="read", PolicyDocument=policy("Allow", "s3:GetObject")
     )
     iam.add_user_to_group(GroupName=group, UserName=user.name)
     iam.add_user_to_group(GroupName=group, UserName=user.name)
     user.s3.get_object(Bucket=own_bucket, Key="key")
-    found = iam.get_group(GroupName=group)
-    assert found["Group"] == made
-    assert [each["UserName"] for each in found["Users"]] == [user.name]
+    response = iam.get_group(GroupName=group)
+    assert response["Group"] == created
+    assert [each["UserName"] for each in response["Users"]] == [user.name]
     renamed = f"{group}-renamed"
     iam.update_group(GroupName=group, NewGroupName=renamed)
     of_user = iam.list_groups_for_user(UserName=user.name)["Groups"]
@@ -247,10 +249,10 @@ def test_managed_policies_are_created_attached_and_deleted(
 ) -> None:
     document = policy("Allow", ["s3:GetObject"], f"arn:aws:s3:::{own_bucket}/*")
     name = f"policy-{next(_numbers)}"
-    made = iam.create_policy(PolicyName=name, PolicyDocument=document, Path="/p/")["Policy"]
-    arn = made["Arn"]
-    refused = error_of(iam.create_policy, PolicyName=name, PolicyDocument=document)
-    assert refused == ("EntityAlreadyExists", 409)
+    created = iam.create_policy(PolicyName=name, PolicyDocument=document, Path="/p/")["Policy"]
+    arn = created["Arn"]
+    error = error_of(iam.create_policy, PolicyName=name, PolicyDocument=document)
+    assert error == ("EntityAlreadyExists", 409)
     iam.attach_user_policy(UserName=user.name, PolicyArn=arn)
     user.s3.get_object(Bucket=own_bucket, Key="key")
     assert iam.get_policy(PolicyArn=arn)["Policy"]["AttachmentCount"] == 1
@@ -280,22 +282,20 @@ def test_managed_policies_are_created_attached_and_deleted(
     ],
 )
 def test_a_malformed_policy_is_rejected(iam: Any, user: User, document: str) -> None:
-    refused = error_of(
+    error = error_of(
         iam.put_user_policy, UserName=user.name, PolicyName="p", PolicyDocument=document
     )
-    assert refused == ("MalformedPolicyDocument", 400)
+    assert error == ("MalformedPolicyDocument", 400)
 
 
 def test_inline_policies_share_one_size_limit(iam: Any, user: User) -> None:
     long = policy("Allow", "s3:GetObject", "arn:aws:s3:::" + "x" * 1500)
     iam.put_user_policy(UserName=user.name, PolicyName="one", PolicyDocument=long)
     iam.put_user_policy(UserName=user.name, PolicyName="one", PolicyDocument=long)
-    refused = error_of(
-        iam.put_user_policy, UserName=user.name, PolicyName="two", PolicyDocument=long
-    )
-    assert refused == ("LimitExceeded", 409)
-    shown = iam.get_user_policy(UserName=user.name, PolicyName="one")
-    assert shown["PolicyDocument"] == json.loads(long)
+    error = error_of(iam.put_user_policy, UserName=user.name, PolicyName="two", PolicyDocument=long)
+    assert error == ("LimitExceeded", 409)
+    response = iam.get_user_policy(UserName=user.name, PolicyName="one")
+    assert response["PolicyDocument"] == json.loads(long)
     assert iam.list_user_policies(UserName=user.name)["PolicyNames"] == ["one"]
 
 
@@ -333,10 +333,10 @@ def test_users_of_the_stores_root_do_not_administer_the_store(store: StoreProces
 
 
 def test_accounts_do_not_see_each_other(store: StoreProcess, user: User) -> None:
-    made = store.admin("account", "create", f"stranger-{next(_numbers)}")
-    stranger = client_of(store, "iam", made["access_key"], made["secret_key"])
-    assert error_of(stranger.get_user, UserName=user.name) == ("NoSuchEntity", 404)
-    assert stranger.list_users()["Users"] == []
+    created = store.admin("account", "create", f"stranger-{next(_numbers)}")
+    other_account = client_of(store, "iam", created["access_key"], created["secret_key"])
+    assert error_of(other_account.get_user, UserName=user.name) == ("NoSuchEntity", 404)
+    assert other_account.list_users()["Users"] == []
 
 
 # Operators
@@ -531,25 +531,25 @@ def test_untrusted_principal_cannot_assume_a_role(
         UserName=user.name, PolicyName="assume", PolicyDocument=policy("Allow", "sts:*", arn)
     )
     user.sts.assume_role(RoleArn=arn, RoleSessionName="me")
-    made = store.admin("account", "create", f"stranger-{next(_numbers)}")
-    stranger = client_of(store, "sts", made["access_key"], made["secret_key"])
-    assert error_of(stranger.assume_role, RoleArn=arn, RoleSessionName="me") == denied
+    created = store.admin("account", "create", f"stranger-{next(_numbers)}")
+    other_account = client_of(store, "sts", created["access_key"], created["secret_key"])
+    assert error_of(other_account.assume_role, RoleArn=arn, RoleSessionName="me") == denied
     iam.update_assume_role_policy(
         RoleName=name,
-        PolicyDocument=trust(f"arn:aws:iam::{made['account_id']}:root"),
+        PolicyDocument=trust(f"arn:aws:iam::{created['account_id']}:root"),
     )
-    stranger.assume_role(RoleArn=arn, RoleSessionName="me")
+    other_account.assume_role(RoleArn=arn, RoleSessionName="me")
     assert error_of(user.sts.assume_role, RoleArn=arn, RoleSessionName="me") == denied
     too_long = error_of(
-        stranger.assume_role, RoleArn=arn, RoleSessionName="me", DurationSeconds=7200
+        other_account.assume_role, RoleArn=arn, RoleSessionName="me", DurationSeconds=7200
     )
     assert too_long == ("ValidationError", 400)
 
 
 def test_a_trust_policy_names_principals_and_no_resources(iam: Any) -> None:
     for document in (policy("Allow", "sts:AssumeRole"), "{}"):
-        refused = error_of(iam.create_role, RoleName="r", AssumeRolePolicyDocument=document)
-        assert refused == ("MalformedPolicyDocument", 400)
+        error = error_of(iam.create_role, RoleName="r", AssumeRolePolicyDocument=document)
+        assert error == ("MalformedPolicyDocument", 400)
 
 
 def test_tags_of_a_new_bucket_need_a_permission_of_their_own(iam: Any, user: User) -> None:

@@ -27,8 +27,8 @@ TRUST = {
 @pytest.fixture(scope="module")
 def account(store: StoreProcess) -> str:
     """A separate account for this file."""
-    made: dict[str, str] = store.admin("account", "create", "operated")
-    return made["name"]
+    created: dict[str, str] = store.admin("account", "create", "operated")
+    return created["name"]
 
 
 def allowed(s3: Any) -> bool:
@@ -45,9 +45,9 @@ def test_key_expiry_is_displayed(store: StoreProcess) -> None:
     of_user = ("--user", "guest", "--account", account)
     store.admin("user", "create", "guest", "--account", account)
     assert "Expiration" not in store.run_admin("access-key", "create", *of_user).output
-    refused = store.run_admin("access-key", "create", *of_user, "--until", "2099-01-31")
-    assert refused.exit_code
-    assert "time and a time zone" in refused.output
+    result = store.run_admin("access-key", "create", *of_user, "--until", "2099-01-31")
+    assert result.exit_code
+    assert "time and a time zone" in result.output
     for done in (
         store.run_admin("access-key", "create", *of_user, "--until", "2099-01-31T18:00:00Z"),
         store.run_admin("access-key", "list", *of_user),
@@ -71,9 +71,13 @@ def test_user_is_managed_with_admin_commands(
     admin("group", "create", "team")
     admin("group", "add", "team", "--user", "ann")
     admin("policy", "attach", policy["Arn"], "--group", "team")
-    shown = admin("user", "show", "ann")
-    assert shown["AccessKeys"] == {key["AccessKeyId"]: "Active"}
-    assert (shown["Groups"], shown["AttachedPolicies"], shown["OwnPolicies"]) == (["team"], [], [])
+    details = admin("user", "show", "ann")
+    assert details["AccessKeys"] == {key["AccessKeyId"]: "Active"}
+    assert (details["Groups"], details["AttachedPolicies"], details["OwnPolicies"]) == (
+        ["team"],
+        [],
+        [],
+    )
     group = admin("group", "show", "team")
     assert (group["Users"], group["AttachedPolicies"]) == (["ann"], [policy["Arn"]])
     assert admin("policy", "show", policy["Arn"])["Document"] == READ
@@ -105,9 +109,9 @@ def test_role_is_managed_with_admin_commands(
     assert [role["Arn"] for role in admin("role", "list")] == [made["Arn"]]
     policy = "arn:aws:iam::aws:policy/AmazonS3ReadOnlyAccess"
     admin("policy", "attach", policy, "--role", "guest")
-    shown = admin("role", "show", "guest")
-    assert shown["AssumeRolePolicyDocument"] == TRUST
-    assert shown["AttachedPolicies"] == [policy]
+    details = admin("role", "show", "guest")
+    assert details["AssumeRolePolicyDocument"] == TRUST
+    assert details["AttachedPolicies"] == [policy]
     admin("policy", "detach", policy, "--role", "guest")
     admin("role", "delete", "guest")
     assert admin("role", "list") == []
@@ -145,8 +149,8 @@ def test_operator_can_import_an_access_key_idempotently(store: StoreProcess, acc
         iam("CreateUser", UserName=user)
     pair = {"AccessKeyId": "BROUGHT_KEY_1", "SecretAccessKey": "a-secret-of-theirs"}
     for _ in range(2):
-        made = iam("CreateAccessKey", UserName="brought", **pair)["AccessKey"]
-        assert made.items() >= pair.items()
+        created = iam("CreateAccessKey", UserName="brought", **pair)["AccessKey"]
+        assert created.items() >= pair.items()
     listed = iam("ListAccessKeys", UserName="brought")["AccessKeyMetadata"]
     assert [key["AccessKeyId"] for key in listed] == ["BROUGHT_KEY_1"]
     sts = client_of(store, "sts", pair["AccessKeyId"], pair["SecretAccessKey"])
@@ -159,9 +163,9 @@ def test_operator_can_import_an_access_key_idempotently(store: StoreProcess, acc
         ("other", {"AccessKeyId": "a b", "SecretAccessKey": "long-enough"}, "3 to 128"),
         ("other", {"AccessKeyId": "SHORT", "SecretAccessKey": "short"}, "8 to 128"),
     ):
-        with pytest.raises(AdminRequestError, match=reason) as refused:
+        with pytest.raises(AdminRequestError, match=reason) as raised:
             iam("CreateAccessKey", UserName=user, **given)
-        assert given.get("SecretAccessKey", "\n") not in str(refused.value)
+        assert given.get("SecretAccessKey", "\n") not in str(raised.value)
     assert iam("ListAccessKeys", UserName="other")["AccessKeyMetadata"] == []
 
 
@@ -174,6 +178,6 @@ def test_iam_api_caller_cannot_choose_a_key(store: StoreProcess) -> None:
 
     iam.create_user(UserName="chooser")
     iam.meta.events.register("before-call.iam.CreateAccessKey", choose)
-    made = iam.create_access_key(UserName="chooser")["AccessKey"]
-    assert made["AccessKeyId"].startswith("AKIA")
-    assert made["SecretAccessKey"] != "chosen-secret"
+    created = iam.create_access_key(UserName="chooser")["AccessKey"]
+    assert created["AccessKeyId"].startswith("AKIA")
+    assert created["SecretAccessKey"] != "chosen-secret"

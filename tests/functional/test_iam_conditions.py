@@ -30,7 +30,7 @@ def user(store: StoreProcess, iam: Any) -> User:
     return User(store, iam, f"conditioned-{next(_numbers)}")
 
 
-def let(iam: Any, user: User, *statements: tuple[str, str, dict[str, Any]]) -> None:
+def set_policy(iam: Any, user: User, *statements: tuple[str, str, dict[str, Any]]) -> None:
     """Give the user a policy. Each statement is an effect, an action and a condition."""
     listed = [
         {"Effect": effect, "Action": action, "Resource": "*", "Condition": condition}
@@ -42,7 +42,7 @@ def let(iam: Any, user: User, *statements: tuple[str, str, dict[str, Any]]) -> N
 
 def test_conditions_see_the_tags_in_the_request_body(iam: Any, user: User, locked: str) -> None:
     production = {"StringEquals": {"s3:RequestObjectTag/stage": "production"}}
-    let(iam, user, ("Allow", "s3:PutObjectTagging", production))
+    set_policy(iam, user, ("Allow", "s3:PutObjectTagging", production))
 
     def tags(value: str) -> dict[str, Any]:
         tagging = {"TagSet": [{"Key": "stage", "Value": value}]}
@@ -55,19 +55,21 @@ def test_conditions_see_the_tags_in_the_request_body(iam: Any, user: User, locke
 def test_retention_is_bounded_by_days(iam: Any, user: User, locked: str) -> None:
     """Source: S3 User Guide, "Setting limits on retention periods with a bucket policy"."""
     longer = {"NumericGreaterThan": {"s3:object-lock-remaining-retention-days": "10"}}
-    let(iam, user, ("Allow", "s3:*", {}), ("Deny", "s3:PutObject*", longer))
+    set_policy(iam, user, ("Allow", "s3:*", {}), ("Deny", "s3:PutObject*", longer))
     now = datetime.now(UTC)
-    asked = {"Bucket": locked, "Key": "key"}
+    arguments = {"Bucket": locked, "Key": "key"}
     for days, refused in ((10, False), (11, True)):
         until = now + timedelta(days=days)
         retention = {"Mode": "GOVERNANCE", "RetainUntilDate": until}
         header = {"ObjectLockMode": "GOVERNANCE", "ObjectLockRetainUntilDate": until}
         if refused:
-            assert error_of(user.s3.put_object_retention, **asked, Retention=retention) == DENIED
-            assert error_of(user.s3.put_object, **asked, **header) == DENIED
+            assert (
+                error_of(user.s3.put_object_retention, **arguments, Retention=retention) == DENIED
+            )
+            assert error_of(user.s3.put_object, **arguments, **header) == DENIED
         else:
-            user.s3.put_object_retention(**asked, Retention=retention)
-            user.s3.put_object(**asked, **header)
+            user.s3.put_object_retention(**arguments, Retention=retention)
+            user.s3.put_object(**arguments, **header)
 
 
 def test_policy_can_require_conditional_writes(iam: Any, user: User, locked: str) -> None:
@@ -76,7 +78,7 @@ def test_policy_can_require_conditional_writes(iam: Any, user: User, locked: str
         "Null": {"s3:if-none-match": "true"},
         "Bool": {"s3:ObjectCreationOperation": "true"},
     }
-    let(iam, user, ("Allow", "s3:*", {}), ("Deny", "s3:PutObject", unconditional))
+    set_policy(iam, user, ("Allow", "s3:*", {}), ("Deny", "s3:PutObject", unconditional))
     new = {"Bucket": locked, "Key": f"new-{next(_numbers)}"}
     assert error_of(user.s3.put_object, **new) == DENIED
     upload = user.s3.create_multipart_upload(**new)["UploadId"]
@@ -91,7 +93,7 @@ def test_upload_headers_satisfy_conditions_for_its_parts(iam: Any, user: User, l
     """Clients send these headers only with CreateMultipartUpload."""
     private = {"StringNotEquals": {"s3:x-amz-acl": "bucket-owner-full-control"}}
     untagged = {"Null": {"s3:RequestObjectTag/stage": "true"}}
-    let(
+    set_policy(
         iam,
         user,
         ("Allow", "s3:*", {}),

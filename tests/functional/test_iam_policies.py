@@ -25,10 +25,10 @@ def user(store: StoreProcess, iam: Any) -> User:
 def shared(iam: Any) -> str:
     """The ARN of a managed policy that permits listing buckets."""
     document = policy("Allow", "s3:ListAllMyBuckets")
-    made = iam.create_policy(
+    created = iam.create_policy(
         PolicyName=f"shared-{next(_numbers)}", PolicyDocument=document, Path="/team/"
     )
-    arn: str = made["Policy"]["Arn"]
+    arn: str = created["Policy"]["Arn"]
     return arn
 
 
@@ -79,9 +79,9 @@ def permit(iam: Any, user: User, action: str | list[str], resource: str) -> None
 
 
 def versions(iam: Any, arn: str) -> list[tuple[str, bool]]:
-    found = iam.list_policy_versions(PolicyArn=arn)
-    assert not found["IsTruncated"]
-    return [(each["VersionId"], each["IsDefaultVersion"]) for each in found["Versions"]]
+    response = iam.list_policy_versions(PolicyArn=arn)
+    assert not response["IsTruncated"]
+    return [(each["VersionId"], each["IsDefaultVersion"]) for each in response["Versions"]]
 
 
 # Versions
@@ -91,23 +91,23 @@ def test_only_the_default_policy_version_applies(iam: Any, user: User, shared: s
     iam.attach_user_policy(UserName=user.name, PolicyArn=shared)
     user.s3.list_buckets()
     nothing = policy("Deny", "s3:ListAllMyBuckets")
-    made = iam.create_policy_version(PolicyArn=shared, PolicyDocument=nothing)["PolicyVersion"]
-    assert (made["VersionId"], made["IsDefaultVersion"]) == ("v2", False)
-    assert "Document" not in made
+    created = iam.create_policy_version(PolicyArn=shared, PolicyDocument=nothing)["PolicyVersion"]
+    assert (created["VersionId"], created["IsDefaultVersion"]) == ("v2", False)
+    assert "Document" not in created
     user.s3.list_buckets()
     iam.set_default_policy_version(PolicyArn=shared, VersionId="v2")
     assert error_of(user.s3.list_buckets) == DENIED
     found = iam.get_policy(PolicyArn=shared)["Policy"]
     assert found["DefaultVersionId"] == "v2"
-    assert found["UpdateDate"] == made["CreateDate"] >= found["CreateDate"]
+    assert found["UpdateDate"] == created["CreateDate"] >= found["CreateDate"]
     again = iam.create_policy_version(
         PolicyArn=shared, PolicyDocument=policy("Allow", "s3:*"), SetAsDefault=True
     )
     assert again["PolicyVersion"]["IsDefaultVersion"]
     user.s3.list_buckets()
     assert versions(iam, shared) == [("v3", True), ("v2", False), ("v1", False)]
-    shown = iam.get_policy_version(PolicyArn=shared, VersionId="v2")["PolicyVersion"]
-    assert shown == {**made, "Document": json.loads(nothing)}
+    version = iam.get_policy_version(PolicyArn=shared, VersionId="v2")["PolicyVersion"]
+    assert version == {**created, "Document": json.loads(nothing)}
 
 
 def test_policy_has_at_most_five_versions_and_keeps_the_default(iam: Any, shared: str) -> None:
@@ -119,8 +119,8 @@ def test_policy_has_at_most_five_versions_and_keeps_the_default(iam: Any, shared
     kept = error_of(iam.delete_policy_version, PolicyArn=shared, VersionId="v1")
     assert kept == ("DeleteConflict", 409)
     iam.delete_policy_version(PolicyArn=shared, VersionId="v5")
-    made = iam.create_policy_version(PolicyArn=shared, PolicyDocument=document)
-    assert made["PolicyVersion"]["VersionId"] == "v6"
+    created = iam.create_policy_version(PolicyArn=shared, PolicyDocument=document)
+    assert created["PolicyVersion"]["VersionId"] == "v6"
     pages = iam.get_paginator("list_policy_versions").paginate(
         PolicyArn=shared, PaginationConfig={"PageSize": 2}
     )
@@ -142,11 +142,11 @@ def test_invalid_policy_versions_are_rejected(iam: Any, shared: str) -> None:
         assert error_of(call, PolicyArn=shared, VersionId="v9") == MISSING
         assert error_of(call, PolicyArn=shared, VersionId="9") == ("ValidationError", 400)
         assert error_of(call, PolicyArn=shared + "x", VersionId="v1") == MISSING
-    refused = error_of(iam.create_policy_version, PolicyArn=shared, PolicyDocument="{")
-    assert refused == ("MalformedPolicyDocument", 400)
+    error = error_of(iam.create_policy_version, PolicyArn=shared, PolicyDocument="{")
+    assert error == ("MalformedPolicyDocument", 400)
     long = policy("Allow", "s3:GetObject", "arn:aws:s3:::" + "x" * 6144)
-    refused = error_of(iam.create_policy_version, PolicyArn=shared, PolicyDocument=long)
-    assert refused == ("LimitExceeded", 409)
+    error = error_of(iam.create_policy_version, PolicyArn=shared, PolicyDocument=long)
+    assert error == ("LimitExceeded", 409)
     assert versions(iam, shared) == [("v1", True)]
 
 
@@ -154,8 +154,8 @@ def test_built_in_policies_cannot_be_modified(iam: Any) -> None:
     assert versions(iam, READ_ONLY) == [("v1", True)]
     unchanged = ("UnmodifiableEntity", 400)
     document = policy("Allow", "s3:*")
-    refused = error_of(iam.create_policy_version, PolicyArn=READ_ONLY, PolicyDocument=document)
-    assert refused == unchanged
+    error = error_of(iam.create_policy_version, PolicyArn=READ_ONLY, PolicyDocument=document)
+    assert error == unchanged
     for call in (iam.set_default_policy_version, iam.delete_policy_version):
         assert error_of(call, PolicyArn=READ_ONLY, VersionId="v1") == unchanged
     tags = [{"Key": "k", "Value": "v"}]
@@ -215,10 +215,10 @@ def test_entities_of_a_policy_are_listed(iam: Any, user: User, shared: str) -> N
         iam.attach_group_policy(GroupName=group, PolicyArn=arn)
         iam.attach_role_policy(RoleName=role, PolicyArn=arn)
 
-    def entities(arn: str = shared, **asked: str) -> list[str]:
-        found = iam.list_entities_for_policy(PolicyArn=arn, **asked)
+    def entities(arn: str = shared, **filters: str) -> list[str]:
+        response = iam.list_entities_for_policy(PolicyArn=arn, **filters)
         kinds = ("Group", "Role", "User")
-        return [each[f"{kind}Name"] for kind in kinds for each in found[f"Policy{kind}s"]]
+        return [each[f"{kind}Name"] for kind in kinds for each in response[f"Policy{kind}s"]]
 
     for arn in (shared, READ_ONLY):
         assert entities(arn) == [group, role, user.name]

@@ -21,7 +21,7 @@ def user(store: StoreProcess, iam: Any) -> User:
     made = User(store, iam, f"self-{next(_numbers)}")
     account_arn = made.arn.partition(":user/")[0]
     own = [made.arn, f"{account_arn}:policy/own/*", f"{account_arn}:oidc-provider/own.example/*"]
-    let(iam, made, policy("Allow", "iam:*", own))
+    set_policy(iam, made, policy("Allow", "iam:*", own))
     return made
 
 
@@ -30,12 +30,12 @@ def victim(store: StoreProcess, iam: Any) -> User:
     return User(store, iam, f"victim-{next(_numbers)}", "/boss/")
 
 
-def let(iam: Any, user: User, document: str) -> None:
+def set_policy(iam: Any, user: User, document: str) -> None:
     iam.put_user_policy(UserName=user.name, PolicyName="p", PolicyDocument=document)
 
 
 @contextmanager
-def saying(iam: Any, **fields: str) -> Iterator[None]:
+def extra_fields(iam: Any, **fields: str) -> Iterator[None]:
     """Add form fields that the IAM actions do not define to every request."""
 
     def add(params: dict[str, Any], **_: Any) -> None:
@@ -51,30 +51,32 @@ def saying(iam: Any, **fields: str) -> Iterator[None]:
 def test_extra_fields_do_not_change_the_authorized_user(user: User, victim: User) -> None:
     assert user.iam.list_access_keys(UserName=user.name)["AccessKeyMetadata"]
     for fields in ({}, {"": user.arn}, {"PolicyArn": user.arn}):
-        with saying(user.iam, **fields):
-            refused = error_of(user.iam.create_access_key, UserName=victim.name)
-            assert refused == ("AccessDenied", 403)
+        with extra_fields(user.iam, **fields):
+            error = error_of(user.iam.create_access_key, UserName=victim.name)
+            assert error == ("AccessDenied", 403)
 
 
 def test_extra_fields_do_not_change_the_authorized_new_resource(user: User) -> None:
     account_arn = user.arn.partition(":user/")[0]
     document = policy("Allow", "*")
-    with saying(user.iam, PolicyArn=f"{account_arn}:policy/own/x"):
-        refused = error_of(user.iam.create_policy, PolicyName="all", PolicyDocument=document)
-    assert refused == ("AccessDenied", 403)
+    with extra_fields(user.iam, PolicyArn=f"{account_arn}:policy/own/x"):
+        error = error_of(user.iam.create_policy, PolicyName="all", PolicyDocument=document)
+    assert error == ("AccessDenied", 403)
     user.iam.create_policy(PolicyName="all", Path="/own/", PolicyDocument=document)
-    with saying(user.iam, OpenIDConnectProviderArn=f"{account_arn}:oidc-provider/own.example/x"):
-        refused = error_of(user.iam.create_open_id_connect_provider, Url="https://other.example")
-    assert refused == ("AccessDenied", 403)
+    with extra_fields(
+        user.iam, OpenIDConnectProviderArn=f"{account_arn}:oidc-provider/own.example/x"
+    ):
+        error = error_of(user.iam.create_open_id_connect_provider, Url="https://other.example")
+    assert error == ("AccessDenied", 403)
 
 
 def test_rename_requires_permission_on_the_new_name_and_path(iam: Any, user: User) -> None:
     for change in ({"NewUserName": "somebody"}, {"NewPath": "/boss/"}):
-        refused = error_of(user.iam.update_user, UserName=user.name, **change)
-        assert refused == ("AccessDenied", 403)
+        error = error_of(user.iam.update_user, UserName=user.name, **change)
+        assert error == ("AccessDenied", 403)
     user.iam.update_user(UserName=user.name, NewPath="/")
     both = [user.arn, f"{user.arn}-renamed"]
-    let(iam, user, policy("Allow", "iam:UpdateUser", both))
+    set_policy(iam, user, policy("Allow", "iam:UpdateUser", both))
     user.iam.update_user(UserName=user.name, NewUserName=f"{user.name}-renamed")
 
 
@@ -92,17 +94,17 @@ def test_copying_tags_requires_permission_to_get_and_put_them(
         user.s3.copy_object(Bucket=bucket, Key="copy", CopySource=f"{bucket}/{source}", **more)
 
     for further in ([], ["s3:GetObjectTagging"], ["s3:PutObjectTagging"]):
-        let(iam, user, policy("Allow", copying + further))
+        set_policy(iam, user, policy("Allow", copying + further))
         assert error_of(copy, source="tagged") == ("AccessDenied", 403)
         copy("plain")
         copy("tagged", TaggingDirective="REPLACE")
-    let(iam, user, policy("Allow", [*copying, "s3:GetObjectTagging", "s3:PutObjectTagging"]))
+    set_policy(iam, user, policy("Allow", [*copying, "s3:GetObjectTagging", "s3:PutObjectTagging"]))
     copy("tagged")
     assert owner.get_object_tagging(Bucket=bucket, Key="copy")["TagSet"]
 
 
 @pytest.mark.parametrize(
-    ("asked", "needed"),
+    ("arguments", "needed"),
     [
         ({"ACL": "private"}, []),
         ({"ACL": "public-read"}, ["s3:PutBucketAcl"]),
@@ -114,15 +116,15 @@ def test_copying_tags_requires_permission_to_get_and_put_them(
     ],
 )
 def test_create_bucket_options_require_their_own_permissions(
-    iam: Any, user: User, asked: dict[str, Any], needed: list[str]
+    iam: Any, user: User, arguments: dict[str, Any], needed: list[str]
 ) -> None:
     """Source: S3 API Reference, CreateBucket, "Permissions"."""
     name, making = f"made-by-{user.name}", ["s3:CreateBucket", "s3:DeleteBucket"]
     for missing in needed:
-        let(iam, user, policy("Allow", [*making, *(set(needed) - {missing})]))
-        assert error_of(user.s3.create_bucket, Bucket=name, **asked) == ("AccessDenied", 403)
-    let(iam, user, policy("Allow", [*making, *needed]))
-    user.s3.create_bucket(Bucket=name, **asked)
+        set_policy(iam, user, policy("Allow", [*making, *(set(needed) - {missing})]))
+        assert error_of(user.s3.create_bucket, Bucket=name, **arguments) == ("AccessDenied", 403)
+    set_policy(iam, user, policy("Allow", [*making, *needed]))
+    user.s3.create_bucket(Bucket=name, **arguments)
     user.s3.delete_bucket(Bucket=name)
 
 
@@ -133,12 +135,12 @@ def test_get_object_attributes_also_requires_get_object(
     owner, bucket = store.client(account["access_key"], account["secret_key"]), "reach-attributes"
     owner.create_bucket(Bucket=bucket)
     owner.put_object(Bucket=bucket, Key="k")
-    asked = {"Bucket": bucket, "Key": "k", "ObjectAttributes": ["ETag"]}
+    arguments = {"Bucket": bucket, "Key": "k", "ObjectAttributes": ["ETag"]}
     for action in ("s3:GetObject", "s3:GetObjectAttributes"):
-        let(iam, user, policy("Allow", action))
-        assert error_of(user.s3.get_object_attributes, **asked) == ("AccessDenied", 403)
-    let(iam, user, policy("Allow", ["s3:GetObject", "s3:GetObjectAttributes"]))
-    assert user.s3.get_object_attributes(**asked)["ETag"]
+        set_policy(iam, user, policy("Allow", action))
+        assert error_of(user.s3.get_object_attributes, **arguments) == ("AccessDenied", 403)
+    set_policy(iam, user, policy("Allow", ["s3:GetObject", "s3:GetObjectAttributes"]))
+    assert user.s3.get_object_attributes(**arguments)["ETag"]
 
 
 def test_query_parameter_cannot_bypass_an_acl_condition(
@@ -151,15 +153,15 @@ def test_query_parameter_cannot_bypass_an_acl_condition(
         {"Effect": "Allow", "Action": "s3:*", "Resource": "*"},
         {"Effect": "Deny", "Action": "s3:PutObject", "Resource": "*", "Condition": private},
     ]
-    let(iam, user, json.dumps({"Version": "2012-10-17", "Statement": statements}))
+    set_policy(iam, user, json.dumps({"Version": "2012-10-17", "Statement": statements}))
 
-    def ask_too(params: dict[str, Any], **_: Any) -> None:
+    def add_query_parameter(params: dict[str, Any], **_: Any) -> None:
         params["url"] += "?x-amz-acl=private"
 
     new = {"Bucket": bucket, "Key": "k"}
     user.s3.put_object(**new, ACL="private")
-    user.s3.meta.events.register("before-call.s3.PutObject", ask_too)
+    user.s3.meta.events.register("before-call.s3.PutObject", add_query_parameter)
     user.s3.put_object(**new)
     everybody = 'uri="http://acs.amazonaws.com/groups/global/AllUsers"'
-    refused = error_of(user.s3.put_object, **new, GrantRead=everybody)
-    assert refused == ("InvalidRequest", 400)
+    error = error_of(user.s3.put_object, **new, GrantRead=everybody)
+    assert error == ("InvalidRequest", 400)

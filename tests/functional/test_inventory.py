@@ -89,8 +89,8 @@ def test_invalid_configurations_are_rejected(s3: Any, bucket: str, other_s3: Any
         ({**good, "OptionalFields": ["Weight"]}, "MalformedXML"),
     ):
         call = s3.put_bucket_inventory_configuration
-        answer = error_of(call, Bucket=bucket, Id="one", InventoryConfiguration=wanted)
-        assert answer[0] == code, wanted
+        error = error_of(call, Bucket=bucket, Id="one", InventoryConfiguration=wanted)
+        assert error[0] == code, wanted
     other_s3.delete_bucket(Bucket="inventories-of-another")
     unnamed = error_of(s3.delete_bucket_inventory_configuration, Bucket=bucket, Id="")
     assert unnamed == ("InvalidArgument", 400)
@@ -163,9 +163,9 @@ def test_report_lists_every_version_with_all_fields(quick: StoreProcess) -> None
     assert manifest["destinationBucket"] == "arn:aws:s3:::reports"
     assert abs(int(manifest["creationTimestamp"]) / 1000 - time.time()) < 300
     assert {unquote(line["Key"]) for line in lines} == {key, "a/gone"}
-    told = {line["VersionId"]: line for line in lines}
-    assert len(told) == len(lines) == 4
-    newest, oldest = told[new["VersionId"]], told[old["VersionId"]]
+    by_version = {line["VersionId"]: line for line in lines}
+    assert len(by_version) == len(lines) == 4
+    newest, oldest = by_version[new["VersionId"]], by_version[old["VersionId"]]
     owner = s3.list_buckets()["Owner"]["ID"]
     grants = json.loads(base64.b64decode(newest.pop("ObjectAccessControlList")))["grants"]
     assert grants == [{"canonicalId": owner, "type": "CanonicalUser", "permission": "FULL_CONTROL"}]
@@ -188,7 +188,7 @@ def test_report_lists_every_version_with_all_fields(quick: StoreProcess) -> None
     assert (oldest["IsLatest"], oldest["Size"], oldest["EncryptionStatus"]) == (
         *("false", "3", "NOT-SSE"),
     )
-    gone = told[marker["VersionId"]]
+    gone = by_version[marker["VersionId"]]
     assert (gone["IsLatest"], gone["IsDeleteMarker"], gone["Size"]) == ("true", "true", "")
     file = s3.head_object(Bucket="reports", Key=manifest["files"][0]["key"])
     assert file["ServerSideEncryption"] == "AES256"
@@ -204,8 +204,8 @@ def test_reports_are_written_daily_until_the_configuration_is_deleted(quick: Sto
     assert {"Bucket": "daily", "Key": "k", "Size": "1"} in lines
 
     def symlinks() -> list[str]:
-        found = s3.list_objects_v2(Bucket="daily", Prefix="daily/every-day/data/")
-        return [each["Key"] for each in found["Contents"]]
+        response = s3.list_objects_v2(Bucket="daily", Prefix="daily/every-day/data/")
+        return [each["Key"] for each in response["Contents"]]
 
     eventually(
         lambda: len(symlinks()) > 1, 60

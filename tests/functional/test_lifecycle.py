@@ -47,23 +47,23 @@ def test_a_configuration_is_kept_until_it_is_deleted(s3: Any, bucket: str) -> No
     _put(s3, bucket, RULE)
     assert s3.get_bucket_lifecycle_configuration(Bucket=bucket)["Rules"] == [RULE]
     s3.delete_bucket_lifecycle(Bucket=bucket)
-    refused = error_of(s3.get_bucket_lifecycle_configuration, Bucket=bucket)
-    assert refused == ("NoSuchLifecycleConfiguration", 404)
+    error = error_of(s3.get_bucket_lifecycle_configuration, Bucket=bucket)
+    assert error == ("NoSuchLifecycleConfiguration", 404)
 
 
 def test_unsupported_or_invalid_rules_are_rejected(s3: Any, bucket: str) -> None:
     moved = {**RULE, "Transitions": [{"Days": 1, "StorageClass": "GLACIER"}]}
-    for rules, answer in (
+    for rules, expected in (
         ([moved], ("NotImplemented", 501)),
         ([RULE, RULE], ("InvalidArgument", 400)),
         ([{**RULE, "Status": "enabled"}], ("MalformedXML", 400)),
     ):
-        refused = error_of(
+        error = error_of(
             s3.put_bucket_lifecycle_configuration,
             Bucket=bucket,
             LifecycleConfiguration={"Rules": rules},
         )
-        assert refused == answer
+        assert error == expected
 
 
 def test_only_expired_objects_versions_and_uploads_are_deleted(quick: Any) -> None:
@@ -103,16 +103,16 @@ def test_responses_include_the_expiration_header(s3: Any, bucket: str) -> None:
     part = s3.upload_part(**named, PartNumber=1, Body=b"x")
     parts = {"Parts": [{"ETag": part["ETag"], "PartNumber": 1}]}
     completed = s3.complete_multipart_upload(**named, MultipartUpload=parts)
-    answers = [put, copied, completed]
-    answers += [s3.head_object(Bucket=bucket, Key=f"old/{number}") for number in range(4)]
-    answers.append(s3.get_object(Bucket=bucket, Key="old/1"))
+    responses = [put, copied, completed]
+    responses += [s3.head_object(Bucket=bucket, Key=f"old/{number}") for number in range(4)]
+    responses.append(s3.get_object(Bucket=bucket, Key="old/1"))
     assert "Expiration" not in s3.head_object(Bucket=bucket, Key="old/1", VersionId="null")
-    for answer in answers:
-        told = re.fullmatch(
-            r'expiry-date="(\w{3}, [^"]* 00:00:00 GMT)", rule-id="a%20rule"', answer["Expiration"]
+    for response in responses:
+        match = re.fullmatch(
+            r'expiry-date="(\w{3}, [^"]* 00:00:00 GMT)", rule-id="a%20rule"', response["Expiration"]
         )
-        assert told is not None
-        left_seconds = parsedate_to_datetime(told[1]).timestamp() - time.time()
+        assert match is not None
+        left_seconds = parsedate_to_datetime(match[1]).timestamp() - time.time()
         assert 24 * 3600 - 60 < left_seconds <= 2 * 24 * 3600
     for key in ("kept", "old"):
         assert "Expiration" not in s3.put_object(Bucket=bucket, Key=key, Body=b"x")

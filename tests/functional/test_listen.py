@@ -18,9 +18,13 @@ CREATED, REMOVED = "s3:ObjectCreated:*", "s3:ObjectRemoved:*"
 
 @contextmanager
 def listening(
-    store: StoreProcess, path: str, *events: str, keys: tuple[str, str] | None = None, **said: str
+    store: StoreProcess,
+    path: str,
+    *events: str,
+    keys: tuple[str, str] | None = None,
+    **filters: str,
 ) -> Iterator[http.client.HTTPResponse]:
-    arguments = [*(("events", event) for event in events), *said.items()]
+    arguments = [*(("events", event) for event in events), *filters.items()]
     query = "&".join(f"{name}={quote(value, safe='')}" for name, value in arguments)
     request = AWSRequest("GET", f"{store.endpoint}{path}?{query}")
     S3SigV4Auth(Credentials(*(keys or store.credentials)), "s3", "us-east-1").add_auth(request)
@@ -33,13 +37,13 @@ def listening(
         connection.close()
 
 
-def events_in(answer: http.client.HTTPResponse, count: int) -> list[tuple[str, str, str]]:
+def events_in(response: http.client.HTTPResponse, count: int) -> list[tuple[str, str, str]]:
     """Return the name, bucket and key of the next events, skipping keepalive whitespace."""
     found: list[tuple[str, str, str]] = []
     while len(found) < count:
-        for record in json.loads(answer.readline())["Records"] or ():
-            told = record["s3"]
-            found.append((record["eventName"], told["bucket"]["name"], told["object"]["key"]))
+        for record in json.loads(response.readline())["Records"] or ():
+            entry = record["s3"]
+            found.append((record["eventName"], entry["bucket"]["name"], entry["object"]["key"]))
     return found
 
 
@@ -67,14 +71,14 @@ def test_listening_requires_permission_and_valid_arguments(
     store: StoreProcess, s3: Any, bucket: str, other_account: dict[str, str]
 ) -> None:
     keys = other_account["access_key"], other_account["secret_key"]
-    with listening(store, f"/{bucket}", CREATED, keys=keys) as answer:
-        assert answer.status == 403
-    with listening(store, f"/{bucket}", "s3:ObjectMoved:*") as answer:
-        assert (answer.status, b"InvalidArgument" in answer.read()) == (400, True)
-    with listening(store, f"/no-{bucket}", CREATED) as answer:
-        assert answer.status == 404
-    with listening(store, f"/{bucket}", "any") as answer:
-        assert b"ListBucketResult" in answer.read()
+    with listening(store, f"/{bucket}", CREATED, keys=keys) as response:
+        assert response.status == 403
+    with listening(store, f"/{bucket}", "s3:ObjectMoved:*") as response:
+        assert (response.status, b"InvalidArgument" in response.read()) == (400, True)
+    with listening(store, f"/no-{bucket}", CREATED) as response:
+        assert response.status == 404
+    with listening(store, f"/{bucket}", "any") as response:
+        assert b"ListBucketResult" in response.read()
     allowed = {
         "Effect": "Allow",
         "Principal": {"AWS": other_account["account_id"]},
@@ -83,5 +87,5 @@ def test_listening_requires_permission_and_valid_arguments(
     }
     policy = json.dumps({"Version": "2012-10-17", "Statement": [allowed]})
     s3.put_bucket_policy(Bucket=bucket, Policy=policy)
-    with listening(store, f"/{bucket}", CREATED, keys=keys) as answer:
-        assert answer.status == 200
+    with listening(store, f"/{bucket}", CREATED, keys=keys) as response:
+        assert response.status == 200

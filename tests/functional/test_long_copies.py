@@ -40,8 +40,8 @@ def s3(store: StoreProcess) -> Any:
     return s3
 
 
-def came_late(answer: dict[str, Any]) -> bool:
-    headers: dict[str, str] = answer["ResponseMetadata"]["HTTPHeaders"]
+def used_keepalive(response: dict[str, Any]) -> bool:
+    headers: dict[str, str] = response["ResponseMetadata"]["HTTPHeaders"]
     return headers.get("transfer-encoding") == "chunked"
 
 
@@ -50,7 +50,7 @@ def test_slow_copy_returns_a_complete_response(s3: Any) -> None:
     copied = s3.copy_object(
         Bucket="versions", Key="copy", CopySource=SOURCE, ServerSideEncryption="AES256"
     )
-    assert came_late(copied)
+    assert used_keepalive(copied)
     assert copied["CopyObjectResult"]["ETag"] == f'"{hashlib.md5(PART * 2).hexdigest()}"'
     assert copied["CopySourceVersionId"] == source["VersionId"]
     assert copied["ServerSideEncryption"] == "AES256"
@@ -65,7 +65,7 @@ def test_slow_part_copy_returns_a_complete_response(s3: Any) -> None:
     upload = s3.create_multipart_upload(Bucket="versions", Key="new")["UploadId"]
     named = {"Bucket": "versions", "Key": "new", "UploadId": upload}
     copied = s3.upload_part_copy(**named, PartNumber=1, CopySource=SOURCE)
-    assert came_late(copied)
+    assert used_keepalive(copied)
     (part,) = s3.list_parts(**named)["Parts"]
     assert copied["CopyPartResult"]["ETag"] == part["ETag"]
     s3.abort_multipart_upload(**named)
@@ -75,8 +75,8 @@ def test_slow_copy_that_fails_returns_an_error(store: StoreProcess, s3: Any) -> 
     s3.create_bucket(Bucket="small")
     store.admin("bucket", "quota", "set", "small", "--max-bytes", "1MiB")
     eventually(lambda: store.admin("bucket", "quota", "show", "small")["held"] is not None, 20)
-    refused = error_of(s3.copy_object, Bucket="small", Key="copy", CopySource=SOURCE)
-    assert refused == ("QuotaExceeded", 500)  # boto3 reports an error in a 200 response as 500
+    error = error_of(s3.copy_object, Bucket="small", Key="copy", CopySource=SOURCE)
+    assert error == ("QuotaExceeded", 500)  # boto3 reports an error in a 200 response as 500
     counted = 'ostraka_requests_total{code="QuotaExceeded",operation="CopyObject"}'
     # A request is counted after its last byte is sent, so the client may finish first.
     eventually(lambda: store.metrics().get(counted) == 1, 30)

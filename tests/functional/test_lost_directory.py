@@ -141,7 +141,7 @@ def found_in(store: StoreProcess) -> dict[str, str]:
     return found
 
 
-Harm = Callable[[Path, Path], None]
+Damage = Callable[[Path, Path], None]
 
 
 def files_of(directory: Path) -> Iterator[Path]:
@@ -172,17 +172,17 @@ def flip(directory: Path, backup: Path) -> None:
                 opened.write(bytes([byte ^ 1 << random.randrange(8)]))
 
 
-def put_back(directory: Path, backup: Path) -> None:
+def restore_backup(directory: Path, backup: Path) -> None:
     """Restore the metadata from the backup taken before the first write."""
     shutil.rmtree(directory / "metadata")
     shutil.copytree(backup, directory / "metadata")
 
 
-HARMS: list[Harm] = [delete, cut, flip, put_back]
+DAMAGES: list[Damage] = [delete, cut, flip, restore_backup]
 PAIRS = list(itertools.combinations(range(DRIVES), 2))
 
 
-class Ordeal:
+class CrashingStore:
     """A store that is repeatedly killed during writes."""
 
     def __init__(self, folder: Path) -> None:
@@ -254,7 +254,7 @@ class Ordeal:
         assert self.store.metrics()["ostraka_rebuild_unconfirmed"] == 0
         check_health(self.store)
 
-    def tell(self) -> None:
+    def print_summary(self) -> None:
         print(
             f"\n{self._rounds} rounds, {self._acknowledged} acknowledged changes, lost: 0;"
             f" ready after {self._ready_seconds:.1f} s at most"
@@ -262,8 +262,8 @@ class Ordeal:
 
 
 @pytest.fixture
-def ordeal(tmp_path: Path) -> Iterator[Ordeal]:
-    running = Ordeal(tmp_path)
+def crashing(tmp_path: Path) -> Iterator[CrashingStore]:
+    running = CrashingStore(tmp_path)
     try:
         running.begin()
         yield running
@@ -272,24 +272,24 @@ def ordeal(tmp_path: Path) -> Iterator[Ordeal]:
 
 
 @pytest.mark.parametrize(
-    ("harms", "writers", "seconds"),
+    ("damages", "writers", "seconds"),
     [
-        pytest.param(HARMS, 4, 0.8, id="each"),
+        pytest.param(DAMAGES, 4, 0.8, id="each"),
         *[
-            pytest.param([harm] * 20, 64, 3.0, id=harm.__name__, marks=pytest.mark.soak)
-            for harm in HARMS
+            pytest.param([damage] * 20, 64, 3.0, id=damage.__name__, marks=pytest.mark.soak)
+            for damage in DAMAGES
         ],
     ],
 )
 def test_acknowledged_writes_survive_metadata_loss(
-    ordeal: Ordeal, harms: list[Harm], writers: int, seconds: float
+    crashing: CrashingStore, damages: list[Damage], writers: int, seconds: float
 ) -> None:
-    for harm in harms:
-        ordeal.write_until_killed(writers, seconds)
-        harm(ordeal.store.directory, ordeal.backup)
-        ordeal.start()
-        ordeal.heal()
-    ordeal.tell()
+    for damage in damages:
+        crashing.write_until_killed(writers, seconds)
+        damage(crashing.store.directory, crashing.backup)
+        crashing.start()
+        crashing.heal()
+    crashing.print_summary()
 
 
 @pytest.mark.parametrize(
@@ -300,19 +300,19 @@ def test_acknowledged_writes_survive_metadata_loss(
     ],
 )
 def test_acknowledged_writes_survive_loss_of_dir_and_two_drives(
-    ordeal: Ordeal, pairs: list[tuple[int, int]], writers: int, seconds: float
+    crashing: CrashingStore, pairs: list[tuple[int, int]], writers: int, seconds: float
 ) -> None:
     for pair in pairs:
-        ordeal.write_until_killed(writers, seconds)
-        delete(ordeal.store.directory, ordeal.backup)
-        lost = [ordeal.drives[number] for number in pair]
+        crashing.write_until_killed(writers, seconds)
+        delete(crashing.store.directory, crashing.backup)
+        lost = [crashing.drives[number] for number in pair]
         for drive in lost:
             shutil.rmtree(drive)
             drive.mkdir()
-        ordeal.start()
+        crashing.start()
         for drive in lost:
-            ordeal.store.admin(
-                "drive", "adopt", "--dir", str(ordeal.store.directory), str(drive), "--no-mount"
+            crashing.store.admin(
+                "drive", "adopt", "--dir", str(crashing.store.directory), str(drive), "--no-mount"
             )
-        ordeal.heal()
-    ordeal.tell()
+        crashing.heal()
+    crashing.print_summary()

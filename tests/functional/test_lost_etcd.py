@@ -55,12 +55,12 @@ def test_cluster_is_restored_from_a_backup_or_its_key(
 
     def is_copied() -> bool:
         try:
-            told = first.admin("backup", "create", str(copies.pop()))
+            result = first.admin("backup", "create", str(copies.pop()))
         except AssertionError as refused:
             if "not been copied to the drives yet" in str(refused):
                 return False
             raise
-        return bool(told["as_of_ms"] > put_ms)
+        return bool(result["as_of_ms"] > put_ms)
 
     eventually(is_copied, 60)
     kept = {"backup": max(tmp_path.glob("backup*"), key=lambda path: path.stat().st_mtime)}
@@ -82,7 +82,7 @@ def test_cluster_is_restored_from_a_backup_or_its_key(
     with (tmp_path / "rebuilding").open("w") as log:
         if file == "key":
             first.await_output("ostraka admin rebuild cluster --drive")
-            words = [
+            argv = [
                 "admin",
                 "rebuild",
                 "cluster",
@@ -92,7 +92,7 @@ def test_cluster_is_restored_from_a_backup_or_its_key(
                 "4",
             ]
             environment = {**CLEAN_ENVIRONMENT, "OSTRAKA_DIR": str(first.state)}
-            warm_start.start(words, environment, log.fileno(), log.fileno())
+            warm_start.start(argv, environment, log.fileno(), log.fileno())
         second.up("--join", first.invite()).await_output("ready http://")
         first.await_output("ready http://")
     read = second.client(credentials).get_object(Bucket="kept", Key="key")["Body"].read()

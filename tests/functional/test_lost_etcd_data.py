@@ -31,7 +31,7 @@ def machines(tmp_path: Path) -> Iterator[list[Machine]]:
 def members_at(machine: Machine) -> list[EtcdMember]:
     """Return the etcd members as seen from a machine."""
 
-    async def ask() -> list[EtcdMember]:
+    async def list_members() -> list[EtcdMember]:
         settings = MachineDirectory(machine.state).cluster_settings()
         store = await open_cluster_store(settings, SystemClock(), SystemRandomness())
         try:
@@ -39,7 +39,7 @@ def members_at(machine: Machine) -> list[EtcdMember]:
         finally:
             await store.close()
 
-    return asyncio.run(ask())
+    return asyncio.run(list_members())
 
 
 @pytest.mark.soak
@@ -51,7 +51,7 @@ def test_lost_etcd_data_is_copied_from_the_other_members(machines: list[Machine]
     before = {member.name: member.id for member in members_at(second)}
     assert set(before) == {"m1", "m2", "m3"}
 
-    def is_member_anew(machine: Machine) -> bool:
+    def has_new_member(machine: Machine) -> bool:
         found = [m for m in members_at(second) if m.name == machine.name and not m.learner]
         return [m.id != before[machine.name] for m in found] == [True]
 
@@ -59,10 +59,10 @@ def test_lost_etcd_data_is_copied_from_the_other_members(machines: list[Machine]
     first.kill()
     shutil.rmtree(first.state / "etcd" / "member")
     first.up().await_output("copying it from the other members")
-    eventually(lambda: is_member_anew(first), 60)
+    eventually(lambda: has_new_member(first), 60)
     # Delete the data of a running member.
     shutil.rmtree(third.state / "etcd" / "member")
-    eventually(lambda: is_member_anew(third), 60)
+    eventually(lambda: has_new_member(third), 60)
     assert len(members_at(second)) == 3
     second.kill()
 

@@ -12,7 +12,7 @@ from tests.support.health_oracle import check_health
 from tests.support.mounted_stores import fill, new_store
 from tests.support.waiting import eventually
 
-HARMS: dict[str, Callable[[Path], object]] = {
+DAMAGES: dict[str, Callable[[Path], object]] = {
     "key gone": lambda directory: (directory / "cluster.key").unlink(),
     "key wrong": lambda directory: (directory / "cluster.key").write_bytes(bytes(32)),
     "directory gone": shutil.rmtree,
@@ -20,8 +20,8 @@ HARMS: dict[str, Callable[[Path], object]] = {
 
 
 @pytest.mark.soak
-@pytest.mark.parametrize("harm", HARMS)
-def test_the_recommended_restore_loses_nothing(tmp_path, harm):
+@pytest.mark.parametrize("damage", DAMAGES)
+def test_the_recommended_restore_loses_nothing(tmp_path, damage):
     store, _ = new_store(tmp_path, 3)
     backup = str(tmp_path / "backup.tar")
     try:
@@ -30,12 +30,12 @@ def test_the_recommended_restore_loses_nothing(tmp_path, harm):
         eventually(lambda: store.run_admin(*create).exit_code == 0, 30)
         stored = fill(store)
         store.kill()
-        HARMS[harm](store.directory)
+        DAMAGES[damage](store.directory)
         refusal = store.run_to_end()[1]
         advice = re.search(r"`ostraka admin (backup restore FILE [^`]+)`", refusal)
         assert advice is not None, refusal
-        done = store.run_admin_offline(*advice[1].replace("FILE", backup).split())
-        assert done.exit_code == 0, done.output
+        result = store.run_admin_offline(*advice[1].replace("FILE", backup).split())
+        assert result.exit_code == 0, result.output
         assert contents(store.start().client()) == stored
         check_health(store)
     finally:

@@ -13,28 +13,28 @@ from typer.testing import CliRunner
 from ops.cli.admin.main import admin
 from tests.support.store_process import StoreProcess
 
-GONE = (1, 3, 6)
+LOST_DRIVES = (1, 3, 6)
 
 
 def fill(s3: Any) -> None:
     """Fill two buckets with replicated and erasure-coded objects, several versions of a key, a
     multipart object, an empty object and a delete marker.
     """
-    chance = random.Random(7)
+    rng = random.Random(7)
     s3.create_bucket(Bucket="pots")
     s3.create_bucket(Bucket="sherds")
     for number in range(40):
-        s3.put_object(Bucket="pots", Key=f"small/{number}", Body=chance.randbytes(2_000))
+        s3.put_object(Bucket="pots", Key=f"small/{number}", Body=rng.randbytes(2_000))
     for number in range(5):
-        s3.put_object(Bucket="pots", Key=f"large/{number}", Body=chance.randbytes(200_000))
+        s3.put_object(Bucket="pots", Key=f"large/{number}", Body=rng.randbytes(200_000))
     s3.put_object(Bucket="pots", Key="nothing", Body=b"")
     s3.put_bucket_versioning(Bucket="sherds", VersioningConfiguration={"Status": "Enabled"})
     for _ in range(6):
-        s3.put_object(Bucket="sherds", Key="a/versioned \x07", Body=chance.randbytes(1_000))
-    s3.put_object(Bucket="sherds", Key="a/deleted", Body=chance.randbytes(300_000))
+        s3.put_object(Bucket="sherds", Key="a/versioned \x07", Body=rng.randbytes(1_000))
+    s3.put_object(Bucket="sherds", Key="a/deleted", Body=rng.randbytes(300_000))
     s3.delete_object(Bucket="sherds", Key="a/deleted")
     upload = s3.create_multipart_upload(Bucket="sherds", Key="parts")["UploadId"]
-    parts = [chance.randbytes(5 << 20), chance.randbytes(70_000)]
+    parts = [rng.randbytes(5 << 20), rng.randbytes(70_000)]
     done = [
         s3.upload_part(Bucket="sherds", Key="parts", UploadId=upload, PartNumber=n, Body=part)
         for n, part in enumerate(parts, 1)
@@ -64,7 +64,7 @@ def names(listed: dict[str, Any]) -> list[tuple[str, str, str]]:
     return [(each["bucket"], each["key"], each["version_id"]) for each in listed["objects"]]
 
 
-def agreed(store: StoreProcess) -> dict[str, Any]:
+def await_accurate_list(store: StoreProcess) -> dict[str, Any]:
     """Wait until the list of lost objects matches the failing GETs, and return it. A gateway may
     still read files that it has open, and may notice a returning drive a second late.
     """
@@ -86,11 +86,11 @@ def wait_up(store: StoreProcess, drives: int) -> None:
         time.sleep(0.2)
 
 
-def told(store: StoreProcess, *arguments: str) -> str:
+def lost_output(store: StoreProcess, *arguments: str) -> str:
     where = ("--url", store.admin_url, "--dir", str(store.directory))
-    done = CliRunner().invoke(admin, ["object", "lost", *arguments, *where])
-    assert done.exit_code == 0, done.output
-    return done.output
+    result = CliRunner().invoke(admin, ["object", "lost", *arguments, *where])
+    assert result.exit_code == 0, result.output
+    return result.output
 
 
 @pytest.mark.timeout(180)
@@ -104,12 +104,12 @@ def test_unreadable_objects_are_listed_until_a_drive_returns(
     assert store.admin("object", "lost") == {
         "objects": [], "examined": every, "lost": 0, "silent": [],
     }  # fmt: skip
-    assert told(store).strip().endswith(f"{every} objects and versions checked, 0 lost")
-    for number in GONE:
+    assert lost_output(store).strip().endswith(f"{every} objects and versions checked, 0 lost")
+    for number in LOST_DRIVES:
         (store.directory / f"drive{number}").rename(store.directory / f"away{number}")
     wait_up(store, 3)
 
-    listed = agreed(store)
+    listed = await_accurate_list(store)
     assert listed["examined"] == every
     keys = {key for _, key, _ in names(listed)}
     assert {"large/0", "a/deleted", "parts"} <= keys
@@ -117,7 +117,7 @@ def test_unreadable_objects_are_listed_until_a_drive_returns(
     assert sum(key.startswith("small/") for key in keys) < 40
     assert names(listed) == sorted(names(listed), key=lambda name: name[:2])
     reports = {d["path"]: d["id"] for d in store.admin("status")["drives"]}
-    gone = {str(store.directory / f"drive{n}") for n in GONE}
+    gone = {str(store.directory / f"drive{n}") for n in LOST_DRIVES}
     for each in listed["objects"]:
         assert {drive["path"] for drive in each["drives"]} == gone, each
         assert all(reports[drive["path"]] == drive["id"] for drive in each["drives"])
@@ -135,10 +135,10 @@ def test_unreadable_objects_are_listed_until_a_drive_returns(
     assert ours["examined"] == 5
     assert {key for _, key, _ in names(ours)} == {f"large/{n}" for n in range(5)}
     assert "NoSuchBucket" in store.refused("object", "lost", "nowhere")
-    for_people = told(store, "pots", "--prefix", "large/")
+    for_people = lost_output(store, "pots", "--prefix", "large/")
     assert "pots/large/0, version null, 195 KiB, 3 of 4 required shards are left" in for_people
     assert "5 objects and versions checked, 5 lost" in for_people
-    assert "\x07" not in told(store, "sherds")
+    assert "\x07" not in lost_output(store, "sherds")
     assert store.admin("object", "lost", "sherds", "--prefix", "a/versioned ")["examined"] == 6
 
     # One returning drive is enough to make every object readable again.
@@ -148,7 +148,7 @@ def test_unreadable_objects_are_listed_until_a_drive_returns(
     for number in (1, 6):
         (store.directory / f"away{number}").rename(store.directory / f"drive{number}")
     wait_up(store, 6)
-    assert agreed(store)["lost"] == 0
+    assert await_accurate_list(store)["lost"] == 0
 
 
 @pytest.mark.timeout(180)
@@ -156,18 +156,18 @@ def test_permanently_lost_objects_stay_listed_until_deleted(own_store: StoreProc
     store = own_store
     s3 = store.client()
     fill(s3)
-    for number in GONE:
+    for number in LOST_DRIVES:
         shutil.rmtree(store.directory / f"drive{number}")
     wait_up(store, 3)
-    before = agreed(store)
+    before = await_accurate_list(store)
     assert before["lost"] > 6
-    for number in GONE:
+    for number in LOST_DRIVES:
         (store.directory / f"drive{number}").mkdir()
     wait_up(store, 6)
     listed = store.admin("object", "lost")
     assert names(listed) == names(before)
     assert all(each["drives"] == [] for each in listed["objects"])
-    assert "no offline drive holds the missing shards" in told(store)
+    assert "no offline drive holds the missing shards" in lost_output(store)
     for bucket, key, version in names(listed):
         s3.delete_object(Bucket=bucket, Key=key, VersionId=version)
     assert store.admin("object", "lost")["objects"] == []

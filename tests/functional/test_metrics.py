@@ -14,19 +14,19 @@ PROCESSES = ("storage", "keeper", "worker-0", "worker-1", "worker-2")
 
 
 def _are_counted(store: StoreProcess, count: int) -> bool:
-    shown = store.metrics()
+    metrics = store.metrics()
     names = [
         f'ostraka_requests_total{{code="200",operation="{operation}"}}'
         for operation in ("PutObject", "GetObject")
     ]
-    return [shown.get(name) for name in names] == [count, count]
+    return [metrics.get(name) for name in names] == [count, count]
 
 
 def _memory(process: str) -> str:
     return f'ostraka_process_memory_bytes{{kind="resident",process="{process}"}}'
 
 
-def _tells_of_all(store: StoreProcess) -> bool:
+def _has_all_processes(store: StoreProcess) -> bool:
     """Return whether every process has metrics. A process that has just started has none."""
     return {*map(_memory, PROCESSES)} <= store.metrics().keys()
 
@@ -50,36 +50,36 @@ def test_request_counts_add_up_across_workers_and_survive_restarts(tmp_path: Pat
                 client.close()
             # A request is counted after its last byte is sent, so the client may finish first.
             eventually(partial(_are_counted, store, 10 * (turn + 1)), 30)
-            eventually(partial(_tells_of_all, store), 30)
-            shown = store.metrics()
+            eventually(partial(_has_all_processes, store), 30)
+            metrics = store.metrics()
             assert _are_counted(store, 10 * (turn + 1))
             (victim, *_) = processes_of(store, "worker")
             os.kill(victim, signal.SIGKILL)
             eventually(partial(_is_replaced, store, victim), 30)
-        _check_drives(store, shown)
-        assert shown['ostraka_commits_total{kind="metadata"}'] > 0
+        _check_drives(store, metrics)
+        assert metrics['ostraka_commits_total{kind="metadata"}'] > 0
         assert (
-            shown['ostraka_commit_members_total{kind="metadata"}']
-            >= shown['ostraka_commits_total{kind="metadata"}']
+            metrics['ostraka_commit_members_total{kind="metadata"}']
+            >= metrics['ostraka_commits_total{kind="metadata"}']
         )
-        assert shown['ostraka_commit_seconds_total{kind="metadata"}'] > 0
+        assert metrics['ostraka_commit_seconds_total{kind="metadata"}'] > 0
         for process in PROCESSES:
-            assert shown[_memory(process)] > 1 << 20
-            assert shown[f'ostraka_event_loop_lag_seconds{{process="{process}"}}'] < 5
+            assert metrics[_memory(process)] > 1 << 20
+            assert metrics[f'ostraka_event_loop_lag_seconds{{process="{process}"}}'] < 5
     finally:
         store.kill()
 
 
-def _check_drives(store: StoreProcess, shown: dict[str, float]) -> None:
+def _check_drives(store: StoreProcess, metrics: dict[str, float]) -> None:
     for number in (1, 2, 3):
         drive = store.directory / f"drive{number}"
         for operation in ("put", "flush"):
             label = f'drive="{drive}",operation="{operation}"'
-            assert shown[f"ostraka_shard_operations_total{{{label}}}"] > 0
-            assert shown[f"ostraka_shard_operation_seconds_total{{{label}}}"] > 0
+            assert metrics[f"ostraka_shard_operations_total{{{label}}}"] > 0
+            assert metrics[f"ostraka_shard_operation_seconds_total{{{label}}}"] > 0
     reads = sum(
         value
-        for name, value in shown.items()
+        for name, value in metrics.items()
         if name.startswith("ostraka_shard_operations_total") and 'operation="get"' in name
     )
     assert reads >= 30
@@ -87,8 +87,8 @@ def _check_drives(store: StoreProcess, shown: dict[str, float]) -> None:
 
 def degraded(store: StoreProcess) -> list[float]:
     """Return the numbers of degraded reads and writes."""
-    shown = store.metrics()
-    return [shown[f"ostraka_degraded_{what}_total"] for what in ("reads", "writes")]
+    metrics = store.metrics()
+    return [metrics[f"ostraka_degraded_{what}_total"] for what in ("reads", "writes")]
 
 
 def test_degraded_reads_and_writes_are_counted(tmp_path: Path) -> None:
@@ -124,10 +124,10 @@ def test_blob_counts_by_tolerance_follow_drive_failures(tmp_path: Path) -> None:
     store = StoreProcess(tmp_path / "data", options=("--workers", "1"))
 
     def blobs() -> dict[str, float]:
-        shown = store.metrics()
+        metrics = store.metrics()
         names = {left: f'ostraka_stored_blobs{{tolerance="{left}"}}' for left in "012"}
         names["lost"] = 'ostraka_stored_blobs{tolerance="lost"}'
-        return {left: shown.get(name, -1) for left, name in names.items()}
+        return {left: metrics.get(name, -1) for left, name in names.items()}
 
     try:
         store.start()

@@ -74,12 +74,12 @@ def cluster(tmp_path: Path, store: StoreProcess) -> Iterator[LocalCluster]:
 def migrate(
     cluster: LocalCluster, store: StoreProcess, *options: str, program: str | None = None
 ) -> subprocess.CompletedProcess[str]:
-    words = ["admin", "migrate", str(store.directory), "--host-label", "first", "--zone", "here"]
-    words += [*options, "--json"]
+    argv = ["admin", "migrate", str(store.directory), "--host-label", "first", "--zone", "here"]
+    argv += [*options, "--json"]
     environment = {**CLEAN_ENVIRONMENT, "OSTRAKA_ETCD": cluster.etcd_urls[0]}
     if program is None:
-        return warm_start.run(words, environment, 300)
-    return dying_commands.run(program, words, environment)
+        return warm_start.run(argv, environment, 300)
+    return dying_commands.run(program, argv, environment)
 
 
 def start_the_rest(cluster: LocalCluster, store: StoreProcess) -> None:
@@ -127,14 +127,14 @@ def test_migration_resumes_after_kills(store: StoreProcess, cluster: LocalCluste
     killed = migrate(cluster, store, program=DYING.format(at=10**9))
     assert killed.returncode == -9
     assert "resuming after" in killed.stderr
-    refused = migrate(cluster, store, "--cancel")
-    assert refused.returncode == 1
-    assert "cannot be canceled" in refused.stderr
+    failed = migrate(cluster, store, "--cancel")
+    assert failed.returncode == 1
+    assert "cannot be canceled" in failed.stderr
     done = migrate(cluster, store)
     assert done.returncode == 0, done.stderr
-    told = json.loads(done.stdout)
-    assert told["resumed"]
-    assert len(told["drives"]) == 6
+    result = json.loads(done.stdout)
+    assert result["resumed"]
+    assert len(result["drives"]) == 6
     status, output = store.run_to_end()
     assert "has moved to a cluster" in output
 
@@ -155,10 +155,10 @@ def test_migration_resumes_after_kills(store: StoreProcess, cluster: LocalCluste
     cluster.add_node(2).await_output("ready ")
     added = cluster.admin("drive", "add", "--all")
     assert added["done"]
-    shown = cluster.admin("map", "show")
-    assert [drive["host"] for drive in shown["drives"]] == ["first"] * 6 + ["host2"]
+    cluster_map = cluster.admin("map", "show")
+    assert [drive["host"] for drive in cluster_map["drives"]] == ["first"] * 6 + ["host2"]
     # All drives are on one filesystem, so the new drive has the same weight as the others.
-    weights = [drive["weight"] for drive in shown["drives"]]
+    weights = [drive["weight"] for drive in cluster_map["drives"]]
     assert weights == pytest.approx([weights[-1]] * 7, rel=1e-4)
     eventually(lambda: not admin(cluster, "map", "show")["open_epochs"], 120)
     check(s3)
@@ -176,9 +176,9 @@ def test_canceled_migration_leaves_the_store_unchanged(
     check(store.start().client())
     store.stop()
     # Nothing is left in etcd, so the next attempt starts from scratch.
-    done = migrate(cluster, store)
-    assert done.returncode == 0, done.stderr
-    assert not json.loads(done.stdout)["resumed"]
+    result = migrate(cluster, store)
+    assert result.returncode == 0, result.stderr
+    assert not json.loads(result.stdout)["resumed"]
     # Once a cluster node has used the drives, the metadata in DIR is obsolete.
     start_the_rest(cluster, store)
     check(store.client())
@@ -195,8 +195,8 @@ def test_migration_into_a_nonempty_etcd_is_rejected(
     fill(store.client())
     store.stop()
     cluster.add_node(1).await_output("ready ")
-    refused = migrate(cluster, store)
-    assert refused.returncode == 1
-    assert "etcd is not empty" in refused.stderr
+    result = migrate(cluster, store)
+    assert result.returncode == 1
+    assert "etcd is not empty" in result.stderr
     store.endpoint = store.admin_url = ""
     store.start()  # the store is unchanged

@@ -29,9 +29,9 @@ class Admin:
         self._url = store.endpoint
         self._credentials = Credentials(access_key, secret_key)
 
-    def ask(self, method: str, path: str, told: object = None, **query: str) -> Any:
+    def request(self, method: str, path: str, document: object = None, **query: str) -> Any:
         """Send a request and return its JSON response, decrypted if necessary."""
-        body = b"" if told is None else json.dumps(told).encode()
+        body = b"" if document is None else json.dumps(document).encode()
         if path in ("add-user", "idp/builtin/policy/attach", "idp/builtin/policy/detach"):
             secret = self._credentials.secret_key
             body = encrypt_message(secret, body, salt=os.urandom(32), nonce=os.urandom(8))
@@ -42,10 +42,10 @@ class Admin:
         connection = http.client.HTTPConnection(self._url.removeprefix("http://"), timeout=30)
         target = prepared.url.removeprefix(self._url)
         connection.request(method, target, body, dict(prepared.headers))
-        answer = connection.getresponse()
-        found = answer.read()
+        response = connection.getresponse()
+        found = response.read()
         connection.close()
-        if answer.getheader("Content-Type") == "application/octet-stream":
+        if response.getheader("Content-Type") == "application/octet-stream":
             found = decrypt_message(self._credentials.secret_key, found)
         return json.loads(found) if found else None
 
@@ -57,33 +57,35 @@ def admin(store: StoreProcess, account: dict[str, str]) -> Admin:
 
 
 def test_users_get_keys_policies_and_groups(admin: Admin, store: StoreProcess) -> None:
-    assert admin.ask("PUT", "add-user", {"secretKey": "first-secret"}, accessKey="miner") is None
-    admin.ask("PUT", "add-user", {"secretKey": "second-secret"}, accessKey="miner")
+    assert (
+        admin.request("PUT", "add-user", {"secretKey": "first-secret"}, accessKey="miner") is None
+    )
+    admin.request("PUT", "add-user", {"secretKey": "second-secret"}, accessKey="miner")
     attached = {"policies": ["readwrite"], "user": "miner"}
-    told = admin.ask("POST", "idp/builtin/policy/attach", attached)
-    assert told["policiesAttached"] == ["readwrite"]
-    admin.ask("PUT", "update-group-members", {"group": "team", "members": ["miner"]})
-    (info,) = admin.ask("GET", "list-users").values()
+    result = admin.request("POST", "idp/builtin/policy/attach", attached)
+    assert result["policiesAttached"] == ["readwrite"]
+    admin.request("PUT", "update-group-members", {"group": "team", "members": ["miner"]})
+    (info,) = admin.request("GET", "list-users").values()
     assert (info["policyName"], info["status"], info["memberOf"]) == (
         "readwrite",
         "enabled",
         ["team"],
     )
-    assert admin.ask("GET", "group", group="team")["members"] == ["miner"]
+    assert admin.request("GET", "group", group="team")["members"] == ["miner"]
     time.sleep(PROPAGATION_SECONDS)
     s3 = store.client("miner", "second-secret")
     s3.create_bucket(Bucket="of-the-miner")
     s3.delete_bucket(Bucket="of-the-miner")
-    refused = Admin(store, "miner", "second-secret").ask("GET", "list-users")
+    refused = Admin(store, "miner", "second-secret").request("GET", "list-users")
     assert refused["Code"] == "AccessDenied"
-    admin.ask("PUT", "set-user-status", accessKey="miner", status="disabled")
+    admin.request("PUT", "set-user-status", accessKey="miner", status="disabled")
     time.sleep(PROPAGATION_SECONDS)
     assert error_of(s3.list_buckets)[0] == "InvalidAccessKeyId"
-    assert admin.ask("DELETE", "remove-user", accessKey="miner") is None
-    assert admin.ask("GET", "user-info", accessKey="miner")["Code"] == "NoSuchEntity"
+    assert admin.request("DELETE", "remove-user", accessKey="miner") is None
+    assert admin.request("GET", "user-info", accessKey="miner")["Code"] == "NoSuchEntity"
     removal = {"group": "team", "members": [], "isRemove": True}
-    assert admin.ask("PUT", "update-group-members", removal) is None
-    assert admin.ask("GET", "groups") == []
+    assert admin.request("PUT", "update-group-members", removal) is None
+    assert admin.request("GET", "groups") == []
 
 
 def test_unsupported_calls_name_the_equivalent_command(admin: Admin) -> None:
@@ -92,12 +94,12 @@ def test_unsupported_calls_name_the_equivalent_command(admin: Admin) -> None:
         ("POST", "service", "systemctl restart ostraka"),
         ("GET", "top/locks", "ostraka admin --help"),
     ):
-        refused = admin.ask(method, path)
+        refused = admin.request(method, path)
         assert refused["Code"] == "NotImplemented"
         assert command in refused["Message"]
 
 
 def test_a_status_that_is_not_a_string_is_rejected(admin: Admin) -> None:
     body = {"secretKey": "long-enough", "status": ["enabled"]}
-    error = admin.ask("PUT", "add-user", body, accessKey="listed")
+    error = admin.request("PUT", "add-user", body, accessKey="listed")
     assert "enabled or disabled" in error["Message"]

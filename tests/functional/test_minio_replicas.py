@@ -29,7 +29,7 @@ def replicating(s3: Any, **headers: str) -> Iterator[None]:
     """
     version = headers.pop("version", "")
 
-    def tell(request: Any, **_: Any) -> None:
+    def add_headers(request: Any, **_: Any) -> None:
         if version:
             request.url += ("&" if "?" in request.url else "?") + f"versionId={version}"
         request.headers["X-Minio-Source-Replication-Request"] = "true"
@@ -37,11 +37,11 @@ def replicating(s3: Any, **headers: str) -> Iterator[None]:
         for name, value in headers.items():
             request.headers[f"X-Minio-Source-{name}"] = value
 
-    s3.meta.events.register_first("before-sign.s3", tell)
+    s3.meta.events.register_first("before-sign.s3", add_headers)
     try:
         yield
     finally:
-        s3.meta.events.unregister("before-sign.s3", tell)
+        s3.meta.events.unregister("before-sign.s3", add_headers)
 
 
 @pytest.fixture
@@ -72,10 +72,10 @@ def test_versions_keep_dates_order_and_ids_when_sent_out_of_order(s3: Any, targe
     put(s3, target, OLD, 20, b"newer")
     put(s3, target, OLDER, 10, b"older")  # arrives out of order
     assert bodies(s3, target) == [(b"newer", 20), (b"older", 10)]
-    found = s3.get_object(Bucket=target, Key="k", VersionId=OLDER)
-    assert found["Body"].read() == b"older"
-    assert found["LastModified"] == datetime(2024, 5, 6, 7, 8, 10, tzinfo=UTC)
-    assert found["ReplicationStatus"] == "REPLICA"
+    response = s3.get_object(Bucket=target, Key="k", VersionId=OLDER)
+    assert response["Body"].read() == b"older"
+    assert response["LastModified"] == datetime(2024, 5, 6, 7, 8, 10, tzinfo=UTC)
+    assert response["ReplicationStatus"] == "REPLICA"
     with pytest.raises(ClientError) as twice:
         put(s3, target, OLD, 20, b"newer")
     # MinIO treats this as success
@@ -130,8 +130,8 @@ def test_multipart_upload_keeps_the_version_id_from_its_creation(s3: Any, target
         s3.complete_multipart_upload(
             Bucket=target, Key="k", UploadId=upload, MultipartUpload={"Parts": parts}
         )
-    found = s3.head_object(Bucket=target, Key="k", VersionId=OLD)
-    assert (found["ContentLength"], found["LastModified"].second) == (5 * MIB + 1, 20)
+    response = s3.head_object(Bucket=target, Key="k", VersionId=OLD)
+    assert (response["ContentLength"], response["LastModified"].second) == (5 * MIB + 1, 20)
 
 
 @pytest.mark.parametrize("path", ["live", "ready"])
@@ -153,7 +153,7 @@ def test_presigned_url_cannot_backdate_a_version(
     client = store.client(signature_version=version)
     url = client.generate_presigned_url("put_object", {"Bucket": target, "Key": "k"})
     for name in ("x-minio-source-mtime", "x-ostraka-replica"):
-        answer = httpx.put(url, content=b"x", headers={name: at(1)})
-        assert answer.status_code == 403
-        assert re.search("<Code>AccessDenied</Code>.*not signed", answer.text)
+        response = httpx.put(url, content=b"x", headers={name: at(1)})
+        assert response.status_code == 403
+        assert re.search("<Code>AccessDenied</Code>.*not signed", response.text)
     assert httpx.put(url, content=b"x").status_code == 200

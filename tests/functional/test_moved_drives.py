@@ -43,8 +43,8 @@ def test_the_advice_for_lost_drives_works_after_the_others_moved(tmp_path):
         store.options = options([mount.rename(tmp_path / f"e{mount.name}") for mount in mounts])
         advice = re.search(r"`ostraka admin (drive out [^`]+)`", store.run_to_end()[1])
         assert advice is not None
-        done = store.run_admin_offline(*advice[1].split())
-        assert done.exit_code == 0, done.output
+        result = store.run_admin_offline(*advice[1].split())
+        assert result.exit_code == 0, result.output
         store.start()
     finally:
         store.kill()

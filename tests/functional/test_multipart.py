@@ -27,9 +27,9 @@ def begin(s3: Any, bucket: str, key: str, **arguments: Any) -> dict[str, Any]:
 
 
 def add(s3: Any, upload: dict[str, Any], number: int, body: bytes, **more: Any) -> dict[str, Any]:
-    answer = s3.upload_part(**upload, PartNumber=number, Body=body, **more)
-    part = {"PartNumber": number, "ETag": answer["ETag"]}
-    part.update({name: answer[name] for name in answer if name.startswith("Checksum")})
+    response = s3.upload_part(**upload, PartNumber=number, Body=body, **more)
+    part = {"PartNumber": number, "ETag": response["ETag"]}
+    part.update({name: response[name] for name in response if name.startswith("Checksum")})
     part.pop("ChecksumType", None)
     return part
 
@@ -64,15 +64,15 @@ def test_parts_are_read_back_by_number(s3: Any, bucket: str) -> None:
     assert done["ChecksumSHA256"].endswith("-2")
     assert complete(s3, upload, parts)["ETag"] == done["ETag"]
     for number, body in enumerate(bodies, 1):
-        answer = s3.get_object(Bucket=bucket, Key="key", PartNumber=number)
-        assert answer["Body"].read() == body
-        assert answer["PartsCount"] == 2
-    told = s3.get_object_attributes(
+        response = s3.get_object(Bucket=bucket, Key="key", PartNumber=number)
+        assert response["Body"].read() == body
+        assert response["PartsCount"] == 2
+    attributes = s3.get_object_attributes(
         Bucket=bucket, Key="key", ObjectAttributes=["Checksum", "ObjectParts", "ObjectSize"]
     )
-    assert told["ObjectParts"]["TotalPartsCount"] == 2
-    assert told["ObjectSize"] == PART + 1000
-    assert told["Checksum"]["ChecksumSHA256"] + "-2" == done["ChecksumSHA256"]
+    assert attributes["ObjectParts"]["TotalPartsCount"] == 2
+    assert attributes["ObjectSize"] == PART + 1000
+    assert attributes["Checksum"]["ChecksumSHA256"] + "-2" == done["ChecksumSHA256"]
     beyond = s3.get_object_attributes(
         Bucket=bucket, Key="key", ObjectAttributes=["ObjectParts"], PartNumberMarker=9
     )
@@ -154,10 +154,10 @@ def test_parts_are_copied_from_objects(s3: Any, bucket: str) -> None:
     source = {"Bucket": bucket, "Key": "source é"}
     parts = []
     for number, span in ((1, f"bytes=0-{PART - 1}"), (2, f"bytes={PART}-{2 * PART - 1}")):
-        answer = s3.upload_part_copy(
+        response = s3.upload_part_copy(
             **upload, PartNumber=number, CopySource=source, CopySourceRange=span
         )
-        parts.append({"PartNumber": number, "ETag": answer["CopyPartResult"]["ETag"]})
+        parts.append({"PartNumber": number, "ETag": response["CopyPartResult"]["ETag"]})
     complete(s3, upload, parts)
     assert s3.get_object(Bucket=bucket, Key="key")["Body"].read() == body
 

@@ -27,10 +27,10 @@ def arn(store: StoreProcess, webhook: WebhookServer, tmp_path: Path) -> Iterator
     secret = tmp_path / "authorization"
     secret.write_text("Bearer olive\n")
     name = f"hook-{webhook.port}"
-    made = store.admin(
+    created = store.admin(
         *("destination", "create", name, webhook.url, "--authorization-file", str(secret))
     )
-    yield made["arn"]
+    yield created["arn"]
     store.admin("destination", "delete", name)
 
 
@@ -104,15 +104,15 @@ def test_events_distinguish_versions_from_delete_markers(
 ) -> None:
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
     notify(s3, bucket, arn, "s3:ObjectCreated:*", "s3:ObjectRemoved:*")
-    made = s3.put_object(Bucket=bucket, Key="k")["VersionId"]
+    created = s3.put_object(Bucket=bucket, Key="k")["VersionId"]
     marker = s3.delete_object(Bucket=bucket, Key="k")["VersionId"]
-    s3.delete_object(Bucket=bucket, Key="k", VersionId=made)
+    s3.delete_object(Bucket=bucket, Key="k", VersionId=created)
     eventually(lambda: len(webhook.records) >= 3, SECONDS)
-    told = [(each["eventName"], each["s3"]["object"]["versionId"]) for each in webhook.records]
-    assert told == [
-        ("ObjectCreated:Put", made),
+    events = [(each["eventName"], each["s3"]["object"]["versionId"]) for each in webhook.records]
+    assert events == [
+        ("ObjectCreated:Put", created),
         ("ObjectRemoved:DeleteMarkerCreated", marker),
-        ("ObjectRemoved:Delete", made),
+        ("ObjectRemoved:Delete", created),
     ]
 
 
@@ -148,10 +148,10 @@ def test_invalid_notification_rules_are_rejected(s3: Any, bucket: str, arn: str)
         ([arn, arn], ["s3:ObjectCreated:*"]),
     ):
         rules = [{"QueueArn": each, "Events": events} for each in arns]
-        refused = error_of(
+        error = error_of(
             put, Bucket=bucket, NotificationConfiguration={"QueueConfigurations": rules}
         )
-        assert refused == ("InvalidArgument", 400)
+        assert error == ("InvalidArgument", 400)
     assert "QueueConfigurations" not in s3.get_bucket_notification_configuration(Bucket=bucket)
 
 
@@ -159,9 +159,9 @@ def test_destination_commands_validate_input_and_hide_secrets(
     store: StoreProcess, arn: str, tmp_path: Path
 ) -> None:
     name = arn.rpartition(":")[2]
-    shown = next(each for each in store.admin("destination", "list") if each["name"] == name)
-    assert shown["has_authorization"]
-    assert "olive" not in str(shown)
+    destination = next(each for each in store.admin("destination", "list") if each["name"] == name)
+    assert destination["has_authorization"]
+    assert "olive" not in str(destination)
     assert "already" in store.refused("destination", "create", name, "http://127.0.0.1/")
     other = "http://127.0.0.1/other"
     changed = store.admin("destination", "create", name, other, "--replace")
@@ -169,13 +169,13 @@ def test_destination_commands_validate_input_and_hide_secrets(
     assert "address" in store.refused("destination", "create", "other", "ftp://127.0.0.1/")
     assert "TOPIC" in store.refused("destination", "create", "other", "kafka://127.0.0.1")
     for_nobody = "http://ann:secret@127.0.0.1/"
-    assert "secret" not in (told := store.refused("destination", "create", "other", for_nobody))
-    assert "Authorization" in told
+    assert "secret" not in (message := store.refused("destination", "create", "other", for_nobody))
+    assert "Authorization" in message
     long = tmp_path / "long"
     long.write_text("secret" * 1000)
     with_long = ("destination", "create", "other", other, "--authorization-file", str(long))
-    assert "secret" not in (told := store.refused(*with_long))
-    assert "Authorization" in told
+    assert "secret" not in (message := store.refused(*with_long))
+    assert "Authorization" in message
     assert "no destination" in store.refused("destination", "delete", "other")
 
 

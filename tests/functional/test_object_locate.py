@@ -12,7 +12,7 @@ from tests.functional.test_lost_objects import fill, wait_up
 from tests.support.store_process import StoreProcess
 
 
-def located(store: StoreProcess, key: str, *options: str, bucket: str = "pots") -> Any:
+def locate(store: StoreProcess, key: str, *options: str, bucket: str = "pots") -> Any:
     return store.admin("object", "locate", bucket, key, *options)
 
 
@@ -41,7 +41,7 @@ def test_locate_reports_the_drive_and_health_of_every_shard(own_store: StoreProc
     s3.put_object(Bucket="pots", Key="mine", Body=body)
     every = {f"drive{number}" for number in range(1, 7)}
 
-    (blob,) = located(store, "mine")
+    (blob,) = locate(store, "mine")
     assert (blob["scheme"], blob["size_bytes"], blob["tolerance"]) == ("4+2", 100_000, 2)
     assert healths(blob) == dict.fromkeys(every, "whole")
     assert [shard["index"] for shard in blob["shards"]] == list(range(6))
@@ -51,34 +51,34 @@ def test_locate_reports_the_drive_and_health_of_every_shard(own_store: StoreProc
 
     first = Path(blob["shards"][0]["path"]).name  # the first data shard begins with the body
     flip(store, first, body[:64])
-    (blob,) = located(store, "mine")
+    (blob,) = locate(store, "mine")
     assert blob["tolerance"] == 1
     assert healths(blob) == dict.fromkeys(every, "whole") | {first: "damaged"}
 
-    parts = located(store, "parts", bucket="sherds")
+    parts = locate(store, "parts", bucket="sherds")
     assert sorted(part["size_bytes"] for part in parts) == [70_000, 5 << 20]
-    (empty,) = located(store, "nothing")
+    (empty,) = locate(store, "nothing")
     assert (empty["size_bytes"], empty["tolerance"]) == (0, 2)
     versions = [
         each["VersionId"]
         for each in s3.list_object_versions(Bucket="sherds", Prefix="a/v")["Versions"]
     ]
     blobs = {
-        located(store, "a/versioned \x07", "--version-id", version, bucket="sherds")[0]["blob"]
+        locate(store, "a/versioned \x07", "--version-id", version, bucket="sherds")[0]["blob"]
         for version in versions
     }
     assert len(blobs) == len(versions) == 6
 
     (store.directory / "drive5").rename(store.directory / "away5")
     wait_up(store, 5)
-    (blob,) = located(store, "large/1")
+    (blob,) = locate(store, "large/1")
     assert blob["tolerance"] == 1
     assert healths(blob)["drive5"] == "unreachable"
-    shown = CliRunner().invoke(
+    result = CliRunner().invoke(
         admin,
         ["object", "locate", "pots", "large/1", "--url", store.admin_url, "--dir", str(store.directory)],
     )  # fmt: skip
-    assert "4+2, 200000 bytes, tolerance 1" in shown.output
+    assert "4+2, 200000 bytes, tolerance 1" in result.output
     (store.directory / "away5").rename(store.directory / "drive5")
 
 
@@ -90,7 +90,7 @@ def test_missing_object_gives_a_one_line_error(own_store: StoreProcess) -> None:
     s3.put_bucket_versioning(Bucket="pots", VersioningConfiguration={"Status": "Enabled"})
     s3.put_object(Bucket="pots", Key="gone", Body=b"1")
     marker = s3.delete_object(Bucket="pots", Key="gone")["VersionId"]
-    for arguments, words in (
+    for arguments, message in (
         (("nowhere", "k"), "NoSuchBucket: There is no bucket nowhere."),
         (("pots", "k"), "NoSuchKey: There is no object k in pots."),
         (("pots", "gone"), "NoSuchKey: There is no object gone in pots."),
@@ -98,4 +98,4 @@ def test_missing_object_gives_a_one_line_error(own_store: StoreProcess) -> None:
         (("pots", "gone", "--version-id", "null"), "NoSuchVersion: Version null of gone in pots is not there."),
         (("pots", "gone", "--version-id", "x"), "InvalidArgument: x is not a version id."),
     ):  # fmt: skip
-        assert words in store.refused("object", "locate", *arguments)
+        assert message in store.refused("object", "locate", *arguments)

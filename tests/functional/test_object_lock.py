@@ -41,8 +41,8 @@ def locking(s3: Any) -> Iterator[str]:
 
 def put(s3: Any, bucket: str, **more: Any) -> dict[str, str]:
     """Write a version and return the boto3 arguments that identify it."""
-    made = s3.put_object(Bucket=bucket, Key="key", Body=b"x", **more)
-    return {"Bucket": bucket, "Key": "key", "VersionId": made["VersionId"]}
+    created = s3.put_object(Bucket=bucket, Key="key", Body=b"x", **more)
+    return {"Bucket": bucket, "Key": "key", "VersionId": created["VersionId"]}
 
 
 def retain(s3: Any, where: dict[str, str], mode: str, until: datetime, **more: Any) -> None:
@@ -131,8 +131,8 @@ def test_locked_writes_require_a_checksum(store: StoreProcess, locking: str) -> 
     )
     assert httpx.post(form["url"], data=form["fields"], files={"file": b"x"}).status_code == 204
     form = plain.generate_presigned_post(locking, "k")
-    answer = httpx.post(form["url"], data=form["fields"], files={"file": b"x"})
-    assert (answer.status_code, "<Code>InvalidRequest" in answer.text) == (400, True)
+    response = httpx.post(form["url"], data=form["fields"], files={"file": b"x"})
+    assert (response.status_code, "<Code>InvalidRequest" in response.text) == (400, True)
 
 
 def test_a_lock_configuration_without_a_document_is_rejected(s3: Any, locking: str) -> None:
@@ -150,8 +150,8 @@ def test_default_retention_applies_only_to_later_writes(s3: Any, bucket: str) ->
     assert found == configuration
     assert error_of(s3.get_object_retention, **before) == ("NoSuchObjectLockConfiguration", 404)
     source = {"Bucket": bucket, "Key": "key"}
-    made = s3.copy_object(Bucket=bucket, Key="key", CopySource=before)
-    for version in (put(s3, bucket)["VersionId"], made["VersionId"]):
+    created = s3.copy_object(Bucket=bucket, Key="key", CopySource=before)
+    for version in (put(s3, bucket)["VersionId"], created["VersionId"]):
         found = s3.head_object(**source, VersionId=version)
         assert found["ObjectLockMode"] == "GOVERNANCE"
         left = found["ObjectLockRetainUntilDate"] - datetime.now(UTC)
@@ -194,12 +194,12 @@ def test_compliance_retention_cannot_be_overridden(s3: Any, locking: str) -> Non
     # No operation on the key removes the version.
     put(s3, locking)
     s3.delete_object(Bucket=locking, Key="key")
-    answer = s3.delete_objects(
+    response = s3.delete_objects(
         Bucket=locking,
         Delete={"Objects": [{"Key": "key", "VersionId": where["VersionId"]}]},
         BypassGovernanceRetention=True,
     )
-    assert [error["Code"] for error in answer["Errors"]] == ["AccessDenied"]
+    assert [error["Code"] for error in response["Errors"]] == ["AccessDenied"]
     assert error_of(s3.delete_bucket, Bucket=locking) == ("BucketNotEmpty", 409)
     assert s3.get_object(**where)["Body"].read() == b"x"
 
@@ -237,10 +237,10 @@ def test_legal_hold_is_absent_until_it_is_set(s3: Any, locking: str) -> None:
 def test_every_kind_of_write_stores_the_requested_legal_hold(
     s3: Any, locking: str, status: str | None
 ) -> None:
-    asked = {} if status is None else {"ObjectLockLegalHoldStatus": status}
-    put(s3, locking, **asked)
-    s3.copy_object(Bucket=locking, Key="copy", CopySource=f"{locking}/key", **asked)
-    upload = s3.create_multipart_upload(Bucket=locking, Key="parts", **asked)["UploadId"]
+    arguments = {} if status is None else {"ObjectLockLegalHoldStatus": status}
+    put(s3, locking, **arguments)
+    s3.copy_object(Bucket=locking, Key="copy", CopySource=f"{locking}/key", **arguments)
+    upload = s3.create_multipart_upload(Bucket=locking, Key="parts", **arguments)["UploadId"]
     where = {"Bucket": locking, "Key": "parts", "UploadId": upload}
     tag = s3.upload_part(**where, PartNumber=1, Body=b"x")["ETag"]
     s3.complete_multipart_upload(
@@ -251,8 +251,8 @@ def test_every_kind_of_write_stores_the_requested_legal_hold(
         if status is None:
             assert error_of(s3.get_object_legal_hold, Bucket=locking, Key=key) == NO_LOCK
         else:
-            told = s3.get_object_legal_hold(Bucket=locking, Key=key)["LegalHold"]
-            assert told == {"Status": status}
+            hold = s3.get_object_legal_hold(Bucket=locking, Key=key)["LegalHold"]
+            assert hold == {"Status": status}
 
 
 def test_a_legal_hold_stays_until_it_is_lifted(s3: Any, locking: str) -> None:

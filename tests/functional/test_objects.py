@@ -92,8 +92,8 @@ def test_ranges_return_the_right_bytes(s3: Any, bucket: str, size: int, text: st
 
 def test_a_range_beyond_the_end_is_rejected(s3: Any, bucket: str) -> None:
     s3.put_object(Bucket=bucket, Key="k", Body=b"12345")
-    refused = error_of(s3.get_object, Bucket=bucket, Key="k", Range="bytes=5-")
-    assert refused == ("InvalidRange", 416)
+    error = error_of(s3.get_object, Bucket=bucket, Key="k", Range="bytes=5-")
+    assert error == ("InvalidRange", 416)
 
 
 def test_head_and_get_errors_have_the_same_content_length(s3: Any, bucket: str) -> None:
@@ -133,9 +133,9 @@ def test_conditional_writes_and_deletes(s3: Any, bucket: str) -> None:
     assert error_of(s3.head_object, **where)[1] == 404
     assert error_of(s3.delete_object, **where, IfMatch="*") == ("NoSuchKey", 404)
     many = {"Objects": [{"Key": "k", "ETag": etag}, {"Key": "k2"}]}
-    answer = s3.delete_objects(Bucket=bucket, Delete=many)
-    assert [each["Code"] for each in answer["Errors"]] == ["NoSuchKey"]
-    assert [each["Key"] for each in answer["Deleted"]] == ["k2"]
+    response = s3.delete_objects(Bucket=bucket, Delete=many)
+    assert [each["Code"] for each in response["Errors"]] == ["NoSuchKey"]
+    assert [each["Key"] for each in response["Deleted"]] == ["k2"]
 
 
 def test_exactly_one_racing_if_none_match_put_wins(s3: Any, bucket: str) -> None:
@@ -175,16 +175,16 @@ def test_checksums_are_verified_stored_and_returned(s3: Any, bucket: str) -> Non
             assert head[name] == text
             assert head["ChecksumType"] == "FULL_OBJECT"
             wrong = base64.b64encode(bytes(len(value))).decode()
-            refused = error_of(s3.put_object, Bucket=bucket, Key="k", Body=data, **{name: wrong})
-            assert refused == ("BadDigest", 400)
+            error = error_of(s3.put_object, Bucket=bucket, Key="k", Body=data, **{name: wrong})
+            assert error == ("BadDigest", 400)
 
 
 def test_a_wrong_content_md5_is_rejected_and_changes_nothing(s3: Any, bucket: str) -> None:
     s3.put_object(Bucket=bucket, Key="k", Body=b"old")
     wrong = base64.b64encode(bytes(16)).decode()
     for body in (b"new", bytes(3_000_000)):
-        refused = error_of(s3.put_object, Bucket=bucket, Key="k", Body=body, ContentMD5=wrong)
-        assert refused == ("BadDigest", 400)
+        error = error_of(s3.put_object, Bucket=bucket, Key="k", Body=body, ContentMD5=wrong)
+        assert error == ("BadDigest", 400)
     assert s3.get_object(Bucket=bucket, Key="k")["Body"].read() == b"old"
 
 
@@ -214,15 +214,15 @@ def test_a_copy_keeps_or_replaces_headers_and_outlives_its_source(s3: Any, bucke
 def test_copies_are_rejected_as_on_aws(s3: Any, bucket: str) -> None:
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
     itself = {"Bucket": bucket, "Key": "k"}
-    refused = error_of(s3.copy_object, Bucket=bucket, Key="k", CopySource=itself)
-    assert refused == ("InvalidRequest", 400)
+    error = error_of(s3.copy_object, Bucket=bucket, Key="k", CopySource=itself)
+    assert error == ("InvalidRequest", 400)
     missing = {"Bucket": bucket, "Key": "none"}
-    refused = error_of(s3.copy_object, Bucket=bucket, Key="to", CopySource=missing)
-    assert refused == ("NoSuchKey", 404)
-    refused = error_of(
+    error = error_of(s3.copy_object, Bucket=bucket, Key="to", CopySource=missing)
+    assert error == ("NoSuchKey", 404)
+    error = error_of(
         s3.copy_object, Bucket=bucket, Key="to", CopySource=itself, CopySourceIfMatch='"no"'
     )
-    assert refused == ("PreconditionFailed", 412)
+    assert error == ("PreconditionFailed", 412)
 
 
 def test_delete_many(s3: Any, bucket: str) -> None:
@@ -238,17 +238,17 @@ def test_delete_many(s3: Any, bucket: str) -> None:
 def test_attributes(s3: Any, bucket: str) -> None:
     data = noise(1000)
     s3.put_object(Bucket=bucket, Key="k", Body=data, ChecksumAlgorithm="SHA256")
-    told = s3.get_object_attributes(
+    attributes = s3.get_object_attributes(
         Bucket=bucket,
         Key="k",
         ObjectAttributes=["ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize"],
     )
-    assert told["ETag"] == hashlib.md5(data).hexdigest()
-    assert told["ObjectSize"] == 1000
-    assert told["StorageClass"] == "STANDARD"
+    assert attributes["ETag"] == hashlib.md5(data).hexdigest()
+    assert attributes["ObjectSize"] == 1000
+    assert attributes["StorageClass"] == "STANDARD"
     expected = base64.b64encode(hashlib.sha256(data).digest()).decode()
-    assert told["Checksum"]["ChecksumSHA256"] == expected
-    assert "ObjectParts" not in told
+    assert attributes["Checksum"]["ChecksumSHA256"] == expected
+    assert "ObjectParts" not in attributes
 
 
 def test_missing_and_foreign_objects_return_the_right_errors(
@@ -258,12 +258,12 @@ def test_missing_and_foreign_objects_return_the_right_errors(
     assert error_of(s3.get_object, Bucket=bucket, Key="none") == ("NoSuchKey", 404)
     assert error_of(s3.get_object, Bucket="no-such-bucket", Key="k") == ("NoSuchBucket", 404)
     assert error_of(other_s3.get_object, Bucket=bucket, Key="k") == ("AccessDenied", 403)
-    refused = error_of(other_s3.put_object, Bucket=bucket, Key="k", Body=b"y")
-    assert refused == ("AccessDenied", 403)
+    error = error_of(other_s3.put_object, Bucket=bucket, Key="k", Body=b"y")
+    assert error == ("AccessDenied", 403)
     source = {"Bucket": bucket, "Key": "k"}
     other_s3.create_bucket(Bucket=f"other-{bucket}")
-    refused = error_of(other_s3.copy_object, Bucket=f"other-{bucket}", Key="to", CopySource=source)
-    assert refused == ("AccessDenied", 403)
+    error = error_of(other_s3.copy_object, Bucket=f"other-{bucket}", Key="to", CopySource=source)
+    assert error == ("AccessDenied", 403)
     other_s3.delete_bucket(Bucket=f"other-{bucket}")
 
 
@@ -335,7 +335,7 @@ def test_overwrite_works_after_many_new_keys(s3: Any, bucket: str) -> None:
         assert (got["Body"].read(), got["Metadata"]) == (b"second", {"n": "2"})
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
     for number in range(8, 16):
-        answer = s3.put_object(Bucket=bucket, Key=f"key-{number}", Body=b"third")
-        assert answer["VersionId"] not in ("", "null")
+        response = s3.put_object(Bucket=bucket, Key=f"key-{number}", Body=b"third")
+        assert response["VersionId"] not in ("", "null")
         first = s3.get_object(Bucket=bucket, Key=f"key-{number}", VersionId="null")
         assert first["Body"].read() == b"first"

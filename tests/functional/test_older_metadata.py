@@ -18,13 +18,13 @@ from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.timeout(300)
 
-SELDOM = {SNAPSHOT_SECONDS: str(366 * 86_400)}
+RARE_SNAPSHOTS = {SNAPSHOT_SECONDS: str(366 * 86_400)}
 """With this setting, metadata changes reach the drives only on a clean stop."""
 
 
 @pytest.fixture
 def store(tmp_path: Path) -> Iterator[StoreProcess]:
-    running = StoreProcess(tmp_path / "data", environment=SELDOM)
+    running = StoreProcess(tmp_path / "data", environment=RARE_SNAPSHOTS)
     try:
         yield running.start()
     finally:
@@ -89,8 +89,8 @@ def test_damaged_records_of_every_kind_lose_nothing(store: StoreProcess) -> None
 
     s3 = store.start().client()
     assert "the metadata is damaged" in store.output
-    shown = store.run_admin("status").output
-    assert "the metadata was damaged or outdated, and was read from the drives" in shown
+    output = store.run_admin("status").output
+    assert "the metadata was damaged or outdated, and was read from the drives" in output
     assert [bucket["Name"] for bucket in s3.list_buckets()["Buckets"]] == ["bucket", "other"]
     for bucket in ("bucket", "other"):
         for number in range(3):
@@ -107,14 +107,14 @@ def flip(path: Path) -> None:
         file.write(bytes(range(256)) * 64)
 
 
-def no_database_nor_names(path: Path) -> None:
+def destroy_database_and_identities(path: Path) -> None:
     """Destroy the database and damage every drive's identity file."""
     path.write_bytes(b"x" * 99_999)
     for identity in path.parents[1].glob("drive*/ostraka.drive"):
         identity.write_bytes(identity.read_bytes().replace(b"drive_id", b"drive_if"))
 
 
-def folder_gone(path: Path) -> None:
+def delete_directory(path: Path) -> None:
     shutil.rmtree(path.parent)
 
 
@@ -126,7 +126,7 @@ def test_lost_or_damaged_metadata_is_read_from_the_drives(store: StoreProcess) -
     s3.delete_object(Bucket="bucket", Key="gone")
     account = store.admin("account", "create", "alice")
     names = {path: path.read_bytes() for path in store.directory.glob("drive*/ostraka.drive")}
-    for number, lose in enumerate((folder_gone, no_database_nor_names, flip)):
+    for number, lose in enumerate((delete_directory, destroy_database_and_identities, flip)):
         store.stop()
         lose(store.directory / "metadata" / "metadata.sqlite")
         s3 = store.start().client()
@@ -142,7 +142,7 @@ def test_lost_or_damaged_metadata_is_read_from_the_drives(store: StoreProcess) -
 def test_running_store_repairs_its_metadata_automatically(tmp_path: Path) -> None:
     running = StoreProcess(tmp_path / "data", environment={SNAPSHOT_SECONDS: "2"})
 
-    def begun() -> int:
+    def snapshot_count() -> int:
         """Return the number of metadata snapshots started so far."""
         return int(status_of(running)["duties"]["snapshot"].get("number", 0))
 
@@ -156,7 +156,7 @@ def test_running_store_repairs_its_metadata_automatically(tmp_path: Path) -> Non
     try:
         running.start()
         assert uses("before")
-        eventually(lambda: begun() > 1, 60)
+        eventually(lambda: snapshot_count() > 1, 60)
         for name in ("metadata.sqlite", "metadata.sqlite-wal"):
             path = running.directory / "metadata" / name
             with path.open("r+b") as file:
@@ -164,9 +164,11 @@ def test_running_store_repairs_its_metadata_automatically(tmp_path: Path) -> Non
                     file.seek(start)
                     file.write(b"x")
         eventually(lambda: "former_metadata" in status_of(running)["duties"]["repair"], 60)
-        copies = begun()
+        copies = snapshot_count()
         eventually(lambda: uses("since"), 60)
-        eventually(lambda: begun() > copies, 60)  # snapshots pause while a rebuild is unconfirmed
+        eventually(
+            lambda: snapshot_count() > copies, 60
+        )  # snapshots pause while a rebuild is unconfirmed
         assert not running.metrics()["ostraka_rebuild_unconfirmed"]
         assert [each["Name"] for each in running.client().list_buckets()["Buckets"]] == [
             "before",
@@ -181,7 +183,7 @@ def test_store_is_recovered_from_its_drives_alone(tmp_path: Path) -> None:
     for drive in drives:
         drive.mkdir()
     options = tuple(word for drive in drives for word in ("--drive", str(drive)))
-    store = StoreProcess(tmp_path / "data", (*options, "--key-on-drives"), SELDOM)
+    store = StoreProcess(tmp_path / "data", (*options, "--key-on-drives"), RARE_SNAPSHOTS)
     try:
         s3 = store.start().client()
         s3.create_bucket(Bucket="bucket")
@@ -196,10 +198,10 @@ def test_store_is_recovered_from_its_drives_alone(tmp_path: Path) -> None:
         store.stop()
         key = (store.directory / "cluster.key").read_bytes()
         shutil.rmtree(store.directory)
-        status, said = store.run_to_end()
+        status, output = store.run_to_end()
         assert status == 1
-        assert "directory is lost, including" in said
-        assert "cluster.key" in said
+        assert "directory is lost, including" in output
+        assert "cluster.key" in output
         store.directory.mkdir()
         (store.directory / "cluster.key").write_bytes(key)
         s3 = store.start().client()  # root has new credentials

@@ -23,41 +23,41 @@ def test_trace_and_top_show_current_requests(store: StoreProcess, s3: Any, bucke
     client = threading.Thread(target=work)
     client.start()
     try:
-        words = ("trace", "--bucket", bucket, "--key", "seen", "--count", "4")
-        shown = store.run_admin(*words, "--json")
+        argv = ("trace", "--bucket", bucket, "--key", "seen", "--count", "4")
+        trace = store.run_admin(*argv, "--json")
         top = store.run_admin("top", "--every", "0.5", "--count", "2", "--json")
         people = store.run_admin("top", "--every", "0.5", "--count", "1")
     finally:
         done.set()
         client.join()
-    requests = [json.loads(line) for line in shown.stdout.splitlines()]
-    assert requests, shown.output
+    requests = [json.loads(line) for line in trace.stdout.splitlines()]
+    assert requests, trace.output
     assert {request["operation"] for request in requests} == {"PutObject"}
     assert {request["request_id"] for request in requests} <= set(ids)
-    looks = [json.loads(line) for line in top.stdout.splitlines()]
-    assert len(looks) == 2
+    samples = [json.loads(line) for line in top.stdout.splitlines()]
+    assert len(samples) == 2
     counted = {
         place["operation"]
-        for look in looks
-        for place in look["places"]
+        for sample in samples
+        for place in sample["places"]
         if place["bucket"] == bucket
     }
     assert counted == {"PutObject", "ListObjectsV2"}
-    assert sum(drive["operations"] for look in looks for drive in look["drives"]) > 0
+    assert sum(drive["operations"] for sample in samples for drive in sample["drives"]) > 0
     assert bucket in people.stdout, people.output
 
 
 def test_doctor_runs_all_checks_and_warns_about_a_shared_disk(store: StoreProcess) -> None:
-    done = store.run_admin("doctor")
-    assert done.exit_code == 1, "the drives are directories on one disk"
-    assert "several drives are on one disk" in done.stdout
+    result = store.run_admin("doctor")
+    assert result.exit_code == 1, "the drives are directories on one disk"
+    assert "several drives are on one disk" in result.stdout
     for fine in ("drives: fine", "etcd: fine", "network: fine", "certificates: fine"):
-        assert fine in done.stdout
+        assert fine in result.stdout
 
 
 def test_speedtest_measures_throughput_and_cleans_up(store: StoreProcess, s3: Any) -> None:
-    words = ("speedtest", "--size", "100000", "--seconds", "0.2", "--clients", "2")
-    levels = store.admin(*words, "--endpoint", store.endpoint)
+    argv = ("speedtest", "--size", "100000", "--seconds", "0.2", "--clients", "2")
+    levels = store.admin(*argv, "--endpoint", store.endpoint)
     assert {level["operation"] for level in levels} == {"PUT", "GET"}
     assert all(level["bytes_per_second"] > 0 for level in levels)
     assert not [b for b in s3.list_buckets()["Buckets"] if b["Name"].startswith("speedtest-")]
@@ -76,10 +76,10 @@ def test_backup_restores_a_store_whose_directory_is_lost(tmp_path: Path) -> None
         s3 = store.client()
         s3.create_bucket(Bucket="kept")
         s3.put_object(Bucket="kept", Key="k", Body=b"x" * 200_000)
-        words = ("backup", "create", str(backup), "--dir", str(store.directory), "--json")
-        eventually(lambda: store.run_admin(*words).exit_code == 0, 30)
+        argv = ("backup", "create", str(backup), "--dir", str(store.directory), "--json")
+        eventually(lambda: store.run_admin(*argv).exit_code == 0, 30)
         assert backup.stat().st_mode & 0o777 == 0o600
-        assert "exists already" in store.refused(*words)
+        assert "exists already" in store.refused(*argv)
         credentials = store.credentials
         store.stop()
         shutil.rmtree(store.directory)

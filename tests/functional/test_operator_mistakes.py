@@ -9,7 +9,7 @@ import os
 
 import pytest
 
-from tests.functional.operator_mistakes import Case, Mistake, generate, play
+from tests.functional.operator_mistakes import Case, Mistake, generate, run_case
 from tests.functional.store_states import DIR, DRIVES, States
 
 pytestmark = pytest.mark.timeout(300)
@@ -25,18 +25,18 @@ def states(tmp_path_factory):
 
 def test_one_drive_from_a_started_clone_is_outvoted_and_left_unchanged(states):
     case = Case("killed", (Mistake("restore", ("d3",), "idle clone"),))
-    assert play(states, case) == ["drive outvoted"]
+    assert run_case(states, case) == ["drive outvoted"]
 
 
 def test_a_copy_of_dir_is_rejected_while_the_store_runs(states):
     case = Case("running", (Mistake("start_copy", source="old"),), choice=1)
-    assert play(states, case) == ["second start refused"]
+    assert run_case(states, case) == ["second start refused"]
 
 
 @pytest.mark.parametrize(("choice", "step"), [(0, "kept a drive"), (1, "kept DIR")])
 def test_drives_older_than_dir_block_startup_and_both_remedies_work(states, choice, step):
     case = Case("stopped", (Mistake("restore", DRIVES, "old"),), choice)
-    assert play(states, case) == [step]
+    assert run_case(states, case) == [step]
 
 
 @pytest.mark.soak
@@ -46,16 +46,16 @@ def test_drives_older_than_dir_block_startup_and_both_remedies_work(states, choi
 )
 def test_three_against_three_drives_block_startup_until_one_side_is_kept(states, more, choice):
     case = Case("stopped", (Mistake("restore", DRIVES[:3], "hot clone"), *more), choice)
-    (step,) = play(states, case)
+    (step,) = run_case(states, case)
     assert step.startswith("kept")
 
 
 @pytest.mark.parametrize("seed", [1000, 1001])
 def test_a_few_generated_mistakes(states, seed):
-    play(states, generate(seed))
+    run_case(states, generate(seed))
 
 
 @pytest.mark.soak
 @pytest.mark.parametrize("seed", range(FIRST_SEED, FIRST_SEED + COUNT))
 def test_generated_mistakes(states, seed):
-    print(f"seed {seed}: {play(states, generate(seed)) or 'served'}")
+    print(f"seed {seed}: {run_case(states, generate(seed)) or 'served'}")

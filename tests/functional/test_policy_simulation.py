@@ -10,8 +10,8 @@ from tests.support.iam_clients import User, policy
 from tests.support.store_process import StoreProcess
 
 
-def decisions(answer: dict[str, Any]) -> list[str]:
-    return [each["EvalDecision"] for each in answer["EvaluationResults"]]
+def decisions(response: dict[str, Any]) -> list[str]:
+    return [each["EvalDecision"] for each in response["EvaluationResults"]]
 
 
 @pytest.fixture(scope="module")
@@ -20,8 +20,8 @@ def user(store: StoreProcess, iam: Any) -> User:
     user = User(store, iam, "tried")
     iam.create_group(GroupName="readers")
     reading = policy("Allow", "s3:GetObject", "arn:aws:s3:::sim/*")
-    made = iam.create_policy(PolicyName="reading", PolicyDocument=reading)
-    iam.attach_group_policy(GroupName="readers", PolicyArn=made["Policy"]["Arn"])
+    created = iam.create_policy(PolicyName="reading", PolicyDocument=reading)
+    iam.attach_group_policy(GroupName="readers", PolicyArn=created["Policy"]["Arn"])
     iam.add_user_to_group(GroupName="readers", UserName="tried")
     secrets = policy("Deny", "s3:*", "arn:aws:s3:::sim/secret*")
     iam.put_user_policy(UserName="tried", PolicyName="no-secrets", PolicyDocument=secrets)
@@ -29,26 +29,26 @@ def user(store: StoreProcess, iam: Any) -> User:
 
 
 def test_simulation_uses_all_policies_of_a_user(iam: Any, user: User) -> None:
-    answer = iam.simulate_principal_policy(
+    response = iam.simulate_principal_policy(
         PolicySourceArn=user.arn,
         ActionNames=["s3:GetObject", "s3:PutObject"],
         ResourceArns=["arn:aws:s3:::sim/a", "arn:aws:s3:::sim/secret"],
     )
-    assert decisions(answer) == ["allowed", "explicitDeny", "implicitDeny", "explicitDeny"]
-    sources = [each["MatchedStatements"] for each in answer["EvaluationResults"]]
+    assert decisions(response) == ["allowed", "explicitDeny", "implicitDeny", "explicitDeny"]
+    sources = [each["MatchedStatements"] for each in response["EvaluationResults"]]
     assert [each["SourcePolicyId"] for each in sources[0]] == ["reading"]
     assert [each["SourcePolicyId"] for each in sources[1]] == ["user_tried_no-secrets"]
-    assert not answer["IsTruncated"]
+    assert not response["IsTruncated"]
 
 
 def test_simulation_uses_the_given_resource_policy(iam: Any, user: User) -> None:
     statement = {"Effect": "Allow", "Principal": {"AWS": user.arn}, "Action": "s3:PutObject"}
     statement["Resource"] = "arn:aws:s3:::sim/*"
     of_bucket = json.dumps({"Version": "2012-10-17", "Statement": [statement]})
-    asked = {"ActionNames": ["s3:PutObject"], "ResourceArns": ["arn:aws:s3:::sim/a"]}
+    arguments = {"ActionNames": ["s3:PutObject"], "ResourceArns": ["arn:aws:s3:::sim/a"]}
     source = {"PolicySourceArn": user.arn}
-    answer = iam.simulate_principal_policy(**source, **asked, ResourcePolicy=of_bucket)
-    assert decisions(answer) == ["allowed"]
+    response = iam.simulate_principal_policy(**source, **arguments, ResourcePolicy=of_bucket)
+    assert decisions(response) == ["allowed"]
 
 
 def test_simulation_evaluates_context_entries(iam: Any) -> None:
@@ -56,24 +56,24 @@ def test_simulation_evaluates_context_entries(iam: Any) -> None:
     document["Statement"][0]["Condition"] = {"StringEquals": {"s3:prefix": "a/"}}
     for prefix, decision in (("a/", "allowed"), ("b/", "implicitDeny")):
         entry = {"ContextKeyName": "s3:prefix", "ContextKeyType": "string"}
-        answer = iam.simulate_custom_policy(
+        response = iam.simulate_custom_policy(
             PolicyInputList=[json.dumps(document)],
             ActionNames=["s3:ListBucket"],
             ContextEntries=[{**entry, "ContextKeyValues": [prefix]}],
         )
-        assert decisions(answer) == [decision]
+        assert decisions(response) == [decision]
 
 
 def test_users_can_simulate_only_their_own_policies(iam: Any, user: User) -> None:
-    asked = {"ActionNames": ["s3:GetObject"], "ResourceArns": ["arn:aws:s3:::sim/a"]}
-    own = user.iam.simulate_principal_policy(PolicySourceArn=user.arn, **asked)
+    arguments = {"ActionNames": ["s3:GetObject"], "ResourceArns": ["arn:aws:s3:::sim/a"]}
+    own = user.iam.simulate_principal_policy(PolicySourceArn=user.arn, **arguments)
     assert decisions(own) == ["allowed"]
     other = iam.create_user(UserName="other-tried")["User"]["Arn"]
-    refused = error_of(user.iam.simulate_principal_policy, PolicySourceArn=other, **asked)
-    assert refused == ("AccessDenied", 403)
+    error = error_of(user.iam.simulate_principal_policy, PolicySourceArn=other, **arguments)
+    assert error == ("AccessDenied", 403)
     documents = {"PolicyInputList": [policy("Allow", "s3:*")]}
-    refused = error_of(user.iam.simulate_custom_policy, **documents, **asked)
-    assert refused == ("AccessDenied", 403)
+    error = error_of(user.iam.simulate_custom_policy, **documents, **arguments)
+    assert error == ("AccessDenied", 403)
     missing = user.arn.replace("tried", "nobody")
-    refused = error_of(iam.simulate_principal_policy, PolicySourceArn=missing, **asked)
-    assert refused == ("NoSuchEntity", 404)
+    error = error_of(iam.simulate_principal_policy, PolicySourceArn=missing, **arguments)
+    assert error == ("NoSuchEntity", 404)

@@ -14,25 +14,25 @@ from gateway.s3.headers import encode_rfc2047
 from tests.support.doubles.post_forms import FORM_TYPE, form, signed_v2, signed_v4
 from tests.support.store_process import StoreProcess
 
-Answer = tuple[int, dict[str, str], bytes]
+Response = tuple[int, dict[str, str], bytes]
 
 
 def post(
     store: StoreProcess, bucket: str, body: bytes, content_type: str = FORM_TYPE, **headers: str
-) -> Answer:
+) -> Response:
     parts = urlsplit(store.endpoint)
     connection = http.client.HTTPConnection(parts.netloc, timeout=60)
     try:
         connection.request("POST", f"/{bucket}", body, {"Content-Type": content_type, **headers})
         response = connection.getresponse()
-        answered = {name.lower(): value for name, value in response.getheaders()}
-        return response.status, answered, response.read()
+        response_headers = {name.lower(): value for name, value in response.getheaders()}
+        return response.status, response_headers, response.read()
     finally:
         connection.close()
 
 
-def code_of(answer: Answer) -> str:
-    return ElementTree.fromstring(answer[2]).findtext("Code") or ""
+def code_of(response: Response) -> str:
+    return ElementTree.fromstring(response[2]).findtext("Code") or ""
 
 
 def keys_of(s3: Any) -> tuple[str, str]:
@@ -53,7 +53,7 @@ def upload(
     *more: Any,
     sign: Any = signed_v4,
     **options: Any,
-) -> Answer:
+) -> Response:
     signature = sign(*keys_of(s3), [*conditions_of(bucket, fields), *more])
     return post(store, bucket, form([*fields, *signature], data, **options))
 
@@ -86,10 +86,10 @@ def test_file_is_stored_under_the_key_in_the_form(
 def test_success_action_fields_control_the_response(
     store: StoreProcess, s3: Any, bucket: str
 ) -> None:
-    def answer(*fields: tuple[str, str]) -> Answer:
+    def submit(*fields: tuple[str, str]) -> Response:
         return upload(store, s3, bucket, [("key", "a b/é"), *fields], b"x")
 
-    status, headers, body = answer(("success_action_status", "201"))
+    status, headers, body = submit(("success_action_status", "201"))
     assert (status, headers["content-type"]) == (201, "application/xml")
     tree = ElementTree.fromstring(body)
     assert tree.tag == "PostResponse"
@@ -99,16 +99,16 @@ def test_success_action_fields_control_the_response(
         "a b/é",
         headers["etag"],
     ]
-    assert answer(("success_action_status", "200"))[0] == 200
-    assert answer(("success_action_status", "404"))[0] == 204
+    assert submit(("success_action_status", "200"))[0] == 200
+    assert submit(("success_action_status", "404"))[0] == 204
     for field in ("success_action_redirect", "redirect"):
-        status, headers, _ = answer((field, "http://example.com/done?x=1"))
+        status, headers, _ = submit((field, "http://example.com/done?x=1"))
         assert status == 303
         etag = headers["etag"].strip('"')
         assert headers["location"] == (
             f"http://example.com/done?x=1&bucket={bucket}&key=a%20b%2F%C3%A9&etag=%22{etag}%22"
         )
-    assert answer(("success_action_redirect", "javascript:alert(1)"))[0] == 204
+    assert submit(("success_action_redirect", "javascript:alert(1)"))[0] == 204
 
 
 def test_boto3_presigned_posts_are_accepted(store: StoreProcess, s3: Any, bucket: str) -> None:
@@ -147,8 +147,8 @@ def test_files_outside_the_range_are_rejected_and_leave_nothing(
 
 def test_checksums_of_the_file_are_compared(store: StoreProcess, s3: Any, bucket: str) -> None:
     def code(name: str, value: str) -> str:
-        answer = upload(store, s3, bucket, [("key", "k"), (name, value)], b"123456789")
-        return "" if answer[0] == 204 else code_of(answer)
+        response = upload(store, s3, bucket, [("key", "k"), (name, value)], b"123456789")
+        return "" if response[0] == 204 else code_of(response)
 
     assert code("x-amz-checksum-crc32", "AAAAAA==") == "BadDigest"
     assert code("x-amz-checksum-crc32", "nonsense") == "InvalidRequest"
@@ -189,8 +189,8 @@ def test_policy_conditions_see_form_fields_instead_of_headers(
     signature = signed_v4(*keys_of(s3), conditions_of(bucket, fields))
     brought = post(store, bucket, form([*fields, *signature], b"x"), **{"x-amz-acl": "private"})
     assert code_of(brought) == "AccessDenied"
-    asked = post(store, f"{bucket}?x-amz-acl=private", form([*fields, *signature], b"x"))
-    assert code_of(asked) == "AccessDenied"
+    with_query = post(store, f"{bucket}?x-amz-acl=private", form([*fields, *signature], b"x"))
+    assert code_of(with_query) == "AccessDenied"
     assert upload(store, s3, bucket, [*fields, ("acl", "private")], b"x")[0] == 204
 
 

@@ -19,7 +19,7 @@ from tests.support.waiting import eventually
 
 __all__ = ["aws"]
 KIB, MIB = 1 << 10, 1 << 20
-REFUSED = ("QuotaExceeded", 403)
+QUOTA_EXCEEDED = ("QuotaExceeded", 403)
 NOTICED_SECONDS = 20
 """A generous limit. An idle machine needs a second or two."""
 
@@ -40,45 +40,47 @@ def s3(store: StoreProcess) -> Any:
 @pytest.fixture
 def limited(store: StoreProcess, s3: Any, bucket: str) -> Iterator[str]:
     """A bucket with a quota of 100 KiB and ten objects."""
-    ask(store, "PUT", f"buckets/{bucket}/quota", {"max_bytes": 100 * KIB, "max_objects": 10})
-    eventually(lambda: held(store, bucket) is not None, NOTICED_SECONDS)
+    call_api(store, "PUT", f"buckets/{bucket}/quota", {"max_bytes": 100 * KIB, "max_objects": 10})
+    eventually(lambda: usage_of(store, bucket) is not None, NOTICED_SECONDS)
     yield bucket
-    ask(store, "DELETE", f"buckets/{bucket}/quota")
+    call_api(store, "DELETE", f"buckets/{bucket}/quota")
     empty_and_delete(s3, bucket)
     s3.create_bucket(Bucket=bucket)
 
 
-def ask(store: StoreProcess, method: str, path: str, document: dict[str, Any] | None = None) -> Any:
+def call_api(
+    store: StoreProcess, method: str, path: str, document: dict[str, Any] | None = None
+) -> Any:
     """Call the admin API directly, without the command line's startup time."""
     return call(store.admin_url, store.directory, method, f"/api/v1/{path}", document)
 
 
-def held(store: StoreProcess, bucket: str) -> dict[str, Any] | None:
+def usage_of(store: StoreProcess, bucket: str) -> dict[str, Any] | None:
     """Return the bucket's usage as counted by the keeper."""
-    found: dict[str, Any] | None = ask(store, "GET", f"buckets/{bucket}/quota")["held"]
+    found: dict[str, Any] | None = call_api(store, "GET", f"buckets/{bucket}/quota")["held"]
     return found
 
 
-def told(store: StoreProcess, *arguments: str) -> str:
+def admin_output(store: StoreProcess, *arguments: str) -> str:
     """Run an admin command and return its human-readable output."""
     where = ("--url", store.admin_url, "--dir", str(store.directory))
-    done = CliRunner().invoke(admin, [*arguments, *where])
-    assert done.exit_code == 0, done.output
-    return done.stdout
+    result = CliRunner().invoke(admin, [*arguments, *where])
+    assert result.exit_code == 0, result.output
+    return result.stdout
 
 
-def is_held(store: StoreProcess, bucket: str, **wanted: int) -> bool:
+def has_usage(store: StoreProcess, bucket: str, **wanted: int) -> bool:
     """Return whether the bucket's counted usage has these values."""
-    found = held(store, bucket)
+    found = usage_of(store, bucket)
     return found is not None and all(found[name] == value for name, value in wanted.items())
 
 
-def settles(store: StoreProcess, bucket: str, **wanted: int) -> None:
+def await_usage(store: StoreProcess, bucket: str, **wanted: int) -> None:
     """Wait until the bucket's counted usage has these values."""
     try:
-        eventually(lambda: is_held(store, bucket, **wanted), NOTICED_SECONDS)
+        eventually(lambda: has_usage(store, bucket, **wanted), NOTICED_SECONDS)
     except AssertionError:
-        raise AssertionError(f"{held(store, bucket)} instead of {wanted}") from None
+        raise AssertionError(f"{usage_of(store, bucket)} instead of {wanted}") from None
 
 
 def put(s3: Any, bucket: str, key: str, size_bytes: int) -> None:
@@ -87,30 +89,32 @@ def put(s3: Any, bucket: str, key: str, size_bytes: int) -> None:
 
 def test_every_way_to_write_is_limited(store: StoreProcess, s3: Any, limited: str) -> None:
     put(s3, limited, "half", 60 * KIB)
-    settles(store, limited, objects=1, size_bytes=60 * KIB)
+    await_usage(store, limited, objects=1, size_bytes=60 * KIB)
     more = {"Bucket": limited, "Key": "more"}
-    assert error_of(s3.put_object, **more, Body=bytes(50 * KIB)) == REFUSED
-    assert error_of(s3.copy_object, **more, CopySource=f"{limited}/half") == REFUSED
+    assert error_of(s3.put_object, **more, Body=bytes(50 * KIB)) == QUOTA_EXCEEDED
+    assert error_of(s3.copy_object, **more, CopySource=f"{limited}/half") == QUOTA_EXCEEDED
     assert error_of(
         s3.copy_object, **more, CopySource=f"{limited}/half", ServerSideEncryption="AES256"
-    ) == REFUSED  # fmt: skip
+    ) == QUOTA_EXCEEDED  # fmt: skip
     post = s3.generate_presigned_post(limited, "more")
-    answer = httpx.post(
+    response = httpx.post(
         f"{store.endpoint}/{limited}", data=post["fields"], files={"file": bytes(50 * KIB)}
     )
-    assert (answer.status_code, "<Code>QuotaExceeded</Code>" in answer.text) == (403, True)
+    assert (response.status_code, "<Code>QuotaExceeded</Code>" in response.text) == (403, True)
     upload = s3.create_multipart_upload(**more)["UploadId"]
     part = {**more, "UploadId": upload, "PartNumber": 1}
-    assert error_of(s3.upload_part, **part, Body=bytes(50 * KIB)) == REFUSED
-    assert error_of(s3.upload_part_copy, **part, CopySource=f"{limited}/half") == REFUSED
+    assert error_of(s3.upload_part, **part, Body=bytes(50 * KIB)) == QUOTA_EXCEEDED
+    assert error_of(s3.upload_part_copy, **part, CopySource=f"{limited}/half") == QUOTA_EXCEEDED
     # Writes that fit are accepted, and parts count immediately.
     etag = s3.upload_part(**part, Body=bytes(30 * KIB))["ETag"]
-    settles(store, limited, objects=1, parts=1, parts_bytes=30 * KIB)
-    assert error_of(s3.put_object, Bucket=limited, Key="third", Body=bytes(20 * KIB)) == REFUSED
+    await_usage(store, limited, objects=1, parts=1, parts_bytes=30 * KIB)
+    assert (
+        error_of(s3.put_object, Bucket=limited, Key="third", Body=bytes(20 * KIB)) == QUOTA_EXCEEDED
+    )
     s3.upload_part(**part, Body=bytes(30 * KIB))  # replaces the same part
     done = {"Parts": [{"PartNumber": 1, "ETag": etag}]}
     s3.complete_multipart_upload(**more, UploadId=upload, MultipartUpload=done)
-    settles(store, limited, objects=2, size_bytes=90 * KIB, parts=0, parts_bytes=0)
+    await_usage(store, limited, objects=2, size_bytes=90 * KIB, parts=0, parts_bytes=0)
     assert [o["Key"] for o in s3.list_objects_v2(Bucket=limited)["Contents"]] == ["half", "more"]
 
 
@@ -120,10 +124,10 @@ def test_objects_are_limited_at_completion_too(store: StoreProcess, s3: Any, lim
     etag = s3.upload_part(**named, PartNumber=1, Body=b"part")["ETag"]
     for number in range(10):
         put(s3, limited, f"k{number}", 1)
-    settles(store, limited, objects=10, parts=1)
+    await_usage(store, limited, objects=10, parts=1)
     done = {"MultipartUpload": {"Parts": [{"PartNumber": 1, "ETag": etag}]}}
-    assert error_of(s3.complete_multipart_upload, **named, **done) == REFUSED
-    assert error_of(s3.put_object, Bucket=limited, Key="k10", Body=b"") == REFUSED
+    assert error_of(s3.complete_multipart_upload, **named, **done) == QUOTA_EXCEEDED
+    assert error_of(s3.put_object, Bucket=limited, Key="k10", Body=b"") == QUOTA_EXCEEDED
     s3.delete_object(Bucket=limited, Key="k0")
 
     def completes() -> bool:
@@ -142,9 +146,9 @@ def test_objects_are_limited_at_completion_too(store: StoreProcess, s3: Any, lim
 def test_overwrites_and_deletes_free_quota(store: StoreProcess, s3: Any, limited: str) -> None:
     for _ in range(5):
         put(s3, limited, "k", 100 * KIB)
-    assert error_of(s3.put_object, Bucket=limited, Key="other", Body=b"1") == REFUSED
+    assert error_of(s3.put_object, Bucket=limited, Key="other", Body=b"1") == QUOTA_EXCEEDED
     put(s3, limited, "k", 50 * KIB)
-    settles(store, limited, objects=1, size_bytes=50 * KIB)
+    await_usage(store, limited, objects=1, size_bytes=50 * KIB)
     put(s3, limited, "other", 50 * KIB)
     s3.delete_object(Bucket=limited, Key="other")
     third = {"Bucket": limited, "Key": "third", "Body": bytes(50 * KIB)}
@@ -158,13 +162,13 @@ def test_versions_count_and_delete_markers_do_not(
     put(s3, limited, "k", 40 * KIB)
     put(s3, limited, "k", 40 * KIB)
     s3.delete_object(Bucket=limited, Key="k")
-    settles(store, limited, objects=0, noncurrent=2, noncurrent_bytes=80 * KIB)
-    assert error_of(s3.put_object, Bucket=limited, Key="k", Body=bytes(40 * KIB)) == REFUSED
+    await_usage(store, limited, objects=0, noncurrent=2, noncurrent_bytes=80 * KIB)
+    assert error_of(s3.put_object, Bucket=limited, Key="k", Body=bytes(40 * KIB)) == QUOTA_EXCEEDED
     found = s3.list_object_versions(Bucket=limited)["Versions"]
     s3.delete_object(Bucket=limited, Key="k", VersionId=found[0]["VersionId"])
     again = {"Bucket": limited, "Key": "k", "Body": bytes(40 * KIB)}
     eventually(lambda: accepted(s3, again), NOTICED_SECONDS)
-    settles(store, limited, objects=1, noncurrent=1, noncurrent_bytes=40 * KIB)
+    await_usage(store, limited, objects=1, noncurrent=1, noncurrent_bytes=40 * KIB)
     s3.put_bucket_versioning(Bucket=limited, VersioningConfiguration={"Status": "Suspended"})
 
 
@@ -176,8 +180,8 @@ def test_overshoot_with_several_workers_is_bounded(
         s3 = several.start().client()
         s3.create_bucket(Bucket="full")
         put(s3, "full", "before", 60 * KIB)
-        ask(several, "PUT", "buckets/full/quota", {"max_bytes": 100 * KIB})
-        settles(several, "full", size_bytes=60 * KIB)
+        call_api(several, "PUT", "buckets/full/quota", {"max_bytes": 100 * KIB})
+        await_usage(several, "full", size_bytes=60 * KIB)
 
         clients = [several.client() for _ in range(4)]
 
@@ -192,7 +196,7 @@ def test_overshoot_with_several_workers_is_bounded(
         # As documented, each worker uses at most the free space that it knows of: 100 KiB, or 40
         # KiB after an update. No write is rejected before the quota is reached.
         assert 100 * KIB <= total <= (60 + 3 * 100) * KIB
-        settles(several, "full", objects=len(objects), size_bytes=total)
+        await_usage(several, "full", objects=len(objects), size_bytes=total)
         # Eventually every worker learns the usage.
         probe = {"Bucket": "full", "Key": "before", "Body": bytes(61 * KIB)}
         eventually(lambda: not any(accepted(client, probe) for client in clients), 20)
@@ -201,20 +205,20 @@ def test_overshoot_with_several_workers_is_bounded(
 
 
 def test_an_account_has_a_quota_for_all_its_buckets(store: StoreProcess, s3: Any) -> None:
-    made = store.admin("account", "create", "tenant")
-    tenant = store.client(made["access_key"], made["secret_key"])
-    shown = store.admin("account", "quota", "tenant", "--max-bytes", "50kB")
-    assert shown["quota"] == {"max_bytes": 50_000, "max_objects": None}
+    created = store.admin("account", "create", "tenant")
+    tenant = store.client(created["access_key"], created["secret_key"])
+    result = store.admin("account", "quota", "tenant", "--max-bytes", "50kB")
+    assert result["quota"] == {"max_bytes": 50_000, "max_objects": None}
     for name in ("tenant-one", "tenant-two"):
         tenant.create_bucket(Bucket=name)
     put(tenant, "tenant-one", "k", 30_000)
 
     def known() -> int:
-        return int(ask(store, "GET", "accounts/tenant/quota")["size_bytes"])
+        return int(call_api(store, "GET", "accounts/tenant/quota")["size_bytes"])
 
     eventually(lambda: known() == 30_000, NOTICED_SECONDS)
     arguments = {"Bucket": "tenant-two", "Key": "k", "Body": bytes(30_000)}
-    assert error_of(tenant.put_object, **arguments) == REFUSED
+    assert error_of(tenant.put_object, **arguments) == QUOTA_EXCEEDED
     store.admin("account", "quota", "clear", "tenant")
     assert store.admin("account", "quota", "show", "tenant")["quota"] is None
     eventually(lambda: accepted(tenant, arguments), NOTICED_SECONDS)
@@ -240,32 +244,32 @@ def test_bucket_commands_display_usage_and_quota(
     s3.create_bucket(Bucket=unlimited)
     put(s3, unlimited, "k", 5)
     s3.create_multipart_upload(Bucket=unlimited, Key="upload")
-    shown = store.admin("bucket", "show", unlimited)
-    assert shown["quota"] is None
-    assert (shown["held"]["source"], shown["held"]["objects"]) == ("counted", 1)
-    assert shown["held"]["size_bytes"] == 5
-    shown = store.admin("bucket", "quota", limited, "--max-bytes", "100KiB", "--max-objects", "10")
-    assert shown["quota"] == {"max_bytes": 100 * KIB, "max_objects": 10}
+    result = store.admin("bucket", "show", unlimited)
+    assert result["quota"] is None
+    assert (result["held"]["source"], result["held"]["objects"]) == ("counted", 1)
+    assert result["held"]["size_bytes"] == 5
+    result = store.admin("bucket", "quota", limited, "--max-bytes", "100KiB", "--max-objects", "10")
+    assert result["quota"] == {"max_bytes": 100 * KIB, "max_objects": 10}
     put(s3, limited, "k", 7)
-    settles(store, limited, objects=1, size_bytes=7)
+    await_usage(store, limited, objects=1, size_bytes=7)
     listed = {each["name"]: each for each in store.admin("bucket", "list")}
     assert listed[unlimited]["held"] is None, "a bucket without a quota is not counted"
     assert listed[limited]["held"]["source"] == "followed"
     assert listed[limited]["quota"] == {"max_bytes": 100 * KIB, "max_objects": 10}
     assert list(listed) == sorted(listed)
-    words = told(store, "bucket", "list")
-    assert all(word in words for word in (unlimited, limited, "100 KiB, 10 objects", "7 B"))
-    words = told(store, "bucket", "show", limited)
-    assert "quota       100 KiB, 10 objects" in words
-    assert "objects     1, 7 B" in words
-    assert "quota       none" in told(store, "bucket", "show", unlimited)
-    assert "quota    none" in told(store, "account", "quota", "show", "root")
-    assert "bucket metrics      none" in told(store, "settings", "show")
+    text = admin_output(store, "bucket", "list")
+    assert all(word in text for word in (unlimited, limited, "100 KiB, 10 objects", "7 B"))
+    text = admin_output(store, "bucket", "show", limited)
+    assert "quota       100 KiB, 10 objects" in text
+    assert "objects     1, 7 B" in text
+    assert "quota       none" in admin_output(store, "bucket", "show", unlimited)
+    assert "quota    none" in admin_output(store, "account", "quota", "show", "root")
+    assert "bucket metrics      none" in admin_output(store, "settings", "show")
     empty_and_delete(s3, unlimited)
 
 
 @pytest.mark.parametrize(
-    ("arguments", "words"),
+    ("arguments", "message"),
     [
         (("bucket", "show", "no-such-bucket"), "no bucket 'no-such-bucket'"),
         (("bucket", "quota", "no-such-bucket", "--max-bytes", "1"), "no bucket"),
@@ -281,13 +285,13 @@ def test_bucket_commands_display_usage_and_quota(
     ],
 )
 def test_invalid_arguments_give_a_one_line_error(
-    store: StoreProcess, arguments: tuple[str, ...], words: str
+    store: StoreProcess, arguments: tuple[str, ...], message: str
 ) -> None:
     where = ("--url", store.admin_url, "--dir", str(store.directory))
-    done = CliRunner().invoke(admin, [*arguments, *where])
-    assert done.exit_code in (1, 2), done.stdout
-    assert words in done.stderr
-    assert len(done.stderr.strip().splitlines()) == 1
+    result = CliRunner().invoke(admin, [*arguments, *where])
+    assert result.exit_code in (1, 2), result.stdout
+    assert message in result.stderr
+    assert len(result.stderr.strip().splitlines()) == 1
 
 
 def test_aws_cli_reports_quota_exceeded(aws: Aws, limited: str, tmp_path: Path) -> None:

@@ -27,15 +27,15 @@ from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
-OFTEN = {SNAPSHOT_SECONDS: "10"}
+FREQUENT_SNAPSHOTS = {SNAPSHOT_SECONDS: "10"}
 """With this setting, metadata changes reach the drives within a second or two."""
-SELDOM = {SNAPSHOT_SECONDS: str(366 * 86_400)}
+RARE_SNAPSHOTS = {SNAPSHOT_SECONDS: str(366 * 86_400)}
 """With this setting, changes in the first ten minutes reach the drives only on a clean stop."""
 
 
 @pytest.fixture
 def store(tmp_path: Path) -> Iterator[StoreProcess]:
-    running = StoreProcess(tmp_path / "data", environment=OFTEN)
+    running = StoreProcess(tmp_path / "data", environment=FREQUENT_SNAPSHOTS)
     try:
         yield running.start()
     finally:
@@ -46,24 +46,24 @@ def rebuild(*arguments: str) -> subprocess.CompletedProcess[str]:
     return warm_start.run(["admin", "rebuild", *arguments, "--json"], CLEAN_ENVIRONMENT, 300)
 
 
-def rebuilt(*arguments: str) -> list[dict[str, Any]]:
+def rebuild_json(*arguments: str) -> list[dict[str, Any]]:
     """Run a rebuild command that must succeed, and return its JSON lines."""
-    done = rebuild(*arguments)
-    assert done.returncode == 0, done.stdout + done.stderr
-    return [json.loads(line) for line in done.stdout.splitlines()]
+    result = rebuild(*arguments)
+    assert result.returncode == 0, result.stdout + result.stderr
+    return [json.loads(line) for line in result.stdout.splitlines()]
 
 
 def await_snapshot(read: Callable[[], dict[str, float]]) -> None:
     """Wait until the metrics show that the snapshot on the drives includes every commit so far."""
     began = time.monotonic()
 
-    def told() -> bool:
+    def is_current() -> bool:
         metrics = read()
         waited = time.monotonic() - began
         age = metrics.get("ostraka_snapshot_age_seconds", 1e9)
         return metrics.get("ostraka_snapshot_bytes", 0) > 0 and age < waited - 0.5
 
-    eventually(told, 120)
+    eventually(is_current, 120)
 
 
 def test_lost_metadata_is_rebuilt_from_the_drives(store: StoreProcess) -> None:
@@ -76,7 +76,7 @@ def test_lost_metadata_is_rebuilt_from_the_drives(store: StoreProcess) -> None:
     assert store.metrics()["ostraka_rebuild_unconfirmed"] == 0
     store.stop()
     # The following changes are not in the snapshot.
-    store.environment = SELDOM
+    store.environment = RARE_SNAPSHOTS
     s3 = store.start().client()
     s3.put_object(Bucket="plain", Key="later/small", Body=b"later")
     s3.put_object(Bucket="plain", Key="later/large", Body=bytes_of("later", 2 * MIB))
@@ -91,8 +91,8 @@ def test_lost_metadata_is_rebuilt_from_the_drives(store: StoreProcess) -> None:
     lost = store.directory / "lost"
     (store.directory / "metadata").rename(lost)
 
-    (told,) = rebuilt("directory", str(store.directory))
-    assert (told["incarnation"], told["unreadable_parts"]) == (2, 0)
+    (result,) = rebuild_json("directory", str(store.directory))
+    assert (result["incarnation"], result["unreadable_parts"]) == (2, 0)
     # A second rebuild must not discard the existing metadata.
     again = rebuild("directory", str(store.directory))
     assert again.returncode == 1
@@ -107,12 +107,12 @@ def test_lost_metadata_is_rebuilt_from_the_drives(store: StoreProcess) -> None:
     assert store.metrics()["ostraka_rebuild_unconfirmed"] == 1
 
     folder = ("--dir", str(store.directory))
-    later = {(item["bucket"], item["key"]): item for item in rebuilt("later", *folder)}
+    later = {(item["bucket"], item["key"]): item for item in rebuild_json("later", *folder)}
     keys = {"later/small", "later/large", "size/1000", "later/parts"}
     assert set(later) == {*(("plain", key) for key in keys), ("", "nameless")}
     assert later["plain", "later/parts"]["part"] == 7
     assert all(item["readable"] for item in later.values())
-    (one,) = rebuilt("later", *folder, "--put-back", "--only", "plain/later/small")
+    (one,) = rebuild_json("later", *folder, "--put-back", "--only", "plain/later/small")
     assert (one["key"], one["refused"]) == ("later/small", "")
     assert s3.get_object(Bucket="plain", Key="later/small")["Body"].read() == b"later"
     put_back = rebuild("later", *folder, "--put-back")
@@ -130,7 +130,7 @@ def test_lost_metadata_is_rebuilt_from_the_drives(store: StoreProcess) -> None:
     (part,) = s3.list_parts(Bucket="plain", Key="later/parts", UploadId=begun["UploadId"])["Parts"]
     assert (begun["Key"], part["PartNumber"], part["Size"]) == ("later/parts", 7, 4)
 
-    assert rebuilt("confirm", *folder) == [{"incarnation": 2}]
+    assert rebuild_json("confirm", *folder) == [{"incarnation": 2}]
     eventually(lambda: store.metrics()["ostraka_rebuild_unconfirmed"] == 0, 30)
     assert rebuild("confirm", *folder).returncode == 1
     store.stop()
@@ -145,25 +145,25 @@ def test_rebuild_with_missing_drives_requires_the_missing_option(tmp_path: Path)
     """The latest snapshot may be on the offline drives, and an older one would look just as
     complete.
     """
-    with served(tmp_path / "data", environment=SELDOM) as store:
+    with served(tmp_path / "data", environment=RARE_SNAPSHOTS) as store:
         check = fill(store.client())
     # The snapshot was taken when the store stopped.
     shutil.rmtree(store.directory / "metadata")
     identity = store.directory / "drive2" / "ostraka.drive"
     away = store.directory / "away"
     (store.directory / "drive5").rename(away)
-    refused = rebuild("directory", str(store.directory))
-    assert refused.returncode == 1
-    assert "1 of the store's 6 drives" in refused.stderr
-    assert "drive5" in refused.stderr
+    failed = rebuild("directory", str(store.directory))
+    assert failed.returncode == 1
+    assert "1 of the store's 6 drives" in failed.stderr
+    assert "drive5" in failed.stderr
     text = identity.read_bytes()
     identity.unlink()  # a drive without an identity counts as missing
-    refused = rebuild("directory", str(store.directory), "--missing", "1")
-    assert "2 of the store's 6 drives" in refused.stderr
+    failed = rebuild("directory", str(store.directory), "--missing", "1")
+    assert "2 of the store's 6 drives" in failed.stderr
     identity.write_bytes(text)
     # The failed attempts left nothing behind that blocks a rebuild.
-    (told,) = rebuilt("directory", str(store.directory), "--missing", "1")
-    assert told["unreadable_parts"] == 0
+    (result,) = rebuild_json("directory", str(store.directory), "--missing", "1")
+    assert result["unreadable_parts"] == 0
     shutil.rmtree(store.directory / "drive5", ignore_errors=True)
     away.rename(store.directory / "drive5")
     try:
@@ -184,26 +184,26 @@ def test_files_created_by_root_belong_to_the_directory_owner() -> None:
             "folder = pathlib.Path(sys.argv[1]); act_as_owner(folder);"
             "(folder / 'made').touch(); print(os.getuid(), os.getgid(), os.getgroups())"
         )
-        done = subprocess.run(
+        result = subprocess.run(
             [sys.executable, "-c", program, str(folder)],
             capture_output=True,
             text=True,
             timeout=60,
             check=True,
         )
-        assert done.stdout.split() == ["12345", "12346", "[12346]"]
+        assert result.stdout.split() == ["12345", "12346", "[12346]"]
         assert (folder / "made").stat().st_uid == 12345
 
 
 def test_rebuild_requires_a_stopped_store(store: StoreProcess, tmp_path: Path) -> None:
-    refused = rebuild("directory", str(store.directory))
-    assert refused.returncode == 1
-    assert "in use" in refused.stderr
-    refused = rebuild("directory", str(tmp_path / "nothing"))
-    assert "is not a store" in refused.stderr
+    result = rebuild("directory", str(store.directory))
+    assert result.returncode == 1
+    assert "in use" in result.stderr
+    result = rebuild("directory", str(tmp_path / "nothing"))
+    assert "is not a store" in result.stderr
     assert not (tmp_path / "nothing").exists()
-    refused = rebuild("confirm", "--dir", str(store.directory))
-    assert "no rebuild is waiting" in refused.stderr
+    result = rebuild("confirm", "--dir", str(store.directory))
+    assert "no rebuild is waiting" in result.stderr
 
 
 @pytest.fixture
@@ -216,7 +216,7 @@ def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
         gateways=1,
         etcd_options=("--unsafe-no-fsync",),
         node_options=("--wire-only",),
-        environment=SELDOM,
+        environment=RARE_SNAPSHOTS,
     )
     try:
         yield running.start()
@@ -241,26 +241,26 @@ def test_a_cluster_whose_etcd_is_lost_is_rebuilt_from_its_drives(cluster: LocalC
     keepers = [member for member in cluster.members.values() if member.kind == "keeper"]
     for keeper in keepers:
         keeper.stop()  # a clean stop writes a snapshot to the drives
-        keeper.environment.update(OFTEN)
+        keeper.environment.update(FREQUENT_SNAPSHOTS)
     client_of(cluster).put_object(Bucket="plain", Key="soon/told", Body=b"soon")
     for member in cluster.members.values():
         member.kill()
     shutil.rmtree(cluster.directory / "etcd1")
     cluster.members["etcd1"].start()
-    words = ["admin", "rebuild", "cluster", "--json", "--drives", "6"]
-    words += ["--drive", str(cluster.directory / "node1" / "drive1")]
-    answer, complaints = cluster.directory / "answer", cluster.directory / "complaints"
-    with answer.open("w") as output, complaints.open("w") as errors:
+    argv = ["admin", "rebuild", "cluster", "--json", "--drives", "6"]
+    argv += ["--drive", str(cluster.directory / "node1" / "drive1")]
+    output_file, error_file = cluster.directory / "answer", cluster.directory / "complaints"
+    with output_file.open("w") as output, error_file.open("w") as errors:
         rebuilding = warm_start.start(
-            words, cluster.members["node1"].environment, output.fileno(), errors.fileno()
+            argv, cluster.members["node1"].environment, output.fileno(), errors.fileno()
         )
-    eventually(lambda: "0 of 6 drives" in complaints.read_text(), 60)
+    eventually(lambda: "0 of 6 drives" in error_file.read_text(), 60)
     for member in cluster.members.values():
         if member.kind == "node":
             member.start()
-    assert rebuilding.wait(300) == 0, complaints.read_text()
-    told = json.loads(answer.read_text())
-    assert (told["incarnation"], told["unreadable_parts"]) == (2, 0)
+    assert rebuilding.wait(300) == 0, error_file.read_text()
+    result = json.loads(output_file.read_text())
+    assert (result["incarnation"], result["unreadable_parts"]) == (2, 0)
     for member in cluster.members.values():
         if member.kind in ("gateway", "keeper"):
             member.start()
@@ -306,16 +306,16 @@ def test_cluster_whose_etcd_is_lost_is_restored_from_a_backup(cluster: LocalClus
 
 def put_back(cluster: LocalCluster) -> list[str]:
     """Restore the objects that only their shards record, and return their keys."""
-    words = ["admin", "rebuild", "later", "--put-back", "--json"]
-    done = warm_start.run(words, cluster.members["node1"].environment, 300)
-    assert done.returncode == 0, done.stderr
-    return [json.loads(line)["key"] for line in done.stdout.splitlines()]
+    argv = ["admin", "rebuild", "later", "--put-back", "--json"]
+    result = warm_start.run(argv, cluster.members["node1"].environment, 300)
+    assert result.returncode == 0, result.stderr
+    return [json.loads(line)["key"] for line in result.stdout.splitlines()]
 
 
 def fetch(url: str) -> bool:
     try:
-        with urllib.request.urlopen(url, timeout=5) as answer:
-            return bool(answer.status == 200)
+        with urllib.request.urlopen(url, timeout=5) as response:
+            return bool(response.status == 200)
     except OSError:
         return False
 
@@ -323,8 +323,8 @@ def fetch(url: str) -> bool:
 def metrics_of(admin_url: str) -> dict[str, float]:
     """Return all metric samples by name and labels, or nothing if the process is unreachable."""
     try:
-        with urllib.request.urlopen(f"{admin_url}/metrics", timeout=10) as answer:
-            lines = answer.read().decode().splitlines()
+        with urllib.request.urlopen(f"{admin_url}/metrics", timeout=10) as response:
+            lines = response.read().decode().splitlines()
     except OSError:
         return {}
     samples = (line.rpartition(" ") for line in lines if not line.startswith("#"))

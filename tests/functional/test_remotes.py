@@ -14,18 +14,18 @@ def test_remotes_are_created_replaced_and_deleted_without_leaking_secrets(
     secret = tmp_path / "secret"
     secret.write_text("olive-secret\n")
     key = ("--access-key", "AKIAOTHER", "--secret-key-file", str(secret))
-    made = store.admin("remote", "create", "other", "http://127.0.0.1:9/", *key)
-    assert made["arn"] == "arn:aws:s3:::other/BUCKET"
-    assert (made["url"], made["region"]) == ("http://127.0.0.1:9", "us-east-1")
-    assert store.admin("remote", "list") == [made]
-    assert "olive" not in str(made)
+    created = store.admin("remote", "create", "other", "http://127.0.0.1:9/", *key)
+    assert created["arn"] == "arn:aws:s3:::other/BUCKET"
+    assert (created["url"], created["region"]) == ("http://127.0.0.1:9", "us-east-1")
+    assert store.admin("remote", "list") == [created]
+    assert "olive" not in str(created)
     again = ("remote", "create", "other", "https://store.example", *key, "--region", "eu-west-1")
     assert "already" in store.refused(*again)
     changed = store.admin(*again, "--replace")
     assert (changed["url"], changed["region"]) == ("https://store.example", "eu-west-1")
     secret.write_text("olive " * 100)
-    assert "olive" not in (told := store.refused("remote", "create", "long", "http://a", *key))
-    assert "secret" in told
+    assert "olive" not in (message := store.refused("remote", "create", "long", "http://a", *key))
+    assert "secret" in message
     store.admin("remote", "delete", "other")
     assert "no remote" in store.refused("remote", "delete", "other")
     assert store.admin("remote", "list") == []
@@ -39,9 +39,9 @@ def test_remote_can_be_restricted_to_one_account(
     key = ("--access-key", "AKIAOTHER", "--secret-key-file", str(secret))
     named = ("remote", "create", "theirs", "http://127.0.0.1:9", *key)
     assert "no account" in store.refused(*named, "--account", "nobody")
-    made = store.admin(*named, "--account", other_account["name"])
-    assert made["account_id"] == other_account["account_id"]
-    assert store.admin(*named, "--replace") == {**made, "created_ms": ANY}
+    created = store.admin(*named, "--account", other_account["name"])
+    assert created["account_id"] == other_account["account_id"]
+    assert store.admin(*named, "--replace") == {**created, "created_ms": ANY}
 
     def replicate(client: Any, bucket: str) -> None:
         client.create_bucket(Bucket=bucket)

@@ -28,12 +28,12 @@ def test_rename_keeps_data_metadata_and_tags(s3: Any, bucket: str) -> None:
         Tagging="a=b",
         ChecksumAlgorithm="SHA256",
     )
-    asked = {"Bucket": bucket, "ChecksumMode": "ENABLED"}
-    before = s3.head_object(Key="old", **asked)
+    arguments = {"Bucket": bucket, "ChecksumMode": "ENABLED"}
+    before = s3.head_object(Key="old", **arguments)
     s3.rename_object(Bucket=bucket, Key="new/é", RenameSource="old")
-    after = s3.head_object(Key="new/é", **asked)
-    for said in (before, after):
-        del said["ResponseMetadata"]
+    after = s3.head_object(Key="new/é", **arguments)
+    for response in (before, after):
+        del response["ResponseMetadata"]
     assert after == before
     assert s3.get_object(Bucket=bucket, Key="new/é")["Body"].read() == b"bytes" * 10_000
     assert s3.get_object_tagging(Bucket=bucket, Key="new/é")["TagSet"][0]["Key"] == "a"
@@ -73,11 +73,11 @@ def test_source_and_destination_conditions_are_checked(s3: Any, bucket: str) -> 
         {"SourceIfModifiedSince": after},
         {"SourceIfUnmodifiedSince": before},
     ):
-        asked = {"Bucket": bucket, "Key": "b", "RenameSource": "a", **condition}
-        assert error_of(s3.rename_object, **asked) == failed, condition
-    asked = {"Bucket": bucket, "Key": "c", "RenameSource": "a"}
-    assert error_of(s3.rename_object, **asked, DestinationIfMatch=etag) == ("NoSuchKey", 404)
-    assert error_of(s3.rename_object, **asked, DestinationIfModifiedSince=before) == failed
+        arguments = {"Bucket": bucket, "Key": "b", "RenameSource": "a", **condition}
+        assert error_of(s3.rename_object, **arguments) == failed, condition
+    arguments = {"Bucket": bucket, "Key": "c", "RenameSource": "a"}
+    assert error_of(s3.rename_object, **arguments, DestinationIfMatch=etag) == ("NoSuchKey", 404)
+    assert error_of(s3.rename_object, **arguments, DestinationIfModifiedSince=before) == failed
     assert _keys(s3, bucket) == ["a", "b"]
     s3.rename_object(
         Bucket=bucket,
@@ -93,7 +93,7 @@ def test_source_and_destination_conditions_are_checked(s3: Any, bucket: str) -> 
 
 
 @pytest.mark.parametrize(
-    ("source", "key", "more", "answer"),
+    ("source", "key", "more", "expected"),
     [
         ("nothing", "k", {}, ("NoSuchKey", 404)),
         ("a", "a", {}, ("InvalidRequest", 400)),
@@ -105,20 +105,20 @@ def test_source_and_destination_conditions_are_checked(s3: Any, bucket: str) -> 
     ],
 )
 def test_invalid_renames_are_rejected(
-    s3: Any, bucket: str, source: str, key: str, more: dict[str, str], answer: tuple[str, int]
+    s3: Any, bucket: str, source: str, key: str, more: dict[str, str], expected: tuple[str, int]
 ) -> None:
     _put(s3, bucket, "a")
-    asked = {"Bucket": bucket, "Key": key, "RenameSource": source, **more}
-    assert error_of(s3.rename_object, **asked) == answer
+    arguments = {"Bucket": bucket, "Key": key, "RenameSource": source, **more}
+    assert error_of(s3.rename_object, **arguments) == expected
     assert _keys(s3, bucket) == ["a"]
 
 
 def test_retry_with_the_same_token_is_idempotent(s3: Any, bucket: str) -> None:
-    asked = {"Bucket": bucket, "Key": "b", "RenameSource": "a", "ClientToken": "once"}
+    arguments = {"Bucket": bucket, "Key": "b", "RenameSource": "a", "ClientToken": "once"}
     _put(s3, bucket, "a", b"1")
     for _ in range(2):
-        s3.rename_object(**asked)
-    assert error_of(s3.rename_object, **{**asked, "ClientToken": "two"}) == ("NoSuchKey", 404)
+        s3.rename_object(**arguments)
+    assert error_of(s3.rename_object, **{**arguments, "ClientToken": "two"}) == ("NoSuchKey", 404)
     assert _keys(s3, bucket) == ["b"]
 
 
@@ -128,8 +128,8 @@ def test_with_versioning_the_old_key_keeps_its_versions_under_a_marker(
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
     _put(s3, bucket, "a", b"1")
     _put(s3, bucket, "b", b"2")
-    answer = s3.rename_object(Bucket=bucket, Key="b", RenameSource="a")
-    version = answer["ResponseMetadata"]["HTTPHeaders"]["x-amz-version-id"]
+    response = s3.rename_object(Bucket=bucket, Key="b", RenameSource="a")
+    version = response["ResponseMetadata"]["HTTPHeaders"]["x-amz-version-id"]
     found = s3.list_object_versions(Bucket=bucket)
     assert [(v["Key"], v["IsLatest"]) for v in found["Versions"]] == [
         ("a", False),
@@ -142,8 +142,8 @@ def test_with_versioning_the_old_key_keeps_its_versions_under_a_marker(
 
 def test_rename_requires_permissions_on_both_keys(s3: Any, other_s3: Any, bucket: str) -> None:
     _put(s3, bucket, "a")
-    asked = {"Bucket": bucket, "Key": "b", "RenameSource": "a"}
-    assert error_of(other_s3.rename_object, **asked) == ("AccessDenied", 403)
+    arguments = {"Bucket": bucket, "Key": "b", "RenameSource": "a"}
+    assert error_of(other_s3.rename_object, **arguments) == ("AccessDenied", 403)
     arn = f"arn:aws:s3:::{bucket}"
     needed = [
         ("s3:PutObject", f"{arn}/b"),
@@ -161,9 +161,9 @@ def test_rename_requires_permissions_on_both_keys(s3: Any, other_s3: Any, bucket
 
     for lacking in needed:
         permit(*(each for each in needed if each != lacking))
-        assert error_of(other_s3.rename_object, **asked) == ("AccessDenied", 403)
+        assert error_of(other_s3.rename_object, **arguments) == ("AccessDenied", 403)
     permit(*needed)
-    other_s3.rename_object(**asked)
+    other_s3.rename_object(**arguments)
     assert _keys(s3, bucket) == ["b"]
 
 
@@ -177,8 +177,8 @@ def test_a_put_that_names_a_source_without_the_subresource_overwrites_nothing(
 
     s3.meta.events.register("before-sign.s3.PutObject", name_a_source)
     try:
-        refused = error_of(s3.put_object, Bucket=bucket, Key="b", Body=b"")
+        error = error_of(s3.put_object, Bucket=bucket, Key="b", Body=b"")
     finally:
         s3.meta.events.unregister("before-sign.s3.PutObject", name_a_source)
-    assert refused == ("NotImplemented", 501)
+    assert error == ("NotImplemented", 501)
     assert _keys(s3, bucket) == ["a"]

@@ -71,13 +71,13 @@ def far(stores: tuple[StoreProcess, StoreProcess], near: Any) -> Any:
 
 def status(s3: Any, key: str, bucket: str = SOURCE, **version: str) -> str:
     try:
-        found = s3.head_object(Bucket=bucket, Key=key, **version)
+        response = s3.head_object(Bucket=bucket, Key=key, **version)
     except ClientError as error:
         return str(error.response["ResponseMetadata"]["HTTPStatusCode"])
-    return str(found.get("ReplicationStatus", ""))
+    return str(response.get("ReplicationStatus", ""))
 
 
-def sent(near: Any, key: str) -> None:
+def await_replicated(near: Any, key: str) -> None:
     eventually(lambda: status(near, key) == "COMPLETED", SECONDS)
 
 
@@ -96,7 +96,7 @@ def test_replica_has_the_same_data_and_metadata(near: Any, far: Any) -> None:
         ObjectLockMode="GOVERNANCE",
         ObjectLockRetainUntilDate=until,
     )
-    sent(near, "a cat é+.jpg")
+    await_replicated(near, "a cat é+.jpg")
     here = near.get_object(Bucket=SOURCE, Key="a cat é+.jpg", ChecksumMode="ENABLED")
     there = far.get_object(Bucket=TARGET, Key="a cat é+.jpg", ChecksumMode="ENABLED")
     assert there.pop("Body").read() == here.pop("Body").read() == body
@@ -105,8 +105,8 @@ def test_replica_has_the_same_data_and_metadata(near: Any, far: Any) -> None:
         "COMPLETED",
         "REPLICA",
     )
-    for answer in (here, there):
-        del answer["ResponseMetadata"]
+    for response in (here, there):
+        del response["ResponseMetadata"]
     assert there == here
     assert "ChecksumSHA256" in there
     tags = far.get_object_tagging(Bucket=TARGET, Key="a cat é+.jpg")["TagSet"]
@@ -126,11 +126,13 @@ def test_an_upload_keeps_its_parts_and_so_its_etag(
     done = []
     for number, part in zip((1, 5, 9), parts, strict=True):
         algorithm = {"ChecksumAlgorithm": "CRC32"} if checksum else {}
-        answer = near.upload_part(**upload, PartNumber=number, Body=part, **algorithm)
-        told = {name: value for name, value in answer.items() if name in ("ETag", "ChecksumCRC32")}
-        done.append({"PartNumber": number, **told})
+        response = near.upload_part(**upload, PartNumber=number, Body=part, **algorithm)
+        fields = {
+            name: value for name, value in response.items() if name in ("ETag", "ChecksumCRC32")
+        }
+        done.append({"PartNumber": number, **fields})
     made = near.complete_multipart_upload(**upload, MultipartUpload={"Parts": done})
-    sent(near, key)
+    await_replicated(near, key)
     there = far.get_object(Bucket=TARGET, Key=key, ChecksumMode="ENABLED")
     assert hashlib.sha256(there["Body"].read()).digest() == hashlib.sha256(b"".join(parts)).digest()
     assert (there["ETag"], there["VersionId"]) == (made["ETag"], made["VersionId"])
@@ -147,8 +149,8 @@ def test_versions_and_markers_replicate_in_order_without_looping(near: Any, far:
     far.put_object(Bucket=TARGET, Key="born there", Body=b"there")
 
     def versions(s3: Any, bucket: str) -> list[tuple[str, bool]]:
-        found = s3.list_object_versions(Bucket=bucket, Prefix="many")
-        every = [*found.get("Versions", ()), *found.get("DeleteMarkers", ())]
+        response = s3.list_object_versions(Bucket=bucket, Prefix="many")
+        every = [*response.get("Versions", ()), *response.get("DeleteMarkers", ())]
         every.sort(key=lambda each: each["VersionId"])
         return [(each["VersionId"], each["IsLatest"]) for each in every]
 
@@ -162,11 +164,11 @@ def test_versions_and_markers_replicate_in_order_without_looping(near: Any, far:
 
 def test_tag_and_legal_hold_changes_are_replicated(near: Any, far: Any) -> None:
     near.put_object(Bucket=SOURCE, Key="tagged", Body=b"x", Tagging="a=1")
-    sent(near, "tagged")
+    await_replicated(near, "tagged")
     wanted = [{"Key": "b", "Value": "2"}]
     near.put_object_tagging(Bucket=SOURCE, Key="tagged", Tagging={"TagSet": wanted})
     near.put_object_legal_hold(Bucket=SOURCE, Key="tagged", LegalHold={"Status": "ON"})
-    sent(near, "tagged")
+    await_replicated(near, "tagged")
     assert far.get_object_tagging(Bucket=TARGET, Key="tagged")["TagSet"] == wanted
     assert far.get_object_legal_hold(Bucket=TARGET, Key="tagged")["LegalHold"]["Status"] == "ON"
 
@@ -176,7 +178,7 @@ def test_tags_too_long_for_a_header_are_replicated(near: Any, far: Any) -> None:
     near.put_object(Bucket=SOURCE, Key="long tags", Body=b"x")
     near.put_object_tagging(Bucket=SOURCE, Key="long tags", Tagging={"TagSet": wanted})
     near.copy_object(Bucket=SOURCE, Key="copied tags", CopySource=f"{SOURCE}/long tags")
-    sent(near, "copied tags")
+    await_replicated(near, "copied tags")
     assert far.get_object_tagging(Bucket=TARGET, Key="copied tags")["TagSet"] == wanted
 
 
@@ -207,7 +209,7 @@ def test_existing_objects_are_replicated_when_enabled(near: Any, far: Any) -> No
     near.put_object_tagging(
         Bucket=bucket, Key="many", Tagging={"TagSet": [{"Key": "a", "Value": "b"}]}
     )
-    replicate_what_is_there(near, bucket)
+    replicate_existing(near, bucket)
 
     def versions(s3: Any) -> list[tuple[str, str]]:
         found = s3.list_object_versions(Bucket=bucket)["Versions"]
@@ -257,7 +259,7 @@ def test_already_replicated_versions_are_not_duplicated(
             ),
         )
         before.put_object(Bucket=bucket, Key=key, Body=b"before")
-    replicate_what_is_there(near, bucket)
+    replicate_existing(near, bucket)
     for key in made:
         eventually(lambda: status(near, key, bucket) == "COMPLETED", SECONDS)  # noqa: B023
     there = far.list_object_versions(Bucket=bucket)["Versions"]
@@ -279,18 +281,18 @@ def upload(s3: Any, bucket: str, key: str) -> str:
 
 def test_shortened_or_removed_retention_is_replicated(near: Any, far: Any) -> None:
     now = datetime.now(UTC).replace(microsecond=0)
-    made = near.put_object(
+    created = near.put_object(
         Bucket=SOURCE,
         Key="kept for less",
         ObjectLockMode="GOVERNANCE",
         ObjectLockRetainUntilDate=now + timedelta(days=3),
     )
-    version = {"Key": "kept for less", "VersionId": made["VersionId"]}
-    sent(near, "kept for less")
+    version = {"Key": "kept for less", "VersionId": created["VersionId"]}
+    await_replicated(near, "kept for less")
 
     def until_there() -> datetime | None:
-        found = far.head_object(Bucket=TARGET, **version)
-        until: datetime | None = found.get("ObjectLockRetainUntilDate")
+        response = far.head_object(Bucket=TARGET, **version)
+        until: datetime | None = response.get("ObjectLockRetainUntilDate")
         return until
 
     shorter = {"Mode": "GOVERNANCE", "RetainUntilDate": now + timedelta(days=1)}
@@ -299,7 +301,7 @@ def test_shortened_or_removed_retention_is_replicated(near: Any, far: Any) -> No
             Bucket=SOURCE, **version, Retention=retention, BypassGovernanceRetention=True
         )
         eventually(lambda: until_there() == retention.get("RetainUntilDate"), SECONDS)  # noqa: B023
-    sent(near, "kept for less")
+    await_replicated(near, "kept for less")
 
 
 def test_version_with_expired_retention_is_replicated(near: Any, far: Any) -> None:
@@ -310,12 +312,12 @@ def test_version_with_expired_retention_is_replicated(near: Any, far: Any) -> No
     lock = {"ObjectLockMode": "GOVERNANCE", "ObjectLockRetainUntilDate": until}
     near.put_object(Bucket=bucket, Key="k", Body=b"x", **lock)
     time.sleep(5)
-    replicate_what_is_there(near, bucket)
+    replicate_existing(near, bucket)
     eventually(lambda: status(near, "k", bucket) == "COMPLETED", SECONDS)
     assert "ObjectLockMode" not in far.head_object(Bucket=bucket, Key="k")
 
 
-def replicate_what_is_there(s3: Any, bucket: str) -> None:
+def replicate_existing(s3: Any, bucket: str) -> None:
     """Replicate a bucket, including existing objects, to the remote bucket of the same name."""
     rule = {
         "Priority": 1,

@@ -64,8 +64,8 @@ def test_a_configuration_is_kept_until_it_is_deleted(s3: Any, versioned: str, re
     assert found.pop("ID")
     assert found == older
     for _ in range(2):
-        answer = s3.delete_bucket_replication(Bucket=versioned)
-        assert answer["ResponseMetadata"]["HTTPStatusCode"] == 204
+        response = s3.delete_bucket_replication(Bucket=versioned)
+        assert response["ResponseMetadata"]["HTTPStatusCode"] == 204
     absent = error_of(s3.get_bucket_replication, Bucket=versioned)
     assert absent == ("ReplicationConfigurationNotFoundError", 404)
 
@@ -89,7 +89,7 @@ def test_destination_must_be_a_bucket_of_a_configured_remote(
 ) -> None:
     older = {"Prefix": "", **ENABLED, "Destination": {"Bucket": f"arn:aws:s3:::{remote}/copies"}}
     eleven = [rule(f"{remote}/copies-{n}", ID=str(n), Priority=n) for n in range(11)]
-    for rules, refusal in (
+    for rules, expected in (
         ((rule("copies"),), ("NotImplemented", 501)),
         (eleven, ("NotImplemented", 501)),
         ((rule(f"{remote}/others"), older), ("InvalidRequest", 400)),
@@ -105,7 +105,7 @@ def test_destination_must_be_a_bucket_of_a_configured_remote(
     ):
         wanted = configuration(*rules)
         put = s3.put_bucket_replication
-        assert error_of(put, Bucket=versioned, ReplicationConfiguration=wanted) == refusal, rules
+        assert error_of(put, Bucket=versioned, ReplicationConfiguration=wanted) == expected, rules
     absent = error_of(s3.get_bucket_replication, Bucket=versioned)
     assert absent == ("ReplicationConfigurationNotFoundError", 404)
 

@@ -70,8 +70,8 @@ def replicate(near: Any, bucket: str, *destinations: str) -> None:
 
 
 def versions(s3: Any, bucket: str) -> list[tuple[str, str, bool]]:
-    found = s3.list_object_versions(Bucket=bucket)
-    every = [*found.get("Versions", ()), *found.get("DeleteMarkers", ())]
+    response = s3.list_object_versions(Bucket=bucket)
+    every = [*response.get("Versions", ()), *response.get("DeleteMarkers", ())]
     return sorted((each["Key"], each["VersionId"], each["IsLatest"]) for each in every)
 
 

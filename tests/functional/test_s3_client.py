@@ -21,12 +21,12 @@ KEYS = (
 )
 
 
-def asked(store: StoreProcess, scene: Callable[[S3Client], Awaitable[None]]) -> None:
+def run_with_client(store: StoreProcess, scenario: Callable[[S3Client], Awaitable[None]]) -> None:
     async def run() -> None:
-        signatory = SigningCredentials(*store.credentials, "us-east-1")
-        client = S3Client(store.endpoint, signatory, SystemClock())
+        credentials = SigningCredentials(*store.credentials, "us-east-1")
+        client = S3Client(store.endpoint, credentials, SystemClock())
         try:
-            await scene(client)
+            await scenario(client)
         finally:
             client.close()
 
@@ -40,7 +40,7 @@ async def mebibytes(count: int) -> AsyncIterator[bytes]:
 
 
 def test_keys_with_special_characters_round_trip(store: StoreProcess, s3: Any, bucket: str) -> None:
-    async def scene(client: S3Client) -> None:
+    async def scenario(client: S3Client) -> None:
         for number, key in enumerate(KEYS):
             body = str(number).encode()
             assert (await client.request("PUT", bucket, key, body=body)).status == 200
@@ -53,7 +53,7 @@ def test_keys_with_special_characters_round_trip(store: StoreProcess, s3: Any, b
         assert (await client.request("GET", bucket, KEYS[0])).status == 404
         assert bucket.encode() in (await client.request("GET", "")).body
 
-    asked(store, scene)
+    run_with_client(store, scenario)
     listed = s3.list_objects_v2(Bucket=bucket)["Contents"]
     assert {each["Key"] for each in listed} == set(KEYS[1:])
 
@@ -61,16 +61,16 @@ def test_keys_with_special_characters_round_trip(store: StoreProcess, s3: Any, b
 def test_large_body_is_streamed_with_its_headers(store: StoreProcess, s3: Any, bucket: str) -> None:
     digest = hashlib.sha256(b"".join(bytes([number]) * MEBIBYTE for number in range(20)))
 
-    async def scene(client: S3Client) -> None:
+    async def scenario(client: S3Client) -> None:
         headers = {"content-type": "text/plain", "x-amz-meta-note": "a  b é", "cache-control": "no"}
         size_bytes = 20 * MEBIBYTE
         for name in (bucket, "not-there", bucket):
-            answer = await client.request(
+            response = await client.request(
                 "PUT", name, "long", headers=headers, body=mebibytes(20), size_bytes=size_bytes
             )
-            assert answer.status == (200 if name == bucket else 404)
+            assert response.status == (200 if name == bucket else 404)
 
-    asked(store, scene)
+    run_with_client(store, scenario)
     found = s3.get_object(Bucket=bucket, Key="long")
     assert hashlib.sha256(found["Body"].read()).digest() == digest.digest()
     assert (found["ContentType"], found["CacheControl"]) == ("text/plain", "no")
@@ -79,11 +79,11 @@ def test_large_body_is_streamed_with_its_headers(store: StoreProcess, s3: Any, b
 
 
 def test_multipart_upload_completes(store: StoreProcess, s3: Any, bucket: str) -> None:
-    async def scene(client: S3Client) -> None:
+    async def scenario(client: S3Client) -> None:
         begun = await client.request("POST", bucket, "parts", [("uploads", "")])
-        found = re.search(rb"<UploadId>(.+)</UploadId>", begun.body)
-        assert found is not None
-        upload = found[1].decode()
+        match = re.search(rb"<UploadId>(.+)</UploadId>", begun.body)
+        assert match is not None
+        upload = match[1].decode()
         parts = ""
         for number, count in ((1, 5), (2, 1)):
             query = [("partNumber", str(number)), ("uploadId", upload)]
@@ -98,17 +98,19 @@ def test_multipart_upload_completes(store: StoreProcess, s3: Any, bucket: str) -
         assert done.status == 200
         assert b"<CompleteMultipartUploadResult" in done.body
 
-    asked(store, scene)
+    run_with_client(store, scenario)
     assert s3.head_object(Bucket=bucket, Key="parts")["ContentLength"] == 6 * MEBIBYTE
 
 
 def test_wrong_secret_is_rejected_before_the_body(store: StoreProcess) -> None:
     async def run() -> None:
-        signatory = SigningCredentials(store.credentials[0], "another", "us-east-1")
-        client = S3Client(store.endpoint, signatory, SystemClock())
-        answer = await client.request("PUT", "b", "k", body=mebibytes(20), size_bytes=20 * MEBIBYTE)
-        assert answer.status == 403
-        assert b"SignatureDoesNotMatch" in answer.body
+        credentials = SigningCredentials(store.credentials[0], "another", "us-east-1")
+        client = S3Client(store.endpoint, credentials, SystemClock())
+        response = await client.request(
+            "PUT", "b", "k", body=mebibytes(20), size_bytes=20 * MEBIBYTE
+        )
+        assert response.status == 403
+        assert b"SignatureDoesNotMatch" in response.body
         client.close()
 
     asyncio.run(run())

@@ -26,10 +26,10 @@ def scrubbed(tmp_path: Path) -> Iterator[StoreProcess]:
 
 
 def _metric(store: StoreProcess, name: str) -> float:
-    with urllib.request.urlopen(f"{store.admin_url}/metrics", timeout=10) as answer:
-        found = re.search(rf"^{name} (\S+)$", answer.read().decode(), re.MULTILINE)
-    assert found is not None, name
-    return float(found[1])
+    with urllib.request.urlopen(f"{store.admin_url}/metrics", timeout=10) as response:
+        match = re.search(rf"^{name} (\S+)$", response.read().decode(), re.MULTILINE)
+    assert match is not None, name
+    return float(match[1])
 
 
 def _until(holds: Callable[[], bool], what: str, seconds: float = 45) -> None:
@@ -40,8 +40,8 @@ def _until(holds: Callable[[], bool], what: str, seconds: float = 45) -> None:
 
 
 def _scrub(store: StoreProcess) -> dict[str, Any]:
-    told: dict[str, Any] = store.admin("status")["duties"]["scrub"]
-    return told
+    scrub: dict[str, Any] = store.admin("status")["duties"]["scrub"]
+    return scrub
 
 
 def _flip(folder: Path, piece: bytes) -> int:
@@ -112,6 +112,6 @@ def test_scrub_repairs_silent_corruption_and_resumes_after_a_restart(
     scrubbed.start()
     _until(lambda: bool(_scrub(scrubbed)["number"] > number), "the scrub does not resume")
     _until(lambda: _metric(scrubbed, "ostraka_scrub_decoded_blobs_total") > 0, "nothing is decoded")
-    told = _scrub(scrubbed)
-    assert told["oldest_age_seconds"] < 60
-    assert (told["damaged"], told["different"]) == (0, 0)
+    scrub = _scrub(scrubbed)
+    assert scrub["oldest_age_seconds"] < 60
+    assert (scrub["damaged"], scrub["different"]) == (0, 0)

@@ -168,9 +168,9 @@ def test_too_many_missing_drives_block_startup_and_the_advice_works(
     assert "not a drive of the store" in stopped.run_admin_offline(*out[1:], "/mnt/other").stderr
     assert stopped.run_admin_offline(*out[1:], "--dry-run").exit_code == 0
     assert stopped.run_to_end()[0] == 1
-    done = warm_start.run(out, CLEAN_ENVIRONMENT, 30)
-    assert done.returncode == 0, done.stderr
-    assert "objects that need these drives are lost" in done.stdout
+    result = warm_start.run(out, CLEAN_ENVIRONMENT, 30)
+    assert result.returncode == 0, result.stderr
+    assert "objects that need these drives are lost" in result.stdout
     try:
         for key in ("first", "second"):  # the decision also applies to later starts
             s3 = stopped.start().client()
@@ -265,16 +265,16 @@ def test_emptied_drive_is_not_adopted_automatically(tmp_path: Path) -> None:
         assert away["shards"] > 0
         assert 0 < time.time() - away["last_seen_seconds"] < 120
         assert list(mounts[1].iterdir()) == []
-        shown = store.run_admin("status").output
-        assert f"{mounts[1]}: its directory is missing or unexpectedly empty" in shown
-        assert "ostraka admin drive adopt" in shown
+        output = store.run_admin("status").output
+        assert f"{mounts[1]}: its directory is missing or unexpectedly empty" in output
+        assert "ostraka admin drive adopt" in output
         # Once the operator adopts the new drive, the old drive's shards are rebuilt on it.
         adopt = ("drive", "adopt", "--dir", str(store.directory))
         assert "nothing is mounted" in store.refused(*adopt, str(mounts[1]))
         assert "is online and in use" in store.refused(*adopt, str(mounts[0]))
         assert "is not a drive of the store" in store.refused(*adopt, str(tmp_path))
         store.admin(*adopt, str(mounts[1]), "--no-mount")
-        eventually(lambda: is_whole(store), 60)
+        eventually(lambda: is_healthy(store), 60)
         mounts[2].rename(tmp_path / "broken")
         assert store.client().get_object(Bucket="bucket", Key="k")["Body"].read() == body
         store.stop()
@@ -284,7 +284,7 @@ def test_emptied_drive_is_not_adopted_automatically(tmp_path: Path) -> None:
         store.kill()
 
 
-def is_whole(store: StoreProcess) -> bool:
+def is_healthy(store: StoreProcess) -> bool:
     """Return whether every drive is up and no repairs are pending."""
     status = store.admin("status")
     return bool(status["state"] == "ok" and status["repairs_pending"] == 0)
@@ -317,16 +317,16 @@ def test_drives_can_be_added_later(tmp_path: Path) -> None:
 def test_health_and_metrics_are_public_but_status_is_not(store: StoreProcess, s3: Any) -> None:
     s3.list_buckets()
     for path in ("/health/live", "/health/ready"):
-        with urllib.request.urlopen(store.admin_url + path, timeout=10) as answer:
-            assert answer.status == 200
+        with urllib.request.urlopen(store.admin_url + path, timeout=10) as response:
+            assert response.status == 200
     # A request is counted after its last byte is sent, so the client may finish first.
     listed = 'ostraka_requests_total{code="200",operation="ListBuckets"}'
     eventually(lambda: store.metrics().get(listed, 0) >= 1, 30)
     assert store.metrics()["ostraka_internal_errors_total"] == 0
-    with pytest.raises(urllib.error.HTTPError) as refused:
+    with pytest.raises(urllib.error.HTTPError) as raised:
         urllib.request.urlopen(store.admin_url + "/api/v1/status", timeout=10)
-    assert refused.value.code == 403
-    refused.value.close()
+    assert raised.value.code == 403
+    raised.value.close()
     status = store.admin("status")
     assert status["state"] == "ok"
     assert status["tolerance"] == 2
@@ -339,11 +339,11 @@ def test_admin_api_rejects_presigned_urls(store: StoreProcess) -> None:
     S3SigV4QueryAuth(Credentials(*store.credentials), "s3", "us-east-1").add_auth(signed)
     headers = {"x-amz-content-sha256": hashlib.sha256(body).hexdigest()}
     request = urllib.request.Request(signed.url, body, headers, method="POST")
-    with pytest.raises(urllib.error.HTTPError) as refused:
+    with pytest.raises(urllib.error.HTTPError) as raised:
         urllib.request.urlopen(request, timeout=10)
-    assert refused.value.code == 403
-    assert b"must be signed" in refused.value.read()
-    refused.value.close()
+    assert raised.value.code == 403
+    assert b"must be signed" in raised.value.read()
+    raised.value.close()
 
 
 def test_accounts_own_their_buckets(
@@ -374,17 +374,17 @@ def test_an_account_is_deleted_only_without_buckets(store: StoreProcess) -> None
         store.admin("account", "delete", "leaver")
     s3.delete_bucket(Bucket="leavers")
     store.admin("account", "delete", "leaver")
-    told = []
+    codes = []
 
     def is_refused() -> bool:
         try:
             s3.list_buckets()
         except ClientError as error:
-            told.append(error.response["Error"]["Code"])
-        return bool(told)
+            codes.append(error.response["Error"]["Code"])
+        return bool(codes)
 
     eventually(is_refused, 20)
-    assert told == ["InvalidAccessKeyId"]
+    assert codes == ["InvalidAccessKeyId"]
 
 
 def test_a_killed_worker_and_a_killed_storage_process_are_replaced(directory: Path) -> None:
@@ -399,16 +399,18 @@ def test_a_killed_worker_and_a_killed_storage_process_are_replaced(directory: Pa
             s3.put_object(Bucket="bucket", Key=role, Body=role.encode() * 1000)
             got = s3.get_object(Bucket="bucket", Key=role)["Body"].read()
             assert got == role.encode() * 1000
-        eventually(partial(has_said, store, "worker 0 ended with status -9; starting it again"), 30)
+        eventually(
+            partial(has_printed, store, "worker 0 ended with status -9; starting it again"), 30
+        )
         assert store.stop() == 0
     finally:
         store.kill()
 
 
-def has_said(store: StoreProcess, words: str) -> bool:
+def has_printed(store: StoreProcess, text: str) -> bool:
     """Return whether the store's output contains a text."""
     store.read(0)
-    return words in store.output
+    return text in store.output
 
 
 def processes_of(store: StoreProcess, role: str) -> list[int]:
@@ -491,8 +493,10 @@ def test_virtual_hosts_and_an_access_log_that_is_reopened(tmp_path: Path) -> Non
     options = ("--domain", "s3.test", *logs, "--workers", "3", "--drives", "3")
     with served(tmp_path / "data", options) as store:
         assert _read_by_virtual_host(store) == b"by host"
-        made = store.admin("account", "create", "ada")
-        client_of(store, "iam", made["access_key"], made["secret_key"]).create_user(UserName="bob")
+        created = store.admin("account", "create", "ada")
+        client_of(store, "iam", created["access_key"], created["secret_key"]).create_user(
+            UserName="bob"
+        )
         path.rename(old)
         audit.rename(old_audit)
         assert store.process is not None
@@ -507,12 +511,12 @@ def test_virtual_hosts_and_an_access_log_that_is_reopened(tmp_path: Path) -> Non
     assert after.count(" HeadBucket ") == 30
     assert store.credentials[1] not in before + after
     actions = [json.loads(line) for line in old_audit.read_text().splitlines()]
-    told = {action["operation"]: action for action in actions}
-    assert told["GetObject"]["key"] == "a/b"
-    assert told["GetObject"]["requester"].endswith(":root")
-    assert told["CreateUser"]["identity"] == "UserName=bob"
-    assert told["POST /api/v1/accounts"]["identity"] == "name=ada"
-    assert made["secret_key"] not in old_audit.read_text()
+    by_operation = {action["operation"]: action for action in actions}
+    assert by_operation["GetObject"]["key"] == "a/b"
+    assert by_operation["GetObject"]["requester"].endswith(":root")
+    assert by_operation["CreateUser"]["identity"] == "UserName=bob"
+    assert by_operation["POST /api/v1/accounts"]["identity"] == "name=ada"
+    assert created["secret_key"] not in old_audit.read_text()
     assert "Signature" not in old_audit.read_text()
     assert audit.read_text().count("HeadBucket") == 30
 
@@ -546,8 +550,8 @@ def _read_by_virtual_host(store: StoreProcess) -> bytes:
         presigned.replace("vhost.s3.test", "127.0.0.1"),
         headers={"Host": f"vhost.s3.test:{port}"},
     )
-    with urllib.request.urlopen(request, timeout=10) as answer:
-        return bytes(answer.read())
+    with urllib.request.urlopen(request, timeout=10) as response:
+        return bytes(response.read())
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
@@ -573,7 +577,7 @@ def test_shutdown_finishes_a_running_upload_and_stops_listening(
             connection.sendall(b"0123456789")
             assert store.process is not None
             os.killpg(store.process.pid, number)
-            eventually(lambda: refuses(host, port), 30)
+            eventually(lambda: is_port_closed(host, port), 30)
             connection.sendall(b"0123456789")
             assert b" 200 " in connection.recv(4096).split(b"\r\n")[0]
         assert store.process.wait(30) == 0
@@ -587,7 +591,7 @@ def test_shutdown_finishes_a_running_upload_and_stops_listening(
         store.kill()
 
 
-def refuses(host: str, port: int) -> bool:
+def is_port_closed(host: str, port: int) -> bool:
     """Return whether connections to the port are refused."""
     try:
         socket.create_connection((host, port), timeout=5).close()
@@ -621,18 +625,18 @@ def test_a_gateway_that_waits_for_its_cluster_stops_at_once(tmp_path: Path, numb
     key = tmp_path / "key"
     key.write_bytes(bytes(32))
     key.chmod(0o600)
-    words = [
+    argv = [
         *("gateway", "--etcd", "http://127.0.0.1:1", "--cluster-key-file", str(key)),
         *("--workers", "1", "--port", "0", "--admin-port", "0"),
     ]
-    said = tmp_path / "said"
-    with said.open("wb") as output:
+    log = tmp_path / "said"
+    with log.open("wb") as output:
         number_of_output = output.fileno()
-        gateway = warm_start.start(words, CLEAN_ENVIRONMENT, number_of_output, number_of_output)
+        gateway = warm_start.start(argv, CLEAN_ENVIRONMENT, number_of_output, number_of_output)
     try:
         waiting = StoreProcess(tmp_path, process=gateway)
         eventually(lambda: len(processes_of(waiting, "worker")) == 1, 30)
-        eventually(lambda: "etcd does not respond" in said.read_text(), 30)
+        eventually(lambda: "etcd does not respond" in log.read_text(), 30)
         gateway.send_signal(number)
         assert gateway.wait(15) == 0
     finally:

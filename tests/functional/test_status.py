@@ -264,10 +264,10 @@ def test_a_lost_quorum_is_explained(cluster):
     for name in ("etcd2", "etcd3"):
         running.members[name].kill()
     for command in ("status", "doctor"):
-        done = running.local(command)
-        assert (done.returncode, done.stderr) == (1, "")
-        assert "etcd has no quorum" in done.stdout
-        assert "Down or cut off: etcd2, etcd3." in done.stdout
+        result = running.local(command)
+        assert (result.returncode, result.stderr) == (1, "")
+        assert "etcd has no quorum" in result.stdout
+        assert "Down or cut off: etcd2, etcd3." in result.stdout
     assert get(f"{running.admin_urls[0]}/health/cluster")[0] == 503
     lost = 'ostraka_health_problems{problem="etcd_no_quorum",severity="critical"} 1'
     began = time.monotonic()
@@ -383,10 +383,10 @@ def test_a_copy_of_dir_is_not_the_store_and_a_lost_key_file_is_reported(tmp_path
             copy,
             ignore=shutil.ignore_patterns("drive*", "metadata", "*.sock", "*.door"),
         )
-        refused = store.run_admin_offline(
+        result = store.run_admin_offline(
             "settings", "set", "--bucket-metrics=7", "--dir", str(copy)
         )
-        assert "is a copy" in refused.stderr
+        assert "is a copy" in result.stderr
         assert store.admin("settings", "show")["bucket_metrics"] == 0
 
         def has_lost_key():

@@ -51,9 +51,9 @@ def client(classes: StoreProcess) -> Any:
 
 
 @pytest.fixture
-def pail(client: Any) -> Iterator[str]:
+def class_bucket(client: Any) -> Iterator[str]:
     """A new bucket in the `classes` store."""
-    name = f"pail-{next(_numbers)}"
+    name = f"class-bucket-{next(_numbers)}"
     client.create_bucket(Bucket=name)
     yield name
     empty_and_delete(client, name)
@@ -88,40 +88,46 @@ UNDER_4_2 = {16: 6}
 
 
 def test_storage_class_is_stored_and_reported(
-    classes: StoreProcess, client: Any, pail: str
+    classes: StoreProcess, client: Any, class_bucket: str
 ) -> None:
-    client.put_object(Bucket=pail, Key="a", Body=BODY, StorageClass="COLD")
-    client.put_object(Bucket=pail, Key="b", Body=b"small", StorageClass="GLACIER_IR")
-    client.put_object(Bucket=pail, Key="c", Body=b"plain", StorageClass="STANDARD")
-    got = client.get_object(Bucket=pail, Key="a")
+    client.put_object(Bucket=class_bucket, Key="a", Body=BODY, StorageClass="COLD")
+    client.put_object(Bucket=class_bucket, Key="b", Body=b"small", StorageClass="GLACIER_IR")
+    client.put_object(Bucket=class_bucket, Key="c", Body=b"plain", StorageClass="STANDARD")
+    got = client.get_object(Bucket=class_bucket, Key="a")
     assert got["Body"].read() == BODY
     assert got["StorageClass"] == "COLD"
-    assert client.head_object(Bucket=pail, Key="b")["StorageClass"] == "GLACIER_IR"
-    assert "StorageClass" not in client.head_object(Bucket=pail, Key="c")
-    told = client.get_object_attributes(Bucket=pail, Key="a", ObjectAttributes=["StorageClass"])
-    assert told["StorageClass"] == "COLD"
+    assert client.head_object(Bucket=class_bucket, Key="b")["StorageClass"] == "GLACIER_IR"
+    assert "StorageClass" not in client.head_object(Bucket=class_bucket, Key="c")
+    response = client.get_object_attributes(
+        Bucket=class_bucket, Key="a", ObjectAttributes=["StorageClass"]
+    )
+    assert response["StorageClass"] == "COLD"
     expected = {"a": "COLD", "b": "GLACIER_IR", "c": "STANDARD"}
     for listed in (
-        client.list_objects_v2(Bucket=pail)["Contents"],
-        client.list_objects(Bucket=pail)["Contents"],
-        client.list_object_versions(Bucket=pail)["Versions"],
+        client.list_objects_v2(Bucket=class_bucket)["Contents"],
+        client.list_objects(Bucket=class_bucket)["Contents"],
+        client.list_object_versions(Bucket=class_bucket)["Versions"],
     ):
         assert {item["Key"]: item["StorageClass"] for item in listed} == expected
 
 
-def test_storage_class_selects_the_scheme(classes: StoreProcess, client: Any, pail: str) -> None:
+def test_storage_class_selects_the_scheme(
+    classes: StoreProcess, client: Any, class_bucket: str
+) -> None:
     for storage_class, expected in (
         ("GLACIER_IR", UNDER_2_1),
         ("COLD", UNDER_5_1),
         ("STANDARD", UNDER_4_2),
     ):
         shards = Shards(classes)
-        client.put_object(Bucket=pail, Key=storage_class, Body=BODY, StorageClass=storage_class)
+        client.put_object(
+            Bucket=class_bucket, Key=storage_class, Body=BODY, StorageClass=storage_class
+        )
         assert shards.new() == expected
 
 
 @pytest.mark.parametrize(
-    ("storage_class", "answer"),
+    ("storage_class", "error"),
     [
         ("COLDER", ("InvalidStorageClass", 400)),
         ("GLACIER", ("NotImplemented", 501)),
@@ -129,58 +135,69 @@ def test_storage_class_selects_the_scheme(classes: StoreProcess, client: Any, pa
     ],
 )
 def test_classes_without_a_scheme_are_rejected(
-    classes: StoreProcess, client: Any, pail: str, storage_class: str, answer: tuple[str, int]
+    classes: StoreProcess,
+    client: Any,
+    class_bucket: str,
+    storage_class: str,
+    error: tuple[str, int],
 ) -> None:
-    client.put_object(Bucket=pail, Key="source", Body=b"x")
-    new = {"Bucket": pail, "Key": "k", "StorageClass": storage_class}
-    assert error_of(client.put_object, **new, Body=b"x") == answer
-    assert error_of(client.create_multipart_upload, **new) == answer
-    assert error_of(client.copy_object, **new, CopySource=f"{pail}/source") == answer
+    client.put_object(Bucket=class_bucket, Key="source", Body=b"x")
+    new = {"Bucket": class_bucket, "Key": "k", "StorageClass": storage_class}
+    assert error_of(client.put_object, **new, Body=b"x") == error
+    assert error_of(client.create_multipart_upload, **new) == error
+    assert error_of(client.copy_object, **new, CopySource=f"{class_bucket}/source") == error
     posted = upload(
-        classes, client, pail, [("key", "k"), ("x-amz-storage-class", storage_class)], b"x"
+        classes, client, class_bucket, [("key", "k"), ("x-amz-storage-class", storage_class)], b"x"
     )
-    assert posted[0] == answer[1]
-    assert answer[0].encode() in posted[2]
-    assert [item["Key"] for item in client.list_objects_v2(Bucket=pail)["Contents"]] == ["source"]
+    assert posted[0] == error[1]
+    assert error[0].encode() in posted[2]
+    assert [item["Key"] for item in client.list_objects_v2(Bucket=class_bucket)["Contents"]] == [
+        "source"
+    ]
 
 
 def test_standard_s3_classes_work_without_configuration(
-    classes: StoreProcess, client: Any, pail: str
+    classes: StoreProcess, client: Any, class_bucket: str
 ) -> None:
     """Applications written for AWS or MinIO use these classes. They get the scheme of STANDARD."""
     shards = Shards(classes)
-    client.put_object(Bucket=pail, Key="a", Body=BODY, StorageClass="REDUCED_REDUNDANCY")
+    client.put_object(Bucket=class_bucket, Key="a", Body=BODY, StorageClass="REDUCED_REDUNDANCY")
     assert shards.new() == UNDER_4_2
     client.copy_object(
-        Bucket=pail, Key="a", CopySource=f"{pail}/a", StorageClass="INTELLIGENT_TIERING"
+        Bucket=class_bucket,
+        Key="a",
+        CopySource=f"{class_bucket}/a",
+        StorageClass="INTELLIGENT_TIERING",
     )
-    assert client.head_object(Bucket=pail, Key="a")["StorageClass"] == "INTELLIGENT_TIERING"
-    client.put_object(Bucket=pail, Key="cold/b", Body=BODY)
+    assert client.head_object(Bucket=class_bucket, Key="a")["StorageClass"] == "INTELLIGENT_TIERING"
+    client.put_object(Bucket=class_bucket, Key="cold/b", Body=BODY)
     written = Shards(classes)
-    _put_rules(client, pail, _rule(Transitions=[{"Days": 30, "StorageClass": "STANDARD_IA"}]))
+    _put_rules(
+        client, class_bucket, _rule(Transitions=[{"Days": 30, "StorageClass": "STANDARD_IA"}])
+    )
 
     def moved() -> bool:
-        told = client.head_object(Bucket=pail, Key="cold/b")
-        return bool(told.get("StorageClass") == "STANDARD_IA")
+        response = client.head_object(Bucket=class_bucket, Key="cold/b")
+        return bool(response.get("StorageClass") == "STANDARD_IA")
 
     eventually(moved, MOVED_SECONDS)
     assert written.new() == {}  # only the record changed
-    assert client.get_object(Bucket=pail, Key="cold/b")["Body"].read() == BODY
+    assert client.get_object(Bucket=class_bucket, Key="cold/b")["Body"].read() == BODY
 
 
-def test_a_form_may_name_a_class(classes: StoreProcess, client: Any, pail: str) -> None:
+def test_a_form_may_name_a_class(classes: StoreProcess, client: Any, class_bucket: str) -> None:
     shards = Shards(classes)
     fields = [("key", "k"), ("x-amz-storage-class", "COLD")]
-    assert upload(classes, client, pail, fields, BODY)[0] == 204
-    assert client.head_object(Bucket=pail, Key="k")["StorageClass"] == "COLD"
+    assert upload(classes, client, class_bucket, fields, BODY)[0] == 204
+    assert client.head_object(Bucket=class_bucket, Key="k")["StorageClass"] == "COLD"
     assert shards.new() == UNDER_5_1
 
 
-def test_an_upload_has_a_class(classes: StoreProcess, client: Any, pail: str) -> None:
+def test_an_upload_has_a_class(classes: StoreProcess, client: Any, class_bucket: str) -> None:
     shards = Shards(classes)
-    named = {"Bucket": pail, "Key": "k"}
+    named = {"Bucket": class_bucket, "Key": "k"}
     upload_id = client.create_multipart_upload(**named, StorageClass="GLACIER_IR")["UploadId"]
-    (listed,) = client.list_multipart_uploads(Bucket=pail)["Uploads"]
+    (listed,) = client.list_multipart_uploads(Bucket=class_bucket)["Uploads"]
     assert listed["StorageClass"] == "GLACIER_IR"
     named["UploadId"] = upload_id
     bodies = (BODY + BODY, b"the end")
@@ -191,28 +208,37 @@ def test_an_upload_has_a_class(classes: StoreProcess, client: Any, pail: str) ->
     assert client.list_parts(**named)["StorageClass"] == "GLACIER_IR"
     parts = [{"ETag": etag, "PartNumber": number} for number, etag in enumerate(etags, 1)]
     client.complete_multipart_upload(**named, MultipartUpload={"Parts": parts})
-    got = client.get_object(Bucket=pail, Key="k")
+    got = client.get_object(Bucket=class_bucket, Key="k")
     assert got["StorageClass"] == "GLACIER_IR"
     assert got["Body"].read() == b"".join(bodies)
     assert shards.new() == {64: 3}
 
 
 def test_a_copy_is_standard_unless_it_names_a_class(
-    classes: StoreProcess, client: Any, pail: str
+    classes: StoreProcess, client: Any, class_bucket: str
 ) -> None:
     client.put_object(
-        Bucket=pail, Key="a", Body=BODY, StorageClass="COLD", Metadata={"m": "1"}, Tagging="t=1"
+        Bucket=class_bucket,
+        Key="a",
+        Body=BODY,
+        StorageClass="COLD",
+        Metadata={"m": "1"},
+        Tagging="t=1",
     )
-    etag = client.head_object(Bucket=pail, Key="a")["ETag"]
+    etag = client.head_object(Bucket=class_bucket, Key="a")["ETag"]
     shards = Shards(classes)
-    client.copy_object(Bucket=pail, Key="b", CopySource=f"{pail}/a", StorageClass="COLD")
+    client.copy_object(
+        Bucket=class_bucket, Key="b", CopySource=f"{class_bucket}/a", StorageClass="COLD"
+    )
     assert shards.new() == {}  # same scheme, so no new shards
-    client.copy_object(Bucket=pail, Key="c", CopySource=f"{pail}/a")
+    client.copy_object(Bucket=class_bucket, Key="c", CopySource=f"{class_bucket}/a")
     assert shards.new() == UNDER_4_2
     shards = Shards(classes)
-    client.copy_object(Bucket=pail, Key="a", CopySource=f"{pail}/a", StorageClass="GLACIER_IR")
+    client.copy_object(
+        Bucket=class_bucket, Key="a", CopySource=f"{class_bucket}/a", StorageClass="GLACIER_IR"
+    )
     assert shards.new() == UNDER_2_1
-    found = {key: client.get_object(Bucket=pail, Key=key) for key in "abc"}
+    found = {key: client.get_object(Bucket=class_bucket, Key=key) for key in "abc"}
     assert {key: got.get("StorageClass") for key, got in found.items()} == {
         "a": "GLACIER_IR",
         "b": "COLD",
@@ -220,57 +246,59 @@ def test_a_copy_is_standard_unless_it_names_a_class(
     }
     for got in found.values():
         assert (got["Body"].read(), got["ETag"], got["Metadata"]) == (BODY, etag, {"m": "1"})
-    tags = client.get_object_tagging(Bucket=pail, Key="a")["TagSet"]
+    tags = client.get_object_tagging(Bucket=class_bucket, Key="a")["TagSet"]
     assert tags == [{"Key": "t", "Value": "1"}]
 
 
 def test_bucket_scheme_applies_to_standard_objects(
-    classes: StoreProcess, client: Any, pail: str
+    classes: StoreProcess, client: Any, class_bucket: str
 ) -> None:
-    assert classes.admin("bucket", "scheme", pail) == {
-        "bucket": pail,
+    assert classes.admin("bucket", "scheme", class_bucket) == {
+        "bucket": class_bucket,
         "scheme": "4+2",
         "own": False,
     }
-    client.put_object(Bucket=pail, Key="before", Body=BODY)
-    told = classes.admin("bucket", "scheme", pail, "2+1")
-    assert (told["scheme"], told["own"]) == ("2+1", True)
+    client.put_object(Bucket=class_bucket, Key="before", Body=BODY)
+    response = classes.admin("bucket", "scheme", class_bucket, "2+1")
+    assert (response["scheme"], response["own"]) == ("2+1", True)
     shards = Shards(classes)
-    client.put_object(Bucket=pail, Key="after", Body=BODY)
+    client.put_object(Bucket=class_bucket, Key="after", Body=BODY)
     assert shards.new() == UNDER_2_1
     shards = Shards(classes)
-    client.put_object(Bucket=pail, Key="cold", Body=BODY, StorageClass="COLD")
+    client.put_object(Bucket=class_bucket, Key="cold", Body=BODY, StorageClass="COLD")
     assert shards.new() == UNDER_5_1
     shards = Shards(classes)
-    client.copy_object(Bucket=pail, Key="copy", CopySource=f"{pail}/before")
+    client.copy_object(Bucket=class_bucket, Key="copy", CopySource=f"{class_bucket}/before")
     assert shards.new() == UNDER_2_1
-    assert not classes.admin("bucket", "scheme", pail, "default")["own"]
+    assert not classes.admin("bucket", "scheme", class_bucket, "default")["own"]
     shards = Shards(classes)
-    client.put_object(Bucket=pail, Key="at last", Body=BODY)
+    client.put_object(Bucket=class_bucket, Key="at last", Body=BODY)
     assert shards.new() == UNDER_4_2
     for key in ("before", "after", "cold", "copy", "at last"):
-        assert client.get_object(Bucket=pail, Key=key)["Body"].read() == BODY
+        assert client.get_object(Bucket=class_bucket, Key=key)["Body"].read() == BODY
 
 
-def test_invalid_scheme_commands_explain_the_error(classes: StoreProcess, pail: str) -> None:
-    for arguments, words in (
+def test_invalid_scheme_commands_explain_the_error(
+    classes: StoreProcess, class_bucket: str
+) -> None:
+    for arguments, message in (
         (("scheme", "class", "set", "GLACIER", "2+1"), "restored"),
         (("scheme", "class", "set", "STANDARD", "2+1"), "default"),
         (("scheme", "class", "set", "cold", "2+1"), "capital letter"),
         (("scheme", "class", "set", "WIDE", "8+3"), "needs 11 drives"),
         (("scheme", "class", "set", "ODD", "2-1"), "K+M"),
         (("scheme", "class", "unset", "NOBODYS"), "no scheme"),
-        (("bucket", "scheme", pail, "8+3"), "needs 11 drives"),
+        (("bucket", "scheme", class_bucket, "8+3"), "needs 11 drives"),
         (("bucket", "scheme", "nobodys-bucket", "2+1"), "no bucket"),
     ):
-        assert words in classes.refused(*arguments)
+        assert message in classes.refused(*arguments)
 
 
 def test_unset_class_rejects_new_objects_and_keeps_existing_ones(
-    classes: StoreProcess, client: Any, pail: str
+    classes: StoreProcess, client: Any, class_bucket: str
 ) -> None:
     classes.admin("scheme", "class", "set", "PASSING", "2+1")
-    new = {"Bucket": pail, "Key": "k", "Body": BODY, "StorageClass": "PASSING"}
+    new = {"Bucket": class_bucket, "Key": "k", "Body": BODY, "StorageClass": "PASSING"}
 
     def offered() -> bool:
         try:
@@ -283,7 +311,7 @@ def test_unset_class_rejects_new_objects_and_keeps_existing_ones(
     assert "PASSING" not in classes.admin("scheme", "class", "unset", "PASSING")["classes"]
     eventually(lambda: not offered(), FOLLOWED_SECONDS)
     assert error_of(client.put_object, **new) == ("InvalidStorageClass", 400)
-    got = client.get_object(Bucket=pail, Key="k")
+    got = client.get_object(Bucket=class_bucket, Key="k")
     assert (got["StorageClass"], got["Body"].read()) == ("PASSING", BODY)
 
 
@@ -297,7 +325,7 @@ def _put_rules(client: Any, name: str, *rules: dict[str, Any], **options: str) -
     )
 
 
-def test_rules_with_transitions_are_kept_as_they_were_put(client: Any, pail: str) -> None:
+def test_rules_with_transitions_are_kept_as_they_were_put(client: Any, class_bucket: str) -> None:
     rule = _rule(
         Transitions=[
             {"Days": 0, "StorageClass": "GLACIER_IR"},
@@ -308,18 +336,18 @@ def test_rules_with_transitions_are_kept_as_they_were_put(client: Any, pail: str
         ],
         Expiration={"Days": 10},
     )
-    _put_rules(client, pail, rule)
-    kept = client.get_bucket_lifecycle_configuration(Bucket=pail)
+    _put_rules(client, class_bucket, rule)
+    kept = client.get_bucket_lifecycle_configuration(Bucket=class_bucket)
     assert kept["Rules"] == [rule]
     assert kept["TransitionDefaultMinimumObjectSize"] == "all_storage_classes_128K"
     minimum = {"TransitionDefaultMinimumObjectSize": "varies_by_storage_class"}
-    _put_rules(client, pail, rule, **minimum)
-    kept = client.get_bucket_lifecycle_configuration(Bucket=pail)
+    _put_rules(client, class_bucket, rule, **minimum)
+    kept = client.get_bucket_lifecycle_configuration(Bucket=class_bucket)
     assert kept["TransitionDefaultMinimumObjectSize"] == "varies_by_storage_class"
 
 
 @pytest.mark.parametrize(
-    ("move", "answer"),
+    ("move", "error"),
     [
         ({"Days": 1, "StorageClass": "COLDER"}, ("MalformedXML", 400)),
         ({"Days": 1, "StorageClass": "GLACIER"}, ("NotImplemented", 501)),
@@ -328,11 +356,11 @@ def test_rules_with_transitions_are_kept_as_they_were_put(client: Any, pail: str
     ],
 )
 def test_invalid_transition_rules_are_rejected(
-    client: Any, pail: str, move: dict[str, Any], answer: tuple[str, int]
+    client: Any, class_bucket: str, move: dict[str, Any], error: tuple[str, int]
 ) -> None:
     rules = {"Rules": [_rule(Transitions=[move], Expiration={"Days": 10})]}
     put = client.put_bucket_lifecycle_configuration
-    assert error_of(put, Bucket=pail, LifecycleConfiguration=rules) == answer
+    assert error_of(put, Bucket=class_bucket, LifecycleConfiguration=rules) == error
 
 
 def _multipart(client: Any, name: str, key: str) -> None:
@@ -342,12 +370,12 @@ def _multipart(client: Any, name: str, key: str) -> None:
     ]
     parts = [
         {
-            "ETag": told["ETag"],
-            "ChecksumCRC32C": told["ChecksumCRC32C"],
+            "ETag": response["ETag"],
+            "ChecksumCRC32C": response["ChecksumCRC32C"],
             "PartNumber": number,
         }
         for number, body in ((1, BODY + BODY), (2, b"the end"))
-        for told in [
+        for response in [
             client.upload_part(**named, PartNumber=number, Body=body, ChecksumAlgorithm="CRC32C")
         ]
     ]
@@ -407,7 +435,7 @@ def test_transitions_change_only_the_storage_class(classes: StoreProcess, client
     assert new[25] == 6  # the part of 8 MiB
     assert seen() == before
 
-    def told() -> bool:
+    def is_counted() -> bool:
         now = classes.metrics()
         current, noncurrent, size_bytes = (
             now[metric] - counted[metric]
@@ -419,4 +447,4 @@ def test_transitions_change_only_the_storage_class(classes: StoreProcess, client
         )
         return (current, noncurrent) == (5, 1) and size_bytes > 6 * SIZE_BYTES
 
-    eventually(told, FOLLOWED_SECONDS)
+    eventually(is_counted, FOLLOWED_SECONDS)

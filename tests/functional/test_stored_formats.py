@@ -10,11 +10,11 @@ import pytest
 
 from tests.functional.killed_starts import StepKiller
 from tests.functional.store_contents import contents, differences
-from tests.functional.stored_format import ENDINGS, STORES, TOLD, unpack
+from tests.functional.stored_format import ENDINGS, EXPECTED_FILE, STORES, unpack
 from tests.support.store_process import StoreProcess, served
 from tests.support.waiting import eventually
 
-SOON = {
+FAST_SWEEP = {
     "ops.keeper.gc.sweep.FIRST_AFTER_SECONDS": 0.2,
     "ops.keeper.gc.sweep.EVERY_SECONDS": 1.0,
     "ops.keeper.gc.sweep.GRACE_SECONDS": 0.0,
@@ -22,7 +22,7 @@ SOON = {
 }
 
 
-def is_looked_through(store: StoreProcess) -> bool:
+def is_fully_scanned(store: StoreProcess) -> bool:
     """Return whether repair and sweep have scanned every shard and found nothing to do."""
     status: dict[str, Any] = store.admin("status")
     return bool(
@@ -35,12 +35,12 @@ def is_looked_through(store: StoreProcess) -> bool:
 def test_store_of_an_earlier_version_opens_without_loss(archive: Path, tmp_path: Path) -> None:
     unpack(archive, tmp_path)
     for ending in ENDINGS:
-        told = json.loads((tmp_path / ending / TOLD).read_text())
-        with served(tmp_path / ending, constants=SOON) as store:
-            eventually(partial(is_looked_through, store), 60)
+        expected = json.loads((tmp_path / ending / EXPECTED_FILE).read_text())
+        with served(tmp_path / ending, constants=FAST_SWEEP) as store:
+            eventually(partial(is_fully_scanned, store), 60)
             assert store.admin("status")["tolerance"] == 2
-            assert differences(told["contents"], contents(store)) == []
-            buckets = store.client(*told["user"]).list_buckets()["Buckets"]
+            assert differences(expected["contents"], contents(store)) == []
+            buckets = store.client(*expected["user"]).list_buckets()["Buckets"]
             assert [bucket["Name"] for bucket in buckets] == ["locked", "plain", "versions"]
 
 
@@ -65,7 +65,7 @@ def test_a_first_start_that_is_killed_at_any_step_loses_nothing(
 ) -> None:
     unpack(STORES / "0.1.0.tar.xz", tmp_path)
     packed, tried = tmp_path / ending, tmp_path / "tried"
-    told = json.loads((packed / TOLD).read_text())
+    expected = json.loads((packed / EXPECTED_FILE).read_text())
     with StepKiller() as killer:
         shutil.copytree(packed, tried)
         steps = killer.start(tried)
@@ -74,5 +74,5 @@ def test_a_first_start_that_is_killed_at_any_step_loses_nothing(
             shutil.copytree(packed, tried)
             killer.start(tried, step)
             with served(tried) as store:
-                assert differences(told["contents"], contents(store)) == [], step
+                assert differences(expected["contents"], contents(store)) == [], step
     print(f"\n{steps} steps; killed at {len(range(piece + 1, steps + 1, pieces))} of them, lost: 0")

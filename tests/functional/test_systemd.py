@@ -25,7 +25,9 @@ os.execv(sys.argv[3], sys.argv[3:])
 """
 
 
-def started(directory: Path, listener: socket.socket, name: str, *options: str) -> StoreProcess:
+def socket_activated_store(
+    directory: Path, listener: socket.socket, name: str, *options: str
+) -> StoreProcess:
     """Return a store that receives a listening socket the way systemd passes it."""
     descriptor = listener.fileno()
     launcher = (sys.executable, "-c", LAUNCHER, str(descriptor), name)
@@ -38,17 +40,17 @@ class Client:
     def __init__(self, port: int) -> None:
         self._port = port
         self._end = threading.Event()
-        self._thread = threading.Thread(target=self._ask)
-        self.answers = 0
+        self._thread = threading.Thread(target=self._send_requests)
+        self.responses = 0
         self.failures: list[Exception] = []
 
-    def _ask(self) -> None:
+    def _send_requests(self) -> None:
         while not self._end.wait(0.01):
             connection = http.client.HTTPConnection("127.0.0.1", self._port, timeout=60)
             try:
                 connection.request("GET", "/")
                 assert connection.getresponse().status == 200
-                self.answers += 1
+                self.responses += 1
             except Exception as error:
                 self.failures.append(error)
             finally:
@@ -63,36 +65,36 @@ class Client:
         self._thread.join()
 
 
-def go_on(*clients: Client) -> None:
+def await_progress(*clients: Client) -> None:
     """Wait until each client has received ten more responses or has failed."""
     for client in clients:
-        wanted = client.answers + 10
-        eventually(partial(has_come_to, client, wanted), 60)
+        wanted = client.responses + 10
+        eventually(partial(has_reached, client, wanted), 60)
 
 
-def has_come_to(client: Client, answers: int) -> bool:
-    return bool(client.failures) or client.answers >= answers
+def has_reached(client: Client, responses: int) -> bool:
+    return bool(client.failures) or client.responses >= responses
 
 
 def test_restart_refuses_no_connections(directory: Path, tmp_path: Path) -> None:
-    told = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
-    told.bind(str(tmp_path / "notify"))
-    told.settimeout(30)
-    with socket.create_server(("127.0.0.1", 0)) as listener, told:
+    notify_socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+    notify_socket.bind(str(tmp_path / "notify"))
+    notify_socket.settimeout(30)
+    with socket.create_server(("127.0.0.1", 0)) as listener, notify_socket:
         port = listener.getsockname()[1]
-        store = started(directory, listener, "s3")
+        store = socket_activated_store(directory, listener, "s3")
         store.environment["NOTIFY_SOCKET"] = str(tmp_path / "notify")
         try:
             store.start()
-            assert told.recv(99) == b"READY=1"
+            assert notify_socket.recv(99) == b"READY=1"
             assert store.endpoint == f"http://127.0.0.1:{port}"
             with Client(port) as one, Client(port) as other:
-                go_on(one, other)
+                await_progress(one, other)
                 store.stop()
-                assert told.recv(99) == b"STOPPING=1"
+                assert notify_socket.recv(99) == b"STOPPING=1"
                 store.start()
-                assert told.recv(99) == b"READY=1"
-                go_on(one, other)
+                assert notify_socket.recv(99) == b"READY=1"
+                await_progress(one, other)
             assert one.failures == other.failures == []
         finally:
             store.kill()
@@ -100,13 +102,13 @@ def test_restart_refuses_no_connections(directory: Path, tmp_path: Path) -> None
 
 def test_socket_for_a_disabled_port_is_rejected(directory: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        store = started(directory, listener, "websites")
+        store = socket_activated_store(directory, listener, "websites")
         with pytest.raises(AssertionError, match="no option enables that port"):
             store.start()
         store.kill()
 
 
 def test_socket_with_an_unknown_name_is_rejected() -> None:
-    told = {"LISTEN_PID": str(os.getpid()), "LISTEN_FDS": "1", "LISTEN_FDNAMES": "pots"}
+    environment = {"LISTEN_PID": str(os.getpid()), "LISTEN_FDS": "1", "LISTEN_FDNAMES": "pots"}
     with pytest.raises(ConfigError, match="FileDescriptorName= must be one of s3, websites"):
-        take_systemd_sockets(told, ("s3", "websites"))
+        take_systemd_sockets(environment, ("s3", "websites"))

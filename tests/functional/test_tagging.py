@@ -101,8 +101,8 @@ def test_tagging_a_missing_or_foreign_object_fails(s3: Any, bucket: str, other_s
 )
 def test_rejected_tags_change_nothing(s3: Any, bucket: str, tags: Tags) -> None:
     s3.put_object(Bucket=bucket, Key="key", Body=b"", Tagging="a=1")
-    refused = error_of(s3.put_object_tagging, Bucket=bucket, Key="key", Tagging={"TagSet": tags})
-    assert refused == ("InvalidTag", 400)
+    error = error_of(s3.put_object_tagging, Bucket=bucket, Key="key", Tagging={"TagSet": tags})
+    assert error == ("InvalidTag", 400)
     assert tags_of(s3, bucket) == tag_set(a="1")
 
 
@@ -120,10 +120,8 @@ def test_policy_conditions_see_the_requested_tags(
     document = {"Version": "2012-10-17", "Statement": [statement]}
     s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps(document))
     call = {"Bucket": bucket, "Key": "key"}
-    refused = error_of(
-        other_s3.put_object_tagging, **call, Tagging={"TagSet": tag_set(stage="live")}
-    )
-    assert refused == ("AccessDenied", 403)
+    error = error_of(other_s3.put_object_tagging, **call, Tagging={"TagSet": tag_set(stage="live")})
+    assert error == ("AccessDenied", 403)
     other_s3.put_object_tagging(**call, Tagging={"TagSet": tag_set(stage="test")})
     assert tags_of(s3, bucket) == tag_set(stage="test")
 
@@ -133,10 +131,10 @@ def test_an_eleventh_tag_is_a_bad_request(s3: Any, bucket: str) -> None:
     s3.put_object(Bucket=bucket, Key="key", Body=b"", Tagging="a=1")
     eleven = {f"k{number}": "v" for number in range(11)}
     tagging = {"TagSet": tag_set(**eleven)}
-    refused = error_of(s3.put_object_tagging, Bucket=bucket, Key="key", Tagging=tagging)
-    assert refused == ("BadRequest", 400)
-    refused = error_of(s3.put_object, Bucket=bucket, Key="key", Tagging=urlencode(eleven))
-    assert refused == ("BadRequest", 400)
+    error = error_of(s3.put_object_tagging, Bucket=bucket, Key="key", Tagging=tagging)
+    assert error == ("BadRequest", 400)
+    error = error_of(s3.put_object, Bucket=bucket, Key="key", Tagging=urlencode(eleven))
+    assert error == ("BadRequest", 400)
     assert tags_of(s3, bucket) == tag_set(a="1")
 
 

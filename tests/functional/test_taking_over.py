@@ -85,8 +85,8 @@ def test_canceled_conversion_leaves_the_store_unchanged(
     check = fill(own_store.client())
     own_store.stop()
     assert up_dying(machines[0], at=20).returncode == -9
-    done = CliRunner().invoke(admin, ["migrate", str(own_store.directory), "--cancel"])
-    assert done.exit_code == 0, done.output
+    result = CliRunner().invoke(admin, ["migrate", str(own_store.directory), "--cancel"])
+    assert result.exit_code == 0, result.output
     check(own_store.start().client())
     own_store.stop()
     # The next attempt starts from scratch.

@@ -53,7 +53,7 @@ def terraform(store: StoreProcess, tmp_path: Path) -> Terraform:
     }
 
     def run(*arguments: str, allowed: tuple[int, ...] = (0,)) -> int:
-        done = subprocess.run(
+        result = subprocess.run(
             ["terraform", *arguments, "-no-color"],
             cwd=tmp_path,
             capture_output=True,
@@ -62,8 +62,8 @@ def terraform(store: StoreProcess, tmp_path: Path) -> Terraform:
             env=environment,
             check=False,
         )
-        assert done.returncode in allowed, done.stdout + done.stderr
-        return done.returncode
+        assert result.returncode in allowed, result.stdout + result.stderr
+        return result.returncode
 
     return run
 

@@ -12,7 +12,7 @@ from tests.functional.conftest import PROXY
 from tests.support.store_process import StoreProcess
 
 CLIENT = "203.0.113.9"
-TOLD = {
+FORWARDED_HEADERS = {
     "X-Forwarded-For": CLIENT,
     "X-Forwarded-Proto": "https",
     "X-Forwarded-Host": "s3.example.com",
@@ -42,15 +42,15 @@ def test_forwarded_headers_are_trusted_only_from_the_configured_proxy(
     store: StoreProcess, guarded: str
 ) -> None:
     url = f"{store.endpoint}/{guarded}/k"
-    plain = {**TOLD, "X-Forwarded-Proto": "http"}
+    plain = {**FORWARDED_HEADERS, "X-Forwarded-Proto": "http"}
     with through(PROXY) as proxy, through("127.0.0.1") as other:
-        assert proxy.put(url, content=b"x", headers=TOLD).status_code == 200
-        assert proxy.get(url, headers=TOLD).text == "x"
+        assert proxy.put(url, content=b"x", headers=FORWARDED_HEADERS).status_code == 200
+        assert proxy.get(url, headers=FORWARDED_HEADERS).text == "x"
         assert proxy.get(url, headers=plain).status_code == 403
         assert proxy.get(url).status_code == 403
-        assert other.get(url, headers=TOLD).status_code == 403
-        refused = proxy.get(url, headers={**TOLD, "Forwarded": "for=10.0.0.1"})
-        assert (refused.status_code, "<Code>BadRequest" in refused.text) == (400, True)
+        assert other.get(url, headers=FORWARDED_HEADERS).status_code == 403
+        response = proxy.get(url, headers={**FORWARDED_HEADERS, "Forwarded": "for=10.0.0.1"})
+        assert (response.status_code, "<Code>BadRequest" in response.text) == (400, True)
 
 
 def test_location_header_uses_the_forwarded_host_and_scheme(
@@ -58,8 +58,10 @@ def test_location_header_uses_the_forwarded_host_and_scheme(
 ) -> None:
     form = s3.generate_presigned_post(guarded, "k")
     with through(PROXY) as proxy:
-        answer = proxy.post(form["url"], data=form["fields"], files={"file": b"x"}, headers=TOLD)
-    assert answer.headers["location"] == f"https://s3.example.com/{guarded}/k"
+        response = proxy.post(
+            form["url"], data=form["fields"], files={"file": b"x"}, headers=FORWARDED_HEADERS
+        )
+    assert response.headers["location"] == f"https://s3.example.com/{guarded}/k"
 
 
 @pytest.mark.parametrize(("source", "status"), [(PROXY, b"200"), ("127.0.0.1", b"400")])

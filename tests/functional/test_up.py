@@ -29,7 +29,7 @@ def conditions_at(drive: Path, machine: Machine) -> list[str]:
 
 
 def test_three_commands_make_a_cluster(machines: list[Machine]) -> None:
-    first, second, third, stranger = machines
+    first, second, third, latecomer = machines
     first.up("--etcd-members", "1")  # each extra member takes five seconds to add
     tokens = [first.invite(), first.invite()]
     third.up("--join", tokens[0], "--region", "eu-1")
@@ -49,10 +49,10 @@ def test_three_commands_make_a_cluster(machines: list[Machine]) -> None:
 
     # On any machine, admin commands need no credentials or addresses.
     for words in (["status"], ["doctor"], ["top", "--count", "1", "--every", "0.2"]):
-        done = CliRunner().invoke(admin, [*words, "--dir", str(second.state), "--json"])
-        assert done.exit_code == (words == ["doctor"]), done.output
-        assert json.loads(done.stdout)
-        assert ("m1 us-east-1, m2 us-east-1, m3 eu-1" in done.stdout) == (words == ["doctor"])
+        result = CliRunner().invoke(admin, [*words, "--dir", str(second.state), "--json"])
+        assert result.exit_code == (words == ["doctor"]), result.output
+        assert json.loads(result.stdout)
+        assert ("m1 us-east-1, m2 us-east-1, m3 eu-1" in result.stdout) == (words == ["doctor"])
     printed = warm_start.run(["root-keys", "--dir", str(third.state)], CLEAN_ENVIRONMENT, 60)
     assert json.loads(printed.stdout)["secret_key"] in credentials.read_text()
     status = ["status", "--dir", str(third.state)]
@@ -65,19 +65,19 @@ def test_three_commands_make_a_cluster(machines: list[Machine]) -> None:
     dead.mkdir()
     eventually(lambda: conditions_at(dead, second) == ["missing"], 30)
     assert HealthOracle.of_machine(second, credentials).check().state == "degraded"
-    shown = CliRunner().invoke(admin, ["status", "--dir", str(second.state)]).stdout
+    status_text = CliRunner().invoke(admin, ["status", "--dir", str(second.state)]).stdout
     adopt = ["drive", "adopt", str(dead), "--no-mount", "--dir", str(second.state)]
-    assert f"\n    ostraka admin {' '.join(adopt)}    # on m2\n" in shown
+    assert f"\n    ostraka admin {' '.join(adopt)}    # on m2\n" in status_text
     assert CliRunner().invoke(admin, adopt).exit_code == 0
     eventually(lambda: conditions_at(dead, second) == ["up"], 30)
     assert len(second.admin("drive", "list")) == 6
     eventually(lambda: second.admin("status")["state"] == "ok", 60)
 
-    stranger.up("--join", tokens[0])
-    assert stranger.process is not None
-    assert stranger.process.wait(30) == 2
-    assert f"already used by m3 ({third.address})" in stranger.output
-    said = "".join(machine.output for machine in machines)
-    assert not any(secret in said for secret in (*tokens, credentials.read_text()))
+    latecomer.up("--join", tokens[0])
+    assert latecomer.process is not None
+    assert latecomer.process.wait(30) == 2
+    assert f"already used by m3 ({third.address})" in latecomer.output
+    output = "".join(machine.output for machine in machines)
+    assert not any(secret in output for secret in (*tokens, credentials.read_text()))
     secrets = [path for m in machines[:3] for path in m.state.glob("*") if path.is_file()]
     assert {path.stat().st_mode & 0o077 for path in secrets} == {0}

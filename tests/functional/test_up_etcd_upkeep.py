@@ -99,16 +99,16 @@ def test_ports_tools_and_the_version_check_of_a_first_machine(machines, tmp_path
         "PATH": f"{Path(etcd_binary()).parent}:{os.defpath}",
         "OSTRAKA_DIR": str(first.state),
     }
-    done = subprocess.run(
+    result = subprocess.run(
         ["/bin/sh", "-ec", setup + commands],
         env=environment,
         capture_output=True,
         text=True,
         check=False,
     )
-    assert done.returncode == 0, done.stderr
-    assert "m1" in done.stdout
-    assert second.address not in done.stdout
+    assert result.returncode == 0, result.stderr
+    assert "m1" in result.stdout
+    assert second.address not in result.stdout
 
 
 @pytest.mark.soak

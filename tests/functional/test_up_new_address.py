@@ -87,7 +87,7 @@ def await_moved(machines):
     eventually(lambda: all(map(has_followed, machines)), START_SECONDS)
 
 
-def refusal_of(machine):
+def startup_error_of(machine):
     assert machine.process.wait(START_SECONDS) in (1, 2)
     assert "Traceback" not in machine.output
     return machine.output
@@ -137,9 +137,9 @@ def test_all_machines_move_at_once_after_a_power_cut(machines, new_addresses):
         addresses = [machine.address for machine in (*machines[1:], machines[0])]
 
     settings = (machines[0].state / "machine.json").read_bytes()
-    refusal = refusal_of(move(machines[0], addresses[0]))
-    assert "no quorum" in refusal
-    assert "--peer NEW_ADDRESS" in refusal
+    message = startup_error_of(move(machines[0], addresses[0]))
+    assert "no quorum" in message
+    assert "--peer NEW_ADDRESS" in message
     assert (machines[0].state / "machine.json").read_bytes() == settings
 
     peers = [word for address in addresses for word in ("--peer", address)]
@@ -161,9 +161,9 @@ def test_replacement_takes_a_lost_machines_name_but_a_clone_does_not(machines, t
     replacement = Machine(tmp_path / "replacement", lost.name, next_address(lost))
     with killed_at_the_end([clone, replacement]):
         shutil.copytree(lost.state, clone.state, ignore=shutil.ignore_patterns("*.tmp"))
-        assert "is still running at" in refusal_of(move(clone, clone.address))
+        assert "is still running at" in startup_error_of(move(clone, clone.address))
         token = first.invite()
-        assert "choose another --name" in refusal_of(replacement.up("--join", token))
+        assert "choose another --name" in startup_error_of(replacement.up("--join", token))
 
         lost.kill()
 
@@ -186,6 +186,6 @@ def test_start_at_an_address_that_the_machine_no_longer_has_is_rejected(machines
     folder.create()
     # The address is reserved for documentation, so no machine has it.
     create_cluster(folder, MachineSettings(name="m1", address="192.0.2.1", drives=[]), None)
-    refusal = refusal_of(machine.up("--etcd-program", "none"))
-    assert "does not have the address 192.0.2.1" in refusal
-    assert "`ostraka up --address NEW_ADDRESS`" in refusal
+    message = startup_error_of(machine.up("--etcd-program", "none"))
+    assert "does not have the address 192.0.2.1" in message
+    assert "`ostraka up --address NEW_ADDRESS`" in message

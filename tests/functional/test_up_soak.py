@@ -42,12 +42,12 @@ class Machine:
 
     def up(self, *options: str) -> None:
         """Run `ostraka up` with these options and otherwise the defaults."""
-        words = [*OSTRAKA, "up", "--foreground", "--dir", str(self.state), *options]
+        argv = [*OSTRAKA, "up", "--foreground", "--dir", str(self.state), *options]
         if not self.state.exists():
-            words += ["--drive", str(self.folder / "d1"), "--drive", str(self.folder / "d2")]
-            words += ["--etcd-program", etcd_binary(), "--accept-faulty-etcd"]
+            argv += ["--drive", str(self.folder / "d1"), "--drive", str(self.folder / "d2")]
+            argv += ["--etcd-program", etcd_binary(), "--accept-faulty-etcd"]
         self.log.write_text("")
-        self.process = self.network.start(self.number, words, self.log)
+        self.process = self.network.start(self.number, argv, self.log)
 
     def await_output(self, words: str, seconds: float = 90) -> None:
         eventually(lambda: words in self.log.read_text(), seconds)
@@ -64,9 +64,9 @@ class Machine:
 
     def token(self) -> str:
         eventually((self.state / "machine.json").exists, 30)
-        found = re.search(r"--join (\S+)", self.ostraka("invite"))
-        assert found
-        return found[1]
+        match = re.search(r"--join (\S+)", self.ostraka("invite"))
+        assert match
+        return match[1]
 
     def drives(self) -> list[dict[str, Any]]:
         found: list[dict[str, Any]] = json.loads(self.ostraka("admin", "drive", "list", "--json"))
@@ -102,10 +102,10 @@ def test_machines_are_killed_added_and_removed_under_load(
     for machine in machines[:3]:
         machine.await_output("ready http://10.77.0.")
 
-    def told(words: str) -> None:
+    def log_step(words: str) -> None:
         print(f"{time.monotonic() - began:6.1f} s  {words}")
 
-    told("three machines are ready")
+    log_step("three machines are ready")
     stop, result = tmp_path / "stop", tmp_path / "result"
     urls = [f"http://{namespaces.NETWORK}.{number}:9000" for number in (1, 2, 3)]
     load = first.network.start(
@@ -118,24 +118,24 @@ def test_machines_are_killed_added_and_removed_under_load(
     )  # fmt: skip
     time.sleep(5)
     third.kill()
-    told("m3 is killed")
+    log_step("m3 is killed")
     fourth.up("--join", second.token())
     fourth.await_output("ready http://10.77.0.4")
-    told("m4 has joined")
+    log_step("m4 has joined")
 
     def members() -> list[str]:
         return (first.state / "etcd.members").read_text().split()
 
     eventually(lambda: any("10.77.0.4" in url for url in members()), 90)
     eventually(lambda: len(members()) == 3, 30)
-    told("m4 has the place of m3 in etcd")
+    log_step("m4 has the place of m3 in etcd")
     third.up()
     third.await_output("ready http://10.77.0.3")
     eventually(lambda: all(d["condition"] == "up" for d in first.drives()), 60)
-    told("m3 is back")
+    log_step("m3 is back")
     eventually(lambda: all(d["state"] == "up" for d in first.drives()), 90)
     second.ostraka("leave")
-    told("m2 has left")
+    log_step("m2 has left")
     assert second.process is not None
     assert second.process.wait(10) == 0
     assert {drive["host"] for drive in first.drives()} == {"m1", "m3", "m4"}
@@ -144,10 +144,10 @@ def test_machines_are_killed_added_and_removed_under_load(
     first.kill()
     first.up()
     first.await_output("ready http://10.77.0.1")
-    told("m1 was killed and is back")
+    log_step("m1 was killed and is back")
     stop.touch()
     load.wait(120)
     summary = json.loads(result.read_text().splitlines()[-1])
-    told(str(summary))
+    log_step(str(summary))
     assert time.monotonic() - began > 2 * CERTIFICATE_SECONDS
     assert summary["failures"] == []

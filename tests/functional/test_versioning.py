@@ -36,11 +36,11 @@ def body_of(s3: Any, bucket: str, key: str = "key", **which: str) -> bytes:
     return body
 
 
-def listed(s3: Any, bucket: str, **asked: Any) -> list[tuple[str, str, bool, bool]]:
+def listed(s3: Any, bucket: str, **arguments: Any) -> list[tuple[str, str, bool, bool]]:
     """Return (key, version ID, is latest, is delete marker) for the versions, then for the
     markers.
     """
-    page = s3.list_object_versions(Bucket=bucket, **asked)
+    page = s3.list_object_versions(Bucket=bucket, **arguments)
     return [
         (item["Key"], item["VersionId"], item["IsLatest"], marker)
         for marker, name in ((False, "Versions"), (True, "DeleteMarkers"))
@@ -48,7 +48,7 @@ def listed(s3: Any, bucket: str, **asked: Any) -> list[tuple[str, str, bool, boo
     ]
 
 
-def refusal(call: Any, **arguments: Any) -> dict[str, Any]:
+def error_response(call: Any, **arguments: Any) -> dict[str, Any]:
     with pytest.raises(ClientError) as raised:
         call(**arguments)
     return dict(raised.value.response)
@@ -87,8 +87,8 @@ def test_every_put_makes_a_version_that_stays_readable(s3: Any, versioned: str) 
     assert body_of(s3, versioned) == b"body 3"
     for number, version in enumerate(versions):
         where = {"Bucket": versioned, "Key": "key", "VersionId": version}
-        found = s3.get_object(**where)
-        assert (found["Body"].read(), found["VersionId"]) == (b"body %d" % number, version)
+        response = s3.get_object(**where)
+        assert (response["Body"].read(), response["VersionId"]) == (b"body %d" % number, version)
         assert s3.head_object(**where)["VersionId"] == version
     assert listed(s3, versioned) == [
         ("key", version, version == versions[-1], False) for version in reversed(versions)
@@ -100,19 +100,19 @@ def test_deleting_the_latest_version_exposes_the_previous_one(s3: Any, versioned
     versions = [put(s3, versioned, b"%d" % number) for number in range(3)]
     marker = s3.delete_object(Bucket=versioned, Key="key")
     assert marker["DeleteMarker"] is True
-    answer = s3.delete_object(Bucket=versioned, Key="key", VersionId=marker["VersionId"])
-    assert answer["DeleteMarker"] is True
-    assert answer["VersionId"] == marker["VersionId"]
+    response = s3.delete_object(Bucket=versioned, Key="key", VersionId=marker["VersionId"])
+    assert response["DeleteMarker"] is True
+    assert response["VersionId"] == marker["VersionId"]
     for number in (2, 1, 0):
         assert body_of(s3, versioned) == b"%d" % number
-        answer = s3.delete_object(Bucket=versioned, Key="key", VersionId=versions[number])
-        assert answer["VersionId"] == versions[number]
-        assert "DeleteMarker" not in answer
+        response = s3.delete_object(Bucket=versioned, Key="key", VersionId=versions[number])
+        assert response["VersionId"] == versions[number]
+        assert "DeleteMarker" not in response
     assert error_of(s3.get_object, Bucket=versioned, Key="key") == ("NoSuchKey", 404)
     assert listed(s3, versioned) == []
     # Deleting a missing version succeeds.
-    answer = s3.delete_object(Bucket=versioned, Key="key", VersionId=versions[0])
-    assert answer["VersionId"] == versions[0]
+    response = s3.delete_object(Bucket=versioned, Key="key", VersionId=versions[0])
+    assert response["VersionId"] == versions[0]
 
 
 def test_noncurrent_version_can_be_deleted(s3: Any, versioned: str) -> None:
@@ -129,8 +129,8 @@ def test_noncurrent_version_can_be_deleted(s3: Any, versioned: str) -> None:
 def test_malformed_version_id_is_an_invalid_argument(s3: Any, versioned: str) -> None:
     put(s3, versioned, b"x")
     for call in (s3.get_object, s3.delete_object, s3.get_object_tagging):
-        refused = error_of(call, Bucket=versioned, Key="key", VersionId="nonsense")
-        assert refused == ("InvalidArgument", 400)
+        error = error_of(call, Bucket=versioned, Key="key", VersionId="nonsense")
+        assert error == ("InvalidArgument", 400)
 
 
 # Delete markers
@@ -140,13 +140,13 @@ def test_delete_marker_hides_the_object_and_is_reported_in_headers(s3: Any, vers
     version = put(s3, versioned, b"x")
     marker = s3.delete_object(Bucket=versioned, Key="key")["VersionId"]
     for call, code in ((s3.get_object, "NoSuchKey"), (s3.head_object, "404")):
-        answer = refusal(call, Bucket=versioned, Key="key")
-        headers = answer["ResponseMetadata"]["HTTPHeaders"]
-        assert (answer["Error"]["Code"], headers["x-amz-delete-marker"]) == (code, "true")
+        response = error_response(call, Bucket=versioned, Key="key")
+        headers = response["ResponseMetadata"]["HTTPHeaders"]
+        assert (response["Error"]["Code"], headers["x-amz-delete-marker"]) == (code, "true")
         assert headers["x-amz-version-id"] == marker
-        answer = refusal(call, Bucket=versioned, Key="key", VersionId=marker)
-        headers = answer["ResponseMetadata"]["HTTPHeaders"]
-        assert answer["ResponseMetadata"]["HTTPStatusCode"] == 405
+        response = error_response(call, Bucket=versioned, Key="key", VersionId=marker)
+        headers = response["ResponseMetadata"]["HTTPHeaders"]
+        assert response["ResponseMetadata"]["HTTPStatusCode"] == 405
         assert (headers["x-amz-delete-marker"], headers["allow"]) == ("true", "DELETE")
         assert "last-modified" in headers
     assert "Contents" not in s3.list_objects_v2(Bucket=versioned)
@@ -219,8 +219,8 @@ def test_a_delete_in_a_suspended_bucket_replaces_the_null_version_by_a_marker(
     kept = put(s3, versioned, b"kept")
     set_state(s3, versioned, "Suspended")
     put(s3, versioned, b"null")
-    answer = s3.delete_object(Bucket=versioned, Key="key")
-    assert (answer["DeleteMarker"], answer["VersionId"]) == (True, "null")
+    response = s3.delete_object(Bucket=versioned, Key="key")
+    assert (response["DeleteMarker"], response["VersionId"]) == (True, "null")
     s3.delete_object(Bucket=versioned, Key="key")
     assert listed(s3, versioned) == [("key", kept, False, False), ("key", "null", True, True)]
     assert error_of(s3.get_object, Bucket=versioned, Key="key") == ("NoSuchKey", 404)
@@ -235,16 +235,16 @@ def test_versions_are_copied_and_restored(s3: Any, versioned: str, bucket: str) 
     first = put(s3, versioned, b"first", Metadata={"m": "1"})
     put(s3, versioned, b"second")
     source = {"Bucket": versioned, "Key": "key", "VersionId": first}
-    made = s3.copy_object(Bucket=bucket, Key="copy", CopySource=source)
-    assert made["CopySourceVersionId"] == first
-    assert "VersionId" not in made
+    created = s3.copy_object(Bucket=bucket, Key="copy", CopySource=source)
+    assert created["CopySourceVersionId"] == first
+    assert "VersionId" not in created
     assert body_of(s3, bucket, "copy") == b"first"
     # Copying onto the same key makes the old version the latest.
-    made = s3.copy_object(Bucket=versioned, Key="key", CopySource=source)
-    assert made["VersionId"] not in (first, "null")
+    created = s3.copy_object(Bucket=versioned, Key="key", CopySource=source)
+    assert created["VersionId"] not in (first, "null")
     assert s3.get_object(Bucket=versioned, Key="key")["Metadata"] == {"m": "1"}
     assert len(listed(s3, versioned)) == 3
-    for version in (first, made["VersionId"]):
+    for version in (first, created["VersionId"]):
         s3.delete_object(Bucket=versioned, Key="key", VersionId=version)
     assert body_of(s3, versioned) == b"second"
     assert body_of(s3, bucket, "copy") == b"first"
@@ -288,8 +288,8 @@ def test_tags_and_attributes_are_per_version(s3: Any, versioned: str) -> None:
     second = put(s3, versioned, b"three")
     where = {"Bucket": versioned, "Key": "key"}
     tags = {"TagSet": [{"Key": "a", "Value": "b"}]}
-    answer = s3.put_object_tagging(**where, VersionId=first, Tagging=tags)
-    assert answer["VersionId"] == first
+    response = s3.put_object_tagging(**where, VersionId=first, Tagging=tags)
+    assert response["VersionId"] == first
     assert s3.get_object_tagging(**where, VersionId=first)["TagSet"] == tags["TagSet"]
     current = s3.get_object_tagging(**where)
     assert (current["TagSet"], current["VersionId"]) == ([], second)
@@ -315,33 +315,33 @@ def test_a_current_delete_marker_may_not_be_changed(s3: Any, versioned: str) -> 
     put(s3, versioned, b"x")
     marker = s3.delete_object(**where)["VersionId"]
     tags = {"TagSet": [{"Key": "a", "Value": "b"}]}
-    for method, answer in (
-        ("PUT", refusal(s3.put_object_acl, **where, ACL="public-read")),
-        ("PUT", refusal(s3.put_object_tagging, **where, Tagging=tags)),
-        ("DELETE", refusal(s3.delete_object_tagging, **where)),
+    for method, response in (
+        ("PUT", error_response(s3.put_object_acl, **where, ACL="public-read")),
+        ("PUT", error_response(s3.put_object_tagging, **where, Tagging=tags)),
+        ("DELETE", error_response(s3.delete_object_tagging, **where)),
         # the only read that returns 405, as on AWS
-        ("GET", refusal(s3.get_object_tagging, **where)),
+        ("GET", error_response(s3.get_object_tagging, **where)),
     ):
-        assert answer["Error"]["Code"] == "MethodNotAllowed"
-        assert (answer["Error"]["Method"], answer["Error"]["ResourceType"]) == (
+        assert response["Error"]["Code"] == "MethodNotAllowed"
+        assert (response["Error"]["Method"], response["Error"]["ResourceType"]) == (
             method,
             "DeleteMarker",
         )
-        headers = answer["ResponseMetadata"]["HTTPHeaders"]
+        headers = response["ResponseMetadata"]["HTTPHeaders"]
         assert (headers["x-amz-version-id"], headers["allow"]) == (marker, "DELETE")
     assert error_of(s3.get_object_acl, **where) == ("NoSuchKey", 404)
 
 
 def test_acl_responses_include_the_version_id(s3: Any, versioned: str) -> None:
-    def told(answer: dict[str, Any]) -> str | None:
-        header: str | None = answer["ResponseMetadata"]["HTTPHeaders"].get("x-amz-version-id")
+    def version_header(response: dict[str, Any]) -> str | None:
+        header: str | None = response["ResponseMetadata"]["HTTPHeaders"].get("x-amz-version-id")
         return header
 
     first, second = put(s3, versioned, b"one"), put(s3, versioned, b"two")
     where = {"Bucket": versioned, "Key": "key"}
     for named, version in (({}, second), ({"VersionId": first}, first)):
-        assert told(s3.put_object_acl(**where, **named, ACL="public-read")) == version
-        assert told(s3.get_object_acl(**where, **named)) == version
+        assert version_header(s3.put_object_acl(**where, **named, ACL="public-read")) == version
+        assert version_header(s3.get_object_acl(**where, **named)) == version
 
 
 @pytest.mark.parametrize("marker", ["a/", "a/1", "a/2"])
@@ -388,15 +388,15 @@ def test_conditional_delete_checks_the_targeted_version(s3: Any, versioned: str)
 def test_bulk_delete_handles_versions_markers_and_keys(s3: Any, versioned: str) -> None:
     first, second = put(s3, versioned, b"1"), put(s3, versioned, b"2")
     marker = s3.delete_object(Bucket=versioned, Key="other")["VersionId"]
-    asked = [
+    objects = [
         {"Key": "key", "VersionId": first},
         {"Key": "key"},
         {"Key": "other", "VersionId": marker},
         {"Key": "key", "VersionId": first},
     ]
-    answer = s3.delete_objects(Bucket=versioned, Delete={"Objects": asked})
-    assert "Errors" not in answer
-    gone, made, ended, again = answer["Deleted"]
+    response = s3.delete_objects(Bucket=versioned, Delete={"Objects": objects})
+    assert "Errors" not in response
+    gone, made, ended, again = response["Deleted"]
     assert gone == again == {"Key": "key", "VersionId": first}
     assert made["DeleteMarker"] is True
     assert ended == {
@@ -465,10 +465,10 @@ def test_version_listings_honor_delimiter_prefix_and_markers(s3: Any, versioned:
     )
     assert [item["Key"] for item in page["Versions"]] == ["b/1"]
     assert s3.list_object_versions(Bucket=versioned, MaxKeys=0)["IsTruncated"] is False
-    refused = error_of(
+    error = error_of(
         s3.list_object_versions, Bucket=versioned, KeyMarker="a", VersionIdMarker="nonsense"
     )
-    assert refused == ("InvalidArgument", 400)
+    assert error == ("InvalidArgument", 400)
 
 
 def test_a_null_version_deleted_between_two_pages_loses_no_other(s3: Any, bucket: str) -> None:
@@ -489,10 +489,10 @@ def test_another_account_deletes_and_copies_nothing(
     version = put(s3, versioned, b"x")
     put(s3, bucket, b"x")
     for name, named in ((versioned, {"VersionId": version}), (versioned, {}), (bucket, {})):
-        asked = {"Objects": [{"Key": "key", **named}]}
-        answer = refusal_or_answer(other_s3.delete_objects, Bucket=name, Delete=asked)
-        assert answer.get("Deleted", []) == []
-        errors = answer["Errors"] if "Errors" in answer else [answer["Error"]]
+        objects = {"Objects": [{"Key": "key", **named}]}
+        response = response_or_error(other_s3.delete_objects, Bucket=name, Delete=objects)
+        assert response.get("Deleted", []) == []
+        errors = response["Errors"] if "Errors" in response else [response["Error"]]
         assert [error["Code"] for error in errors] == ["AccessDenied"]
         assert body_of(s3, name) == b"x"
     other_s3.create_bucket(Bucket="versions-of-others")
@@ -504,9 +504,9 @@ def test_another_account_deletes_and_copies_nothing(
     empty_and_delete(other_s3, "versions-of-others")
 
 
-def refusal_or_answer(call: Any, **arguments: Any) -> dict[str, Any]:
+def response_or_error(call: Any, **arguments: Any) -> dict[str, Any]:
     try:
-        answer: dict[str, Any] = call(**arguments)
+        response: dict[str, Any] = call(**arguments)
     except ClientError as error:
-        answer = dict(error.response)
-    return answer
+        response = dict(error.response)
+    return response

@@ -37,17 +37,17 @@ def provider() -> Iterator[tuple[str, TokenMaker]]:
 
 
 def test_providers_are_registered_changed_and_deleted(iam: Any) -> None:
-    made = iam.create_open_id_connect_provider(
+    created = iam.create_open_id_connect_provider(
         Url="https://idp.example.com/realm", ClientIDList=["a"], ThumbprintList=["0" * 40]
     )
-    arn = made["OpenIDConnectProviderArn"]
+    arn = created["OpenIDConnectProviderArn"]
     assert arn.endswith(":oidc-provider/idp.example.com/realm")
-    refused = error_of(iam.create_open_id_connect_provider, Url="https://idp.example.com/realm")
-    assert refused == ("EntityAlreadyExists", 409)
+    error = error_of(iam.create_open_id_connect_provider, Url="https://idp.example.com/realm")
+    assert error == ("EntityAlreadyExists", 409)
     iam.add_client_id_to_open_id_connect_provider(OpenIDConnectProviderArn=arn, ClientID="b")
     iam.remove_client_id_from_open_id_connect_provider(OpenIDConnectProviderArn=arn, ClientID="a")
-    found = iam.get_open_id_connect_provider(OpenIDConnectProviderArn=arn)
-    assert (found["ClientIDList"], found["ThumbprintList"]) == (["b"], ["0" * 40])
+    response = iam.get_open_id_connect_provider(OpenIDConnectProviderArn=arn)
+    assert (response["ClientIDList"], response["ThumbprintList"]) == (["b"], ["0" * 40])
     listed = iam.list_open_id_connect_providers()["OpenIDConnectProviderList"]
     assert {"Arn": arn} in listed
     iam.delete_open_id_connect_provider(OpenIDConnectProviderArn=arn)
@@ -133,17 +133,17 @@ def test_a_provider_whose_url_ends_in_a_slash(
         }
         trusted = json.dumps({"Version": "2012-10-17", "Statement": [statement]})
         role = iam.create_role(RoleName=f"slash-{number}", AssumeRolePolicyDocument=trusted)
-        asked = {"RoleArn": role["Role"]["Arn"], "RoleSessionName": "run"}
+        arguments = {"RoleArn": role["Role"]["Arn"], "RoleSessionName": "run"}
         call = sts.assume_role_with_web_identity
-        assert error_of(call, **asked, WebIdentityToken=maker.token(claims)) == (
+        assert error_of(call, **arguments, WebIdentityToken=maker.token(claims)) == (
             "AccessDenied",
             403,
         )
-        for roles, fits in ((asked["RoleArn"], True), ([arn], False)):
+        for roles, fits in ((arguments["RoleArn"], True), ([arn], False)):
             token = maker.token({**claims, "https://aws.amazon.com/roles": roles})
             if fits:
-                assert call(**asked, WebIdentityToken=token)["Provider"] == arn
+                assert call(**arguments, WebIdentityToken=token)["Provider"] == arn
             else:
-                refused = error_of(call, **asked, WebIdentityToken=token)
-                assert refused == ("InvalidIdentityToken", 400)
+                error = error_of(call, **arguments, WebIdentityToken=token)
+                assert error == ("InvalidIdentityToken", 400)
     iam.delete_open_id_connect_provider(OpenIDConnectProviderArn=arn)

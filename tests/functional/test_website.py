@@ -29,7 +29,7 @@ CONFIGURATION = {
 BUCKET = "www.site.test"
 
 
-class Answer(NamedTuple):
+class Response(NamedTuple):
     status: int
     headers: dict[str, str]
     body: bytes
@@ -39,13 +39,15 @@ class Browser(NamedTuple):
     host: str
     port: int
 
-    def ask(self, path: str, host: str = BUCKET, method: str = "GET", **headers: str) -> Answer:
+    def request(
+        self, path: str, host: str = BUCKET, method: str = "GET", **headers: str
+    ) -> Response:
         connection = HTTPConnection(self.host, self.port, timeout=30)
         try:
             connection.request(method, path, headers={"Host": host, **headers})
             response = connection.getresponse()
-            told = {name.lower(): value for name, value in response.getheaders()}
-            return Answer(response.status, told, response.read())
+            response_headers = {name.lower(): value for name, value in response.getheaders()}
+            return Response(response.status, response_headers, response.read())
         finally:
             connection.close()
 
@@ -81,9 +83,9 @@ def s3(store: StoreProcess) -> Any:
 
 @pytest.fixture
 def browser(store: StoreProcess) -> Browser:
-    found = re.search(r"^websites http://(.+):(\d+)$", store.output, re.MULTILINE)
-    assert found is not None, store.output
-    return Browser(found[1], int(found[2]))
+    match = re.search(r"^websites http://(.+):(\d+)$", store.output, re.MULTILINE)
+    assert match is not None, store.output
+    return Browser(match[1], int(match[2]))
 
 
 @pytest.mark.parametrize(
@@ -98,10 +100,10 @@ def browser(store: StoreProcess) -> Browser:
     ],
 )
 def test_paths_map_to_objects_and_index_documents(browser: Browser, path: str, body: bytes) -> None:
-    answer = browser.ask(path)
-    assert (answer.status, answer.body) == (200, body)
-    assert answer.headers["content-type"] == "text/html"
-    head = browser.ask(path, method="HEAD")
+    response = browser.request(path)
+    assert (response.status, response.body) == (200, body)
+    assert response.headers["content-type"] == "text/html"
+    head = browser.request(path, method="HEAD")
     assert (head.status, head.body) == (200, b"")
     assert head.headers["content-length"] == str(len(body))
 
@@ -110,16 +112,16 @@ def test_error_document_can_redirect(s3: Any, browser: Browser) -> None:
     named = {"Bucket": BUCKET, "Key": "error.html", "ContentType": "text/html"}
     try:
         s3.put_object(**named, WebsiteRedirectLocation="/page")
-        answer = browser.ask("/none")
-        assert (answer.status, answer.headers["location"]) == (301, "/page")
+        response = browser.request("/none")
+        assert (response.status, response.headers["location"]) == (301, "/page")
     finally:
         s3.put_object(**named, Body=b"error.html")
 
 
 def test_conditional_and_range_requests_work(browser: Browser) -> None:
-    etag = browser.ask("/page").headers["etag"]
-    assert browser.ask("/page", **{"If-None-Match": etag}).status == 304
-    part = browser.ask("/page", Range="bytes=1-2")
+    etag = browser.request("/page").headers["etag"]
+    assert browser.request("/page", **{"If-None-Match": etag}).status == 304
+    part = browser.request("/page", Range="bytes=1-2")
     assert (part.status, part.body) == (206, b"ag")
 
 
@@ -136,21 +138,21 @@ def test_directories_objects_and_routing_rules_redirect(
     browser: Browser, path: str, status: int, location: str
 ) -> None:
     for method in ("GET", "HEAD"):
-        answer = browser.ask(path, method=method)
-        assert (answer.status, answer.headers["location"]) == (status, location)
-        assert answer.body == b""
+        response = browser.request(path, method=method)
+        assert (response.status, response.headers["location"]) == (status, location)
+        assert response.body == b""
 
 
 def test_missing_key_returns_the_error_document_with_404(browser: Browser) -> None:
-    answer = browser.ask("/nothing")
-    assert (answer.status, answer.body) == (404, b"error.html")
+    response = browser.request("/nothing")
+    assert (response.status, response.body) == (404, b"error.html")
 
 
 def test_private_bucket_returns_the_built_in_error_page(browser: Browser) -> None:
-    answer = browser.ask("/page", host="closed.web.test:80")
-    assert answer.status == 403
-    assert b"<li>Code: AccessDenied</li>" in answer.body
-    assert answer.headers["content-type"].startswith("text/html")
+    response = browser.request("/page", host="closed.web.test:80")
+    assert response.status == 403
+    assert b"<li>Code: AccessDenied</li>" in response.body
+    assert response.headers["content-type"].startswith("text/html")
 
 
 @pytest.mark.parametrize(
@@ -165,14 +167,14 @@ def test_private_bucket_returns_the_built_in_error_page(browser: Browser) -> Non
 def test_errors_are_html_pages(
     browser: Browser, host: str, method: str, status: int, code: bytes
 ) -> None:
-    answer = browser.ask("/", host=host, method=method)
-    assert answer.status == status
-    assert b"Code: " + code in answer.body
+    response = browser.request("/", host=host, method=method)
+    assert response.status == status
+    assert b"Code: " + code in response.body
 
 
 def test_authorization_header_grants_no_access(browser: Browser) -> None:
-    answer = browser.ask("/page", host="closed", Authorization="AWS AKIA:x")
-    assert answer.status == 403
+    response = browser.request("/page", host="closed", Authorization="AWS AKIA:x")
+    assert response.status == 403
 
 
 def test_website_can_be_absent_redirect_everything_and_be_deleted(
@@ -180,27 +182,27 @@ def test_website_can_be_absent_redirect_everything_and_be_deleted(
 ) -> None:
     s3.create_bucket(Bucket="plain")
     assert error_of(s3.get_bucket_website, Bucket="plain")[0] == "NoSuchWebsiteConfiguration"
-    assert b"NoSuchWebsiteConfiguration" in browser.ask("/", host="plain").body
+    assert b"NoSuchWebsiteConfiguration" in browser.request("/", host="plain").body
     everything = {"RedirectAllRequestsTo": {"HostName": "else.test", "Protocol": "https"}}
     s3.put_bucket_website(Bucket="plain", WebsiteConfiguration=everything)
-    answer = browser.ask("/a/b", host="plain")
-    assert (answer.status, answer.headers["location"]) == (301, "https://else.test/a/b")
+    response = browser.request("/a/b", host="plain")
+    assert (response.status, response.headers["location"]) == (301, "https://else.test/a/b")
     got = s3.get_bucket_website(Bucket="plain")
     assert got["RedirectAllRequestsTo"] == everything["RedirectAllRequestsTo"]
     s3.delete_bucket_website(Bucket="plain")
-    assert browser.ask("/", host="plain").status == 404
+    assert browser.request("/", host="plain").status == 404
 
 
 def test_configuration_round_trips_and_is_validated(s3: Any) -> None:
     got = s3.get_bucket_website(Bucket=BUCKET)
     del got["ResponseMetadata"]
     assert got == CONFIGURATION
-    refused = error_of(
+    error = error_of(
         s3.put_bucket_website,
         Bucket=BUCKET,
         WebsiteConfiguration={"ErrorDocument": {"Key": "error.html"}},
     )
-    assert refused == ("InvalidArgument", 400)
+    assert error == ("InvalidArgument", 400)
 
 
 def test_redirect_location_is_returned_but_not_copied(s3: Any) -> None:
@@ -213,5 +215,5 @@ def test_redirect_location_is_returned_but_not_copied(s3: Any) -> None:
         Bucket=BUCKET, Key="copy", CopySource=f"{BUCKET}/copy", WebsiteRedirectLocation="/x"
     )
     assert s3.head_object(Bucket=BUCKET, Key="copy")["WebsiteRedirectLocation"] == "/x"
-    refused = error_of(s3.put_object, **named, Body=b"", WebsiteRedirectLocation="page")
-    assert refused == ("InvalidRedirectLocation", 400)
+    error = error_of(s3.put_object, **named, Body=b"", WebsiteRedirectLocation="page")
+    assert error == ("InvalidRedirectLocation", 400)

@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterable
 from types import TracebackType
 
-from tests.functional.test_cluster import answers
+from tests.functional.test_cluster import is_responding
 from tests.support.health_oracle import check_health
 from tests.support.local_cluster import LocalCluster, Member
 from tests.support.waiting import eventually
@@ -33,10 +33,10 @@ def start_again(cluster: LocalCluster, member: Member) -> None:
     match member.kind:
         case "etcd":
             url = cluster.etcd_urls[int(member.name.removeprefix("etcd")) - 1]
-            eventually(lambda: answers(f"{url}/health"), READY_SECONDS)
+            eventually(lambda: is_responding(f"{url}/health"), READY_SECONDS)
         case "gateway":
             url = cluster.admin_urls[int(member.name.removeprefix("gateway")) - 1]
-            eventually(lambda: answers(f"{url}/health/ready"), READY_SECONDS)
+            eventually(lambda: is_responding(f"{url}/health/ready"), READY_SECONDS)
         case _:
             member.await_output("ready ", READY_SECONDS)
 

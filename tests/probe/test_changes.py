@@ -26,9 +26,9 @@ from tests.functional.test_cluster import (
     Clients,
     check,
     client_of,
-    inside,
-    look,
     metric,
+    read_cluster_state,
+    run_as_member,
 )
 from tests.support.health_oracle import check_health
 from tests.support.local_cluster import ClusterFailed, LocalCluster
@@ -86,14 +86,14 @@ def whole(cluster: LocalCluster, keys: Sequence[str]) -> bool:
             for place in places
         )
 
-    return asyncio.run(inside(cluster, work))
+    return asyncio.run(run_as_member(cluster, work))
 
 
 def settled(cluster: LocalCluster) -> bool:
     """No shard is missing and none has to move. Then status must also be truthful."""
     if metric(cluster, "ostraka_repairs_pending"):
         return False
-    if look(cluster)[0].open_epochs:
+    if read_cluster_state(cluster)[0].open_epochs:
         return False
     check_health(cluster)
     return True
@@ -109,8 +109,8 @@ def moved_bytes(cluster: LocalCluster) -> int:
         return msgspec.structs.asdict(repair or RepairStatus())
 
     def is_whole() -> bool:
-        progress.update(asyncio.run(inside(cluster, work)))
-        return not progress["due"] and progress["epoch"] == look(cluster)[0].epoch
+        progress.update(asyncio.run(run_as_member(cluster, work)))
+        return not progress["due"] and progress["epoch"] == read_cluster_state(cluster)[0].epoch
 
     progress: dict[str, Any] = {}
     eventually(is_whole, 60)
@@ -129,7 +129,7 @@ def stored_bytes(s3: Any) -> int:
 def states_of(cluster: LocalCluster) -> dict[str, Counter[str]]:
     """How many drives of each host are in which state."""
     states: dict[str, Counter[str]] = {}
-    for drive in look(cluster)[1]:
+    for drive in read_cluster_state(cluster)[1]:
         states.setdefault(drive.host, Counter())[drive.state] += 1
     return states
 
@@ -154,10 +154,10 @@ def test_a_node_is_lost_replaced_added_and_drained(six: LocalCluster) -> None:
         f" {len(lost.errors)} failed; status {status['state']}, {len(some)} objects whole"
     )
 
-    gone = [d.drive.hex() for d in look(six)[1] if d.host == "host3"]
+    gone = [d.drive.hex() for d in read_cluster_state(six)[1] if d.host == "host3"]
     six.add_node(7, drives=2).await_output("ready ")
     eventually(lambda: states_of(six).get("host7") == Counter(new=2), 30)
-    fresh = [d.drive.hex() for d in look(six)[1] if d.host == "host7"]
+    fresh = [d.drive.hex() for d in read_cluster_state(six)[1] if d.host == "host7"]
     for old, new in zip(gone, fresh, strict=True):
         six.admin("drive", "replace", old, new)
     eventually(lambda: settled(six), SETTLED_SECONDS)
@@ -181,7 +181,7 @@ def test_a_node_is_lost_replaced_added_and_drained(six: LocalCluster) -> None:
     assert (1 - slack) / 7 < share < max(1.3, 1 + slack) / 7
     assert whole(six, some)
 
-    leaving = [d.drive.hex() for d in look(six)[1] if d.host == "host1"]
+    leaving = [d.drive.hex() for d in read_cluster_state(six)[1] if d.host == "host1"]
     with Clients(s3, "drained", threads=1) as drained:
         keeper = six.members["keeper"]
         keeper.signal(signal.SIGSTOP)  # so that nothing has moved yet
@@ -192,7 +192,9 @@ def test_a_node_is_lost_replaced_added_and_drained(six: LocalCluster) -> None:
         finally:
             keeper.signal(signal.SIGCONT)
         eventually(lambda: settled(six), SETTLED_SECONDS)
-        eventually(lambda: not any(d.shards for d in look(six)[1] if d.host == "host1"), 60)
+        eventually(
+            lambda: not any(d.shards for d in read_cluster_state(six)[1] if d.host == "host1"), 60
+        )
         six.admin("drive", "remove", *leaving)
         six.members["node1"].stop()
         written = len(drained.acknowledged)
@@ -225,7 +227,7 @@ def three(tmp_path: Path) -> Iterator[LocalCluster]:
 
 def drive_at(cluster: LocalCluster, path: Path) -> list[str]:
     """Return the conditions of the drives that are registered at a path."""
-    return [drive.condition for drive in look(cluster)[1] if drive.path == str(path)]
+    return [drive.condition for drive in read_cluster_state(cluster)[1] if drive.path == str(path)]
 
 
 def test_three_hosts_survive_a_failed_mount_a_dead_drive_and_the_loss_of_a_host(
@@ -239,7 +241,7 @@ def test_three_hosts_survive_a_failed_mount_a_dead_drive_and_the_loss_of_a_host(
     mount = three.directory / "node2" / "drive2"
 
     # The mount fails: its folder is there, and empty.
-    (old,) = [d.drive.hex() for d in look(three)[1] if d.path == str(mount)]
+    (old,) = [d.drive.hex() for d in read_cluster_state(three)[1] if d.path == str(mount)]
     node.stop()
     mount.rename(mount.with_name("unmounted"))
     mount.mkdir()
@@ -268,7 +270,7 @@ def test_three_hosts_survive_a_failed_mount_a_dead_drive_and_the_loss_of_a_host(
     node.await_output("ready ")
     assert "is not used" not in node.output
     eventually(lambda: drive_at(three, mount) == ["up"], 30)
-    (new,) = [d.drive.hex() for d in look(three)[1] if d.path == str(mount)]
+    (new,) = [d.drive.hex() for d in read_cluster_state(three)[1] if d.path == str(mount)]
     assert new != old
     three.admin("drive", "replace", old, new)
     eventually(lambda: settled(three), 60)

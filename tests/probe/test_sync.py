@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.functional.test_cluster import answers, client_of, fetch
+from tests.functional.test_cluster import client_of, fetch, is_responding
 from tests.probe.faults import Killer, in_turn
 from tests.support.load_balancers import balancer_of
 from tests.support.local_cluster import LocalCluster, Member, free_ports
@@ -93,7 +93,7 @@ class Door:
         cluster.members[member.name] = member
         member.start()
         self.url, self.spared = balancer.url, ()
-        eventually(lambda: answers(self.url), 30)
+        eventually(lambda: is_responding(self.url), 30)
 
     def failures(self) -> str:
         """Describe the errors that the load balancer itself returned to clients."""
