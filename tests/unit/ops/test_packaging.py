@@ -1,14 +1,14 @@
-"""What an installed program brings beside its code."""
+"""The files that are packaged besides the code."""
 
 import tomllib
 from pathlib import Path
 
 ROOT = Path(__file__).parents[3]
 NAMED = ("docs", "runbooks", "alerts", "dashboards/json", "load_balancing")
-"""Folders of `ops` that docs and messages name."""
+"""The directories of `ops` that docs and messages refer to."""
 
 
-def test_packages_hold_all_that_docs_and_messages_name() -> None:
+def test_packages_include_every_file_that_docs_and_messages_refer_to() -> None:
     settings = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["setuptools"]
     packed = {
         f"{target}/{path.name}": path

@@ -1,4 +1,4 @@
-"""Folders that are named by mistake."""
+"""Detection of mistyped directory paths."""
 
 from pathlib import Path
 
@@ -7,7 +7,7 @@ import pytest
 from ops.config.mistyped_paths import expand_ranges, find_missing_mount, is_typo
 
 
-def test_ranges_of_drives_are_written_out_as_minio_does(tmp_path: Path) -> None:
+def test_drive_ranges_are_expanded_as_in_minio(tmp_path: Path) -> None:
     assert expand_ranges("/m/d{1...3}", 64) == ["/m/d1", "/m/d2", "/m/d3"]
     assert expand_ranges("/m/d{09...10}", 64) == ["/m/d09", "/m/d10"]
     assert expand_ranges("/m{1..2}/d{1...2}x", 64) == ["/m1/d1x", "/m1/d2x", "/m2/d1x", "/m2/d2x"]
@@ -15,7 +15,7 @@ def test_ranges_of_drives_are_written_out_as_minio_does(tmp_path: Path) -> None:
     for wrong in ("/m/d{3...1}", "/m/d{1...100}", "/m/d{a...c}"):
         with pytest.raises(ValueError, match=r"\{"):
             expand_ranges(wrong, 64)
-    literal = tmp_path / "d{1...3}"  # of a store that was begun before ranges were known
+    literal = tmp_path / "d{1...3}"  # a store created by a release without ranges
     literal.mkdir()
     assert expand_ranges(str(literal), 64) == [str(literal)]
 
@@ -34,11 +34,11 @@ def test_ranges_of_drives_are_written_out_as_minio_does(tmp_path: Path) -> None:
         ("backup", "store", False),
     ],
 )
-def test_a_slip_is_told_from_another_name(typed: str, meant: str, slip: bool) -> None:
+def test_typo_is_distinguished_from_a_different_name(typed: str, meant: str, slip: bool) -> None:
     assert is_typo(typed, meant) is slip
 
 
-def test_a_mount_that_is_not_there_is_noticed(tmp_path: Path) -> None:
+def test_unmounted_fstab_entry_is_detected(tmp_path: Path) -> None:
     table = tmp_path / "fstab"
     table.write_text(f"# drives\nUUID=1 / ext4\nUUID=2 {tmp_path}/my\\040disk xfs defaults 0 0\n")
     assert find_missing_mount(tmp_path / "my disk" / "store", table) == f"{tmp_path}/my disk"

@@ -1,4 +1,4 @@
-"""Validation of the file of --sign-in."""
+"""Validation of the --sign-in file."""
 
 import json
 from pathlib import Path
@@ -41,7 +41,7 @@ def test_the_secret_stays_in_its_file(tmp_path: Path) -> None:
     assert read_sign_in_file(None) is None
 
 
-def test_plain_http_stays_on_this_machine(tmp_path: Path) -> None:
+def test_plain_http_is_allowed_only_for_loopback(tmp_path: Path) -> None:
     local = {"issuer": "http://localhost:8080/realms/main", "console_url": "http://127.0.0.1:9002"}
     assert read_sign_in_file(written(tmp_path, {**GOOD, **local})) is not None
 
@@ -56,6 +56,6 @@ def test_plain_http_stays_on_this_machine(tmp_path: Path) -> None:
         *({"scopes": ["groups"]}, {"scopes": ["openid", "a b"]}, {"scopes": "openid"}),
     ],
 )
-def test_what_is_wrong_is_refused_at_the_start(tmp_path: Path, change: dict[str, Any]) -> None:
+def test_invalid_settings_are_rejected_at_startup(tmp_path: Path, change: dict[str, Any]) -> None:
     with pytest.raises(ConfigError, match="--sign-in"):
         read_sign_in_file(written(tmp_path, {**GOOD, **change}))

@@ -24,7 +24,7 @@ def test_paths_are_relative_to_the_file(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("url", ["http://127.0.0.1:8200", "http://localhost", "http://[::1]:1"])
-def test_plain_http_stays_on_this_host(tmp_path: Path, url: str) -> None:
+def test_plain_http_is_allowed_only_for_loopback(tmp_path: Path, url: str) -> None:
     assert read_vault_file(written(tmp_path, url=url, token_file="token")) is not None
 
 
@@ -43,11 +43,11 @@ def test_plain_http_stays_on_this_host(tmp_path: Path, url: str) -> None:
         {"url": "https://[x", "token_file": "token"},
     ],
 )
-def test_what_is_wrong_is_refused(tmp_path: Path, content: dict[str, str]) -> None:
+def test_invalid_settings_are_rejected(tmp_path: Path, content: dict[str, str]) -> None:
     with pytest.raises(ConfigError):
         read_vault_file(written(tmp_path, **content))
 
 
-def test_a_file_that_is_not_there_is_refused(tmp_path: Path) -> None:
+def test_missing_file_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(ConfigError):
         read_vault_file(tmp_path / "vault.json")

@@ -49,14 +49,14 @@ def commands(inputs):
     return [" ".join(problem.command) for problem in assess(inputs).problems if problem.command]
 
 
-def test_a_healthy_store_is_well():
+def test_healthy_store_reports_all_is_well():
     health = assess(cluster(THREE))
     assert (health.state, health.problems) == ("ok", ())
     assert health.tolerance == Tolerance(drives=2, machines=1, etcd_members=1)
     assert headline_of(health) == "All is well: 6 drives, scheme 4+2."
 
 
-def test_each_fault_sets_the_state_and_is_not_called_well():
+def test_each_fault_sets_the_state_and_changes_the_summary():
     nearly_full = LocalMetadata(size_bytes=1000, quota_bytes=2000)
     failed = StepResult(1.0, 0.1, "SlowDown")
     cases = [
@@ -125,7 +125,7 @@ def test_tolerance_equals_an_exhaustive_search():
             assert margin == (min(survived) - 1 if len(names) > 1 else None), (layout, domain)
 
 
-def test_the_bound_for_large_maps_never_promises_too_much():
+def test_tolerance_bound_for_large_maps_is_never_too_high():
     chance = random.Random(65)
     for _ in range(40):
         sizes = [chance.randint(1, 6) for _ in range(chance.randint(6, 9))]
@@ -172,8 +172,10 @@ def test_a_rebuilt_drive_can_be_removed():
     assert commands(machine("uuuuuue", metadata=LocalMetadata(is_copied_to_drives=False))) == []
 
 
-def test_serve_promises_no_loss_that_would_keep_it_from_starting():
-    """Three failed drives were rebuilt on spares, so all objects are readable. The next start would be refused."""
+def test_serve_tolerance_excludes_losses_that_would_prevent_a_restart():
+    """Three failed drives were rebuilt on spares, so all objects are readable, but a restart
+    fails.
+    """
     keeper = KeeperFindings(written_off_slots=frozenset({0, 1, 2}), counted_tolerance=2)
     health = assess(machine("xxxuuuuuuuuu", keeper=keeper))
     assert (health.reads_work, health.tolerance.drives) == (True, 0)
@@ -211,14 +213,14 @@ def test_an_offline_node_may_be_a_network_fault():
         (None, []),
     ],
 )
-def test_adoption_is_recommended_only_as_it_would_work(found, expected):
+def test_adopt_is_recommended_only_in_a_form_that_would_work(found, expected):
     empty = {drive_id(1): found} if found else {}
     assert commands(machine("umuuuu", empty_directories=empty)) == expected
     assert commands(cluster("um uu uu", empty_directories=empty)) == expected
     assert commands(machine("ummmuu", empty_directories=empty)) == ["ostraka admin object lost"]
 
 
-def test_recommended_commands_reach_the_cluster_that_was_asked():
+def test_recommended_commands_target_the_queried_cluster():
     answer = with_target(response(cluster("uu uu uu o")), "http://m1:9001", Path("/srv/m1"))
     (problem,) = answer.known_health().problems
     assert problem.command[-4:] == ("--url", "http://m1:9001", "--dir", "/srv/m1")
@@ -240,7 +242,7 @@ def test_the_machine_with_the_wrong_clock_is_named_and_not_ready():
     assert why_clock_is_unready({"m1": 0.0, "m2": 7200.0}) == "", "either may be wrong"
 
 
-def test_an_old_record_does_not_say_when_a_drive_went_offline():
+def test_stale_record_gives_no_offline_time():
     record = {"00": LastSeenDrive("/early", 1, 1000), "01": LastSeenDrive("/late", 1, 9000)}
     seen = last_seen_of(record, is_current=False).values()
     assert [(one.path, one.at_seconds) for one in seen] == [("/early", 1.0), ("/late", None)]
@@ -305,8 +307,8 @@ def test_the_console_translates_by_code():
     assert findings[-1].message == "Something new."
 
 
-def test_a_gateway_of_an_earlier_release_can_be_asked(capsys):
-    """Gateways are upgraded last, and the command before all of them."""
+def test_status_works_with_a_gateway_of_an_earlier_release(capsys):
+    """Gateways are upgraded last, so the command can be newer than they are."""
     status = document(cluster(THREE))
     del status["health"], status["scheme"]
     for drive in status["drives"]:

@@ -1,4 +1,4 @@
-"""Which gateways get clients: a store that is full is read from, and emptied."""
+"""Gateway readiness. A full store stays ready, so that clients can read and delete."""
 
 import asyncio
 from types import SimpleNamespace
@@ -16,7 +16,7 @@ UP, FULL, FAILED = DriveCondition.UP, DriveCondition.FULL, DriveCondition.FAILED
 
 
 def clients(conditions: list[DriveCondition]) -> Any:
-    """Of a store with m = 2."""
+    """Return fake clients of a store with m = 2 whose drives have these conditions."""
     drives = [SimpleNamespace(slot=slot, drive_id=slot) for slot in range(len(conditions))]
     reports = [SimpleNamespace(condition=condition) for condition in conditions]
     return SimpleNamespace(
@@ -40,7 +40,7 @@ def clients(conditions: list[DriveCondition]) -> Any:
         ([FULL, UP, FAILED, FAILED, FAILED, FAILED], False),
     ],
 )
-def test_full_drives_do_not_turn_clients_away(
+def test_gateway_stays_ready_with_full_drives(
     backend: Any, conditions: list[DriveCondition], ready: bool
 ) -> None:
     surveyor = SimpleNamespace(recent_clock_offsets=dict)
@@ -51,8 +51,8 @@ def test_full_drives_do_not_turn_clients_away(
     )
 
 
-def test_away_metadata_is_not_taken_for_missing_drives() -> None:
-    """Whoever is sent to look at drives while etcd is down loses an hour."""
+def test_metadata_outage_is_not_reported_as_missing_drives() -> None:
+    """A message that blames the drives while etcd is down misleads the operator."""
     asked = SimpleNamespace(_clients=clients([UP] * 6))
     asked._clients.metastore.range.side_effect = MetastoreUnavailable("gone")
     assert "etcd does not respond" in asyncio.run(ClusterDeployment.why_unready(asked))  # type: ignore[arg-type]

@@ -1,4 +1,4 @@
-"""Sizes of drives and buckets over time: which samples are kept, growth, and when drives will be full."""
+"""Size history of drives and buckets: sample retention, growth and the forecast of full drives."""
 
 import random
 from collections.abc import Callable
@@ -22,7 +22,7 @@ TB = 10**12
 def samples(
     days: float, used: Callable[[float], float], capacity: int = 100 * TB
 ) -> list[SizeSample]:
-    """As the keeper notes them."""
+    """Return samples as the keeper would record them."""
     kept: tuple[SizeSample, ...] = ()
     begun = NOW - int(days * DAY_SECONDS)
     for at in range(begun, NOW + 1, 3600):
@@ -54,13 +54,13 @@ def test_a_year_of_samples_fits_in_a_small_record() -> None:
         (30, lambda day: 40 * TB, None),  # nothing grows
         (30, lambda day: 70 * TB - day * TB, None),
         (30, lambda day: 10 * TB + 40 * TB * (day > 12), None),  # one import, and nothing else
-        (30, lambda day: 1 * TB + day * TB / 1000, None),  # some day
+        (30, lambda day: 1 * TB + day * TB / 1000, None),  # full in the distant future
         (0.5, lambda day: 98 * TB + day * 2 * TB, 0.5),  # soon
-        (0.5, lambda day: 40 * TB + day * TB, None),  # too far for half a day
+        (0.5, lambda day: 40 * TB + day * TB, None),  # too far ahead for half a day of samples
         (0.1, lambda day: 98 * TB + day * TB, None),
     ],
 )
-def test_when_drives_will_be_full(
+def test_forecast_of_time_until_drives_are_full(
     days: float, used: Callable[[float], float], wanted_days: float | None
 ) -> None:
     told = full_in_seconds(samples(days, used))
@@ -71,12 +71,12 @@ def test_when_drives_will_be_full(
         assert told / DAY_SECONDS == pytest.approx(wanted_days, rel=0.15, abs=0.3)
 
 
-def test_what_goes_up_and_down_is_not_forecast() -> None:
+def test_fluctuating_usage_has_no_forecast() -> None:
     chance = random.Random(4)
     assert full_in_seconds(samples(30, lambda _: chance.uniform(20, 80) * TB)) is None
 
 
-def test_the_size_of_a_bucket_at_a_time() -> None:
+def test_bucket_size_at_a_given_time() -> None:
     made = NOW - 10 * DAY_SECONDS
     known = (SizeSample(at_seconds=NOW - 2 * DAY_SECONDS, size_bytes=5),)
     assert size_at(known, made, NOW - DAY_SECONDS) == 5

@@ -1,4 +1,4 @@
-"""The requests of a store over time: slots in its metadata, and what graphs make of them."""
+"""Request history: the time slots stored in the metadata, and the graph data derived from them."""
 
 import asyncio
 
@@ -34,7 +34,7 @@ class Clock:
 
 
 class Gateway:
-    """Counts requests, as a gateway's workers do."""
+    """A fake gateway that counts requests as real workers do."""
 
     def __init__(self, metastore: FaultyMetastore, clock: Clock, seed: int = 0) -> None:
         self.counts = RequestCounts(operations={"GetObject": self._nothing()})
@@ -47,7 +47,7 @@ class Gateway:
         return self.counts
 
     async def serve(self, requests: int, code: str = "200") -> None:
-        """So many requests, at the end of a slot."""
+        """Count this many requests at the end of a slot."""
         operation = self.counts.operations["GetObject"]
         operation.codes[code] = operation.codes.get(code, 0) + requests
         operation.sent_bytes += requests * 10
@@ -63,7 +63,7 @@ def test_all_gateways_count_into_the_same_slots() -> None:
         metastore = FaultyMetastore(memory, 1)
         gateways = [Gateway(metastore, clock, seed) for seed in range(4)]
         for gateway in gateways:
-            await gateway.serve(7)  # what was before it looked is in the history already
+            await gateway.serve(7)  # requests before the first poll are already in the history
         clock.seconds += HOUR.slot_seconds
         await asyncio.gather(*(gateway.serve(10) for gateway in gateways))
         clock.seconds += HOUR.slot_seconds
@@ -78,7 +78,7 @@ def test_all_gateways_count_into_the_same_slots() -> None:
     asyncio.run(run())
 
 
-def test_old_slots_go_and_a_wrong_clock_leaves_none_for_ever() -> None:
+def test_old_slots_are_deleted_even_after_a_wrong_clock() -> None:
     async def run() -> None:
         memory = MemoryMetastore(clock := Clock())
         gateway = Gateway(FaultyMetastore(memory, 1), clock)
@@ -96,7 +96,7 @@ def test_old_slots_go_and_a_wrong_clock_leaves_none_for_ever() -> None:
     asyncio.run(run())
 
 
-def test_what_cannot_be_written_waits_for_its_slot() -> None:
+def test_unwritten_counts_are_retried_in_their_original_slot() -> None:
     async def run() -> None:
         memory = MemoryMetastore(clock := Clock())
         metastore = FaultyMetastore(memory, 1)
@@ -114,7 +114,7 @@ def test_what_cannot_be_written_waits_for_its_slot() -> None:
     asyncio.run(run())
 
 
-def test_rates_are_those_of_the_time_that_a_slot_has_lasted() -> None:
+def test_rates_use_the_elapsed_time_of_a_slot() -> None:
     number = BEGAN // DAY.slot_seconds
     now = number * DAY.slot_seconds + 65.0  # two fine slots are complete
     found = {number: Traffic(requests=120), number - 1: Traffic(requests=600)}
@@ -125,7 +125,7 @@ def test_rates_are_those_of_the_time_that_a_slot_has_lasted() -> None:
     assert rates_of(HOUR, {}, now).half_seconds == [0.0] * HOUR.slots
 
 
-def test_quantiles_lie_between_the_bounds() -> None:
+def test_quantiles_are_interpolated_between_bucket_bounds() -> None:
     counts = [0] * 16
     counts[3], counts[15] = 98, 2  # 2.5 to 5 ms; longer than the last bound
     assert latency_quantile(0.5, counts) == pytest.approx(0.00377, abs=1e-4)
@@ -133,7 +133,7 @@ def test_quantiles_lie_between_the_bounds() -> None:
     assert latency_quantile(0.5, ()) == 0.0
 
 
-def test_refusals_are_no_errors_of_the_store() -> None:
+def test_client_errors_do_not_count_as_server_errors() -> None:
     operation = OperationCounts(
         {"NoSuchKey": 3, "SlowDown": 1}, Histogram.empty(), Histogram.empty()
     )

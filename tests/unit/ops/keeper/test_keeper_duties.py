@@ -1,4 +1,4 @@
-"""How duties go on after what nobody expected, and end when another keeper leads."""
+"""Background jobs survive unexpected errors and stop when another keeper becomes leader."""
 
 import asyncio
 from typing import cast
@@ -15,9 +15,10 @@ from tests.support.doubles.metadata_doubles import TestClock
 from tests.support.waiting import eventually_async
 
 
-def test_a_duty_goes_on_after_something_that_it_waited_for_was_cancelled() -> None:
-    """As clients of message brokers do with what is under way when a connection ends. It was never done again,
-    without a word."""
+def test_job_continues_after_an_awaited_call_is_cancelled() -> None:
+    """Broker clients cancel pending calls when a connection ends. That must not silently end the
+    job.
+    """
 
     async def scene() -> None:
         calls = 0
@@ -38,11 +39,11 @@ def test_a_duty_goes_on_after_something_that_it_waited_for_was_cancelled() -> No
     asyncio.run(scene())
 
 
-@pytest.mark.parametrize("error", [KeyError("nobody expected this"), asyncio.CancelledError()])
-def test_a_target_whose_round_fails_in_an_unexpected_way_waits_and_no_other(
+@pytest.mark.parametrize("error", [KeyError("unexpected error"), asyncio.CancelledError()])
+def test_unexpected_error_delays_only_its_own_target(
     error: BaseException,
 ) -> None:
-    """It was begun again at once, and each time the others waited for the duty's pause."""
+    """An immediate retry would make the other targets wait for the job's backoff each time."""
 
     async def scene() -> None:
         clock = TestClock()
@@ -67,7 +68,7 @@ def test_a_target_whose_round_fails_in_an_unexpected_way_waits_and_no_other(
     asyncio.run(scene())
 
 
-def test_what_stepped_aside_is_broken_off_with_the_rest() -> None:
+def test_detached_worker_is_cancelled_with_the_others() -> None:
     async def scene() -> None:
         workers = TargetWorkers(TestClock())
         under_way = 0
@@ -94,9 +95,10 @@ def test_what_stepped_aside_is_broken_off_with_the_rest() -> None:
     asyncio.run(scene())
 
 
-def test_who_leads_no_more_sends_nothing_more(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What was under way between two pieces of work went on beside the next leader: an older version could come
-    to the other store behind a newer one, and be current there."""
+def test_former_leader_sends_nothing_more(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A former leader could deliver an old version after a newer one, which would make it
+    current.
+    """
     monkeypatch.setattr(keeper_command, "CHECK_SECONDS", 0.0)
 
     async def scene() -> None:

@@ -1,4 +1,4 @@
-"""Rates and estimates of background duties."""
+"""Rates and time estimates of background jobs."""
 
 import msgspec
 import pytest
@@ -14,7 +14,7 @@ class SetClock:
         self.seconds = 100.0
 
     def now_ns(self) -> int:
-        raise AssertionError("paces are of monotonic time")
+        raise AssertionError("rates use monotonic time")
 
     def now_ms(self) -> int:
         return self.now_ns() // 1_000_000
@@ -23,10 +23,10 @@ class SetClock:
         return self.seconds
 
     async def sleep(self, seconds: float) -> None:
-        raise AssertionError("nobody waits here")
+        raise AssertionError("nothing sleeps in these tests")
 
 
-def test_a_steady_pace_is_told_with_what_is_left_and_how_long_it_takes() -> None:
+def test_steady_rate_is_reported_with_remaining_work_and_time() -> None:
     clock = SetClock()
     headways = ProgressEstimates(clock)
     for second in range(301):
@@ -38,14 +38,14 @@ def test_a_steady_pace_is_told_with_what_is_left_and_how_long_it_takes() -> None
     assert told.eta_seconds == pytest.approx(200, rel=0.01)
 
 
-def test_the_part_that_is_done_is_that_of_the_most_there_was() -> None:
+def test_completed_fraction_is_relative_to_the_peak_backlog() -> None:
     headways = ProgressEstimates(SetClock())
     lefts = (None, 40, 100, 25, 0, 10)
     told = [headways.estimate("garbage", Work("entries", 0.0, left)) for left in lefts]
     assert [each.part for each in told] == [None, 0.0, 0.0, 0.75, None, 0.0]
 
 
-def test_a_pause_and_a_change_of_pace_show_within_a_minute_or_two() -> None:
+def test_pause_or_rate_change_shows_within_two_minutes() -> None:
     clock = SetClock()
     headways = ProgressEstimates(clock)
     done, rates = 0.0, []
@@ -60,7 +60,7 @@ def test_a_pause_and_a_change_of_pace_show_within_a_minute_or_two() -> None:
     assert max(rates) <= 100
 
 
-def test_what_is_not_known_is_not_told_and_nothing_left_takes_no_time() -> None:
+def test_unknown_values_are_omitted_and_no_backlog_takes_no_time() -> None:
     clock = SetClock()
     headways = ProgressEstimates(clock)
     works = {
@@ -71,15 +71,15 @@ def test_what_is_not_known_is_not_told_and_nothing_left_takes_no_time() -> None:
     told = {name: headways.estimate(name, work) for name, work in works.items()}
     assert (told["moves"].left, told["moves"].eta_seconds) == (None, None)
     assert (told["garbage"].left, told["garbage"].eta_seconds) == (0, 0.0)
-    assert told["repair"].eta_seconds is None, "at no pace it is never done"
+    assert told["repair"].eta_seconds is None, "a rate of zero has no estimate"
 
 
-def test_a_duty_that_keeps_a_set_time_says_itself_when_it_is_done() -> None:
+def test_job_with_a_fixed_schedule_supplies_its_own_estimate() -> None:
     told = ProgressEstimates(SetClock()).estimate("scrub", Work("bytes", 0.0, eta_seconds=3600.0))
     assert told.eta_seconds == 3600.0
 
 
-def test_asking_twice_at_once_and_counting_anew_do_no_harm() -> None:
+def test_repeated_estimates_and_counter_resets_are_harmless() -> None:
     clock = SetClock()
     headways = ProgressEstimates(clock)
     headways.estimate("sweep", Work("shards", 0))
@@ -110,7 +110,7 @@ def test_asking_twice_at_once_and_counting_anew_do_no_harm() -> None:
         ),
     ],
 )
-def test_a_line_for_people(told: dict[str, object], line: str) -> None:
+def test_progress_line_format(told: dict[str, object], line: str) -> None:
     assert progress_line("repair", msgspec.convert(told, RatedStatus)) == line
 
 

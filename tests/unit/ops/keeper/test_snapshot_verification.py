@@ -1,4 +1,4 @@
-"""A copy of the metadata on the drives counts only when no key was missing."""
+"""A metadata snapshot is valid only if verification finds no missing key."""
 
 import asyncio
 
@@ -9,8 +9,8 @@ from placement.errors import MetastoreUnavailable
 from tests.support.doubles.snapshot_store import Store, run
 
 
-def test_what_was_copied_of_damaged_metadata_never_counts(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It would take the place of the copy that the metadata is to be mended from."""
+def test_snapshot_of_damaged_metadata_never_becomes_valid(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The snapshot would replace the good one that is needed to repair the metadata."""
 
     async def story(store: Store) -> None:
         async def lacks_keys(*, afresh: bool = False) -> None:
@@ -30,10 +30,10 @@ def test_what_was_copied_of_damaged_metadata_never_counts(monkeypatch: pytest.Mo
     run(story, monkeypatch)
 
 
-def test_changes_are_copied_on_while_all_keys_are_looked_at(
+def test_changes_are_still_copied_during_verification(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """That takes minutes where there are many, in which a busy store forgets what changed first."""
+    """Verification can take minutes, during which a busy store compacts its oldest changes."""
 
     async def story(store: Store) -> None:
         ended = asyncio.Event()
@@ -62,7 +62,7 @@ def test_changes_are_copied_on_while_all_keys_are_looked_at(
     run(story, monkeypatch)
 
 
-def test_a_keeper_that_ends_looks_at_no_more_keys(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stopping_the_keeper_cancels_verification(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story(store: Store) -> None:
         ends = []
 

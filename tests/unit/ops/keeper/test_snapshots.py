@@ -52,7 +52,7 @@ from tests.support.doubles.snapshot_store import (
 from tests.support.doubles.sweeps import ImmediateSweep
 
 
-def test_a_snapshot_and_the_changes_since_give_the_key_space_back(
+def test_snapshot_and_later_changes_restore_the_key_space(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def story(store: Store) -> None:
@@ -79,8 +79,8 @@ def test_a_snapshot_and_the_changes_since_give_the_key_space_back(
     run(story, monkeypatch)
 
 
-def test_what_a_lease_holds_is_not_kept_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A reference that holds a copy in the making would keep its bytes from ever being deleted."""
+def test_leased_keys_are_not_restored(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A restored reference of an unfinished copy would keep its blob from ever being deleted."""
     reference = keys.reference(b"g" * 16, b"o/key")
 
     async def story(store: Store) -> None:
@@ -96,10 +96,10 @@ def test_what_a_lease_holds_is_not_kept_for_ever(monkeypatch: pytest.MonkeyPatch
     run(story, monkeypatch)
 
 
-def test_versions_that_are_still_to_be_queued_for_replication_are_not_forgotten(
+def test_pending_replication_backfill_is_restored(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Nothing else tells of them: the queue holds only what was found already."""
+    """Nothing else records them, because the queue holds only versions that were already found."""
     begun = keys.backfill(keys.replication_queue(BucketId(b"bucket--"), b"far away"))
 
     async def story(store: Store) -> None:
@@ -113,8 +113,8 @@ def test_versions_that_are_still_to_be_queued_for_replication_are_not_forgotten(
     run(story, monkeypatch)
 
 
-def test_what_changes_while_pages_are_read_is_not_lost(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Pages are of different revisions; the changes since the first one make them agree."""
+def test_changes_made_while_pages_are_read_are_not_lost(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Pages are read at different revisions. Replaying the changes makes them consistent."""
 
     async def story(store: Store) -> None:
         await store.fill(900)
@@ -135,7 +135,7 @@ def test_what_changes_while_pages_are_read_is_not_lost(monkeypatch: pytest.Monke
     run(story, monkeypatch)
 
 
-def test_another_keeper_goes_on_where_one_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_another_keeper_resumes_an_interrupted_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story(store: Store) -> None:
         await store.fill(900)
         for _ in range(3):
@@ -151,10 +151,10 @@ def test_another_keeper_goes_on_where_one_stopped(monkeypatch: pytest.MonkeyPatc
     run(story, monkeypatch)
 
 
-def test_a_keeper_that_goes_on_with_older_metadata_tells_the_lives_apart(
+def test_keeper_with_older_metadata_writes_a_separate_incarnation(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A rebuild takes the copy of the latest life, however far an earlier one had come."""
+    """A rebuild uses the latest incarnation, even if an earlier one reached a higher revision."""
 
     async def story(store: Store) -> None:
         await store.work()
@@ -168,10 +168,10 @@ def test_a_keeper_that_goes_on_with_older_metadata_tells_the_lives_apart(
     run(story, monkeypatch)
 
 
-def test_what_was_read_of_an_earlier_life_is_not_written_into_the_next(
+def test_data_from_an_earlier_incarnation_is_not_written_into_the_next(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """An etcd that was restored as it was seconds ago comes to the same revisions by other changes."""
+    """An etcd restored from seconds ago reaches the same revisions through different changes."""
 
     async def story(store: Store) -> None:
         await store.work()
@@ -193,7 +193,7 @@ def test_what_was_read_of_an_earlier_life_is_not_written_into_the_next(
     run(story, monkeypatch)
 
 
-def test_of_two_keepers_that_both_write_one_counts(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_one_of_two_concurrent_keepers_commits(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story(store: Store) -> None:
         await store.fill(900)
         other = store.another()
@@ -223,7 +223,7 @@ def test_a_small_store_that_crashes_soon_after_its_snapshot_is_copied_again_at_o
     run(story, monkeypatch)
 
 
-def test_changes_that_were_forgotten_begin_a_new_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_compacted_changes_trigger_a_new_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story(store: Store) -> None:
         monkeypatch.setattr(duty, "GAP_BYTES_PER_SECOND", 1)
         await store.fill(300)
@@ -236,7 +236,7 @@ def test_changes_that_were_forgotten_begin_a_new_snapshot(monkeypatch: pytest.Mo
         await store.metastore.compact(now)
         late = store.another()
         store.clock.now += 100
-        assert not await late.work()  # not so soon after the last was begun
+        assert not await late.work()  # too soon after the last snapshot began
         assert late.status()["age_seconds"] > 100
         store.clock.now += 400
         await store.work(late)
@@ -248,7 +248,7 @@ def test_changes_that_were_forgotten_begin_a_new_snapshot(monkeypatch: pytest.Mo
 
 
 @pytest.mark.parametrize("forgotten", [False, True])
-def test_a_snapshot_that_a_clock_began_in_the_future_is_old(
+def test_snapshot_with_a_start_time_in_the_future_counts_as_old(
     forgotten: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def story(store: Store) -> None:
@@ -284,7 +284,7 @@ def _damage(store: Store, shards: Sequence[tuple[DriveId, ShardId]]) -> None:
         store.node.drives[drive].flip(shard, -1)
 
 
-def test_two_whole_snapshots_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_two_complete_snapshots_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story(store: Store) -> None:
         await _three_snapshots(store)
         found = await store.metastore.range(
@@ -303,7 +303,7 @@ def test_two_whole_snapshots_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
     run(story, monkeypatch)
 
 
-def test_a_damaged_snapshot_gives_way_to_the_one_before_and_nothing_is_lost(
+def test_damaged_snapshot_falls_back_to_the_previous_one_without_loss(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def story(store: Store) -> None:
@@ -315,7 +315,7 @@ def test_a_damaged_snapshot_gives_way_to_the_one_before_and_nothing_is_lost(
         assert restored.snapshot == 2
         assert restored.unreadable == 1
         assert found == await store.content()
-        # Gone altogether, with what says that there was one.
+        # Remove the snapshot entirely, including the record that it existed.
         for drive, shard in parts[pages[0]][1]:
             del store.node.drives[drive].shards[shard]
         found, restored = await store.rebuilt()
@@ -325,7 +325,7 @@ def test_a_damaged_snapshot_gives_way_to_the_one_before_and_nothing_is_lost(
     run(story, monkeypatch)
 
 
-def test_damaged_changes_end_the_story_where_it_was_whole(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rebuild_stops_at_the_last_intact_change(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story(store: Store) -> None:
         await store.fill(300)
         await store.work()
@@ -357,8 +357,8 @@ def test_up_to_m_damaged_shards_of_each_part_do_no_harm(monkeypatch: pytest.Monk
     run(story, monkeypatch)
 
 
-def test_the_sweep_takes_what_was_begun_and_never_counted(monkeypatch: pytest.MonkeyPatch) -> None:
-    """And leaves alone what it knows nothing of: this metadata may be rebuilt from it."""
+def test_sweep_deletes_parts_of_abandoned_snapshots(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The sweep keeps unknown snapshots, because the metadata may have to be rebuilt from them."""
 
     async def story(store: Store) -> None:
         await store.fill(300)
@@ -394,7 +394,7 @@ def test_the_sweep_takes_what_was_begun_and_never_counted(monkeypatch: pytest.Mo
     run(story, monkeypatch)
 
 
-def test_what_waited_through_a_restart_is_written_at_the_first_look(
+def test_changes_pending_at_a_restart_are_written_on_the_first_poll(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def story(store: Store) -> None:
@@ -405,7 +405,7 @@ def test_what_waited_through_a_restart_is_written_at_the_first_look(
         while await restarted.work():
             pass
         assert (await store.rebuilt())[0] == await store.content()
-        # What comes later waits for more, as ever.
+        # Later changes are batched as usual.
         store.clock.now += 6
         await store.put({b"j/later": b"x"})
         assert not await restarted.work()
@@ -414,12 +414,12 @@ def test_what_waited_through_a_restart_is_written_at_the_first_look(
     run(story, monkeypatch)
 
 
-def test_what_changed_last_is_written_when_the_keeper_stops(
+def test_last_changes_are_written_when_the_keeper_stops(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def story(store: Store) -> None:
         await store.fill(300)
-        await store.duty.finish()  # stopped before its first look
+        await store.duty.finish()  # stopped before its first poll
         assert (await store.state()).whole
         assert (await store.rebuilt())[0] == await store.content()
         assert not await store.duty.work()
@@ -439,7 +439,7 @@ def test_what_changed_last_is_written_when_the_keeper_stops(
     run(story, monkeypatch)
 
 
-def test_a_store_that_forgets_history_when_it_stops_goes_on_with_its_snapshot(
+def test_store_that_compacts_at_shutdown_continues_its_snapshot(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def story(store: Store) -> None:
@@ -481,7 +481,7 @@ def test_a_keeper_that_stops_does_not_wait_for_stuck_drives(
     run(story, monkeypatch)
 
 
-def test_a_keeper_that_stops_without_drives_or_metadata_says_so(
+def test_keeper_that_stops_without_drives_or_metadata_logs_unwritten_changes(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def story(store: Store) -> None:
@@ -507,7 +507,7 @@ def test_a_change_reaches_the_drives_within_half_a_minute_however_busy_the_store
             key = b"j/second-%03d" % second
             await store.put({key: b"x"})
             made[key] = store.clock.now
-            if second % 5 == 0:  # the duty's pace
+            if second % 5 == 0:  # the job's interval
                 while await store.duty.work():
                     pass
                 told = (await store.rebuilt())[0]
@@ -520,8 +520,11 @@ def test_a_change_reaches_the_drives_within_half_a_minute_however_busy_the_store
 
 
 def test_the_copy_keeps_up_with_a_busy_store(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What changed in a few seconds may be more than one part holds. Else the metadata would forget changes before
-    they were copied, and the drives could drop nothing of its log."""
+    """A few seconds of changes can exceed one part.
+
+    If the copy fell behind, changes would be compacted before they were copied, and the drives
+    could not trim the metadata log.
+    """
 
     async def story(store: Store) -> None:
         await store.work()
@@ -552,7 +555,7 @@ def test_an_idle_store_is_not_copied_again(monkeypatch: pytest.MonkeyPatch) -> N
     run(story, monkeypatch)
 
 
-def test_no_drives_no_progress_and_then_progress(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_snapshot_waits_for_drives_and_then_continues(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story(store: Store) -> None:
         await store.fill(300)
         store.node.down = True
@@ -568,7 +571,7 @@ def test_no_drives_no_progress_and_then_progress(monkeypatch: pytest.MonkeyPatch
     run(story, monkeypatch)
 
 
-def test_a_rebuild_wants_an_empty_store_and_the_right_key(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rebuild_requires_an_empty_store_and_the_right_key(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story(store: Store) -> None:
         await store.fill(50)
         await store.work()
@@ -589,7 +592,7 @@ def test_a_rebuild_wants_an_empty_store_and_the_right_key(monkeypatch: pytest.Mo
     run(story, monkeypatch)
 
 
-def test_a_rebuild_that_broke_off_begins_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_rebuild_starts_again(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story(store: Store) -> None:
         await store.fill(300)
         await store.work()
@@ -602,7 +605,7 @@ def test_a_rebuild_that_broke_off_begins_again(monkeypatch: pytest.MonkeyPatch) 
         await restore(fresh, store.nodes, IDENTITY, lambda _: None)
         assert await content(fresh) == await store.content()
         assert (await confirm_rebuild(fresh)).incarnation == 2
-        # The next life's snapshots are told from the last one's, and newer.
+        # Snapshots of the next incarnation are distinct from the previous ones and sort later.
         topology = Topology(store.nodes, fresh, store.clock)
         await topology.refresh()
         await topology.poll()
@@ -616,7 +619,7 @@ def test_a_rebuild_that_broke_off_begins_again(monkeypatch: pytest.MonkeyPatch) 
     run(story, monkeypatch)
 
 
-def test_foreign_bytes_are_no_part() -> None:
+def test_foreign_bytes_are_not_decoded_as_a_part() -> None:
     whole = encode_changes([(b"a", b"1"), (b"b", None)])
     assert decode_changes(whole) == [(b"a", b"1"), (b"b", None)]
     for damaged in (b"", b"\x02" + whole[1:], whole[:-3], whole[:1] + b"nonsense", b"\x01"):
@@ -625,12 +628,12 @@ def test_foreign_bytes_are_no_part() -> None:
 
 
 @pytest.mark.parametrize("said", ["", "x", "-1", "0", "1e99"])
-def test_an_odd_interval_is_a_day(said: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_invalid_interval_defaults_to_a_day(said: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(SNAPSHOT_SECONDS, said)
     assert duty.every_seconds() == 86_400
 
 
-def test_the_status_line_says_how_old_and_whether_to_confirm(
+def test_status_line_shows_snapshot_age_and_pending_confirmation(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def story(store: Store) -> None:

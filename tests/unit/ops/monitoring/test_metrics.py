@@ -30,7 +30,7 @@ def counts_of(instance: bytes, requests: int, *, inflight: int = 0) -> RequestCo
     ("in_use", "quota", "left"),
     [(2_000_000, 10_000_000, 20_000), (10_000_000, 9_000_000, 0), (2_000_000, 0, None)],
 )
-def test_how_many_objects_still_fit_is_told_where_the_quota_is_known(
+def test_object_headroom_is_exported_if_the_quota_is_known(
     in_use: int, quota: int, left: int | None
 ) -> None:
     counts = StoreCounts(
@@ -45,8 +45,8 @@ def test_how_many_objects_still_fit_is_told_where_the_quota_is_known(
 
 
 @pytest.mark.parametrize("tolerance", [None, 0, 2])
-def test_who_does_not_know_the_tolerance_does_not_call_it_nothing(tolerance: int | None) -> None:
-    """The lowest counts: one gateway without its metadata store would raise the alarm for all."""
+def test_unknown_tolerance_is_not_exported_as_zero(tolerance: int | None) -> None:
+    """Alerts use the minimum, so one gateway without metadata would trigger them for all."""
     health = Health(
         state=State.OK, reads_work=True, writes_work=True, tolerance=Tolerance(drives=tolerance)
     )
@@ -74,7 +74,7 @@ def test_workers_are_added_up() -> None:
     totals = RequestTotals()
     totals.record(0, counts_of(b"a", 3, inflight=1))
     totals.record(1, counts_of(b"b", 4, inflight=2))
-    for _ in range(2):  # asking changes nothing
+    for _ in range(2):  # reading changes nothing
         total = totals.total()
         assert total.operations["GetObject"].codes == {"200": 7}
         assert sum(total.operations["GetObject"].latency.counts) == 2
@@ -83,10 +83,10 @@ def test_workers_are_added_up() -> None:
         assert total.unreadable_reads == 7
 
 
-def test_what_a_replaced_worker_had_counted_is_kept() -> None:
+def test_counts_of_a_replaced_worker_are_kept() -> None:
     totals = RequestTotals()
     totals.record(0, counts_of(b"a", 3, inflight=1))
-    totals.record(0, None)  # it does not answer: dead, or only busy
+    totals.record(0, None)  # no response: the worker is dead or just busy
     assert totals.total().operations["GetObject"].codes == {"200": 3}
     assert totals.total().inflight == 0
     totals.record(0, counts_of(b"c", 2, inflight=1))
@@ -108,7 +108,7 @@ def test_commits_of_several_processes_are_added_up_and_only_grow() -> None:
     totals.record("worker-0", {"metadata": CommitStats(2, 5, 0.5), "reads": CommitStats(1, 1, 0.1)})
     totals.record("worker-1", {"metadata": CommitStats(10, 20, 1.0)})
     assert totals.total("metadata") == CommitCounts("metadata", 12, 25, 1.5)
-    totals.record("worker-0", {"metadata": CommitStats(1, 1, 0.25)})  # another took its place
+    totals.record("worker-0", {"metadata": CommitStats(1, 1, 0.25)})  # the process was replaced
     assert totals.total("metadata") == CommitCounts("metadata", 13, 26, 1.75)
     assert totals.total("reads") == CommitCounts("reads", 1, 1, 0.1)
 
@@ -139,18 +139,18 @@ def test_the_exposition_is_parsed_and_its_labels_are_closed_sets() -> None:
     assert samples["ostraka_event_loop_lag_seconds", ("process", "worker-0")] == 0
 
 
-def test_the_lag_of_the_loop_is_the_worst_of_late(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_event_loop_lag_is_the_recent_maximum(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ops.runtime.process_metrics.LAG_SAMPLE_SECONDS", 0.02)
     monkeypatch.setattr("ops.runtime.process_metrics.LAG_WINDOW_SAMPLES", 5)
 
     async def scenario() -> None:
         watch = ProcessWatch("test").start()
         await asyncio.sleep(0.03)
-        time.sleep(0.15)  # noqa: ASYNC251 - the very thing to be seen
+        time.sleep(0.15)  # noqa: ASYNC251 - blocks the loop on purpose
         await asyncio.sleep(0.03)
         assert watch.loop_lag_seconds > 0.1
         async with asyncio.timeout(10):
-            while watch.loop_lag_seconds > 0.1:  # noqa: ASYNC110 - it is forgotten in time
+            while watch.loop_lag_seconds > 0.1:  # noqa: ASYNC110 - polls until the lag expires
                 await asyncio.sleep(0.02)
         watch.stop()
 

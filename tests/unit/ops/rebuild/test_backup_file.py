@@ -1,4 +1,4 @@
-"""Backups of the metadata: written whole, restored, and refused when they are damaged."""
+"""Metadata backups are written atomically, can be restored, and are rejected if damaged."""
 
 import asyncio
 import dataclasses
@@ -32,7 +32,7 @@ KEY, CLUSTER_ID = b"k" * 32, b"c" * 16
 
 
 def written(folder: Path) -> Path:
-    """A backup of a store with one more key."""
+    """Write a backup of a store that has one extra key, and return its path."""
     new = first_map([record(n) for n in range(3)], Scheme(2, 1), 4096)
     data = encode_changes(
         [
@@ -55,7 +55,7 @@ def written(folder: Path) -> Path:
     file = folder / "backup.tar"
     with pytest.raises(OperationFailed, match="damaged in transfer"):
         write_backup(file, about, [data + b"x"], {KEY_NAME: KEY})
-    assert list(folder.iterdir()) == [], "whole, or not at all"
+    assert list(folder.iterdir()) == [], "a backup is complete or absent"
     write_backup(file, about, [data], {KEY_NAME: KEY})
     return file
 
@@ -76,7 +76,7 @@ def test_a_cluster_gets_its_metadata_back_and_deletes_nothing(tmp_path: Path) ->
     asyncio.run(scene())
 
 
-def test_a_backup_that_would_not_open_is_refused(tmp_path: Path) -> None:
+def test_unreadable_backup_is_rejected(tmp_path: Path) -> None:
     file = written(tmp_path)
     target = str(tmp_path / "metadata.sqlite")
     backup = BackupFile(file)
@@ -97,7 +97,7 @@ def test_a_backup_that_would_not_open_is_refused(tmp_path: Path) -> None:
         BackupFile(file)
 
 
-def test_a_backup_that_cannot_be_restored_does_not_stay(tmp_path: Path) -> None:
+def test_backup_that_cannot_be_restored_is_deleted(tmp_path: Path) -> None:
     backup = BackupFile(written(tmp_path))
     about, parts = backup.manifest, [backup.read("parts/0")]
     backup.close()

@@ -1,4 +1,4 @@
-"""What `ostraka admin rebuild later` brings back, in which order, and what it says meanwhile."""
+"""The order in which `ostraka admin rebuild later` restores objects, and its progress output."""
 
 from ops.rebuild.newer_shards import PUT_AT_ONCE, UnrecordedWrite, ordered_batches
 from ops.rebuild.progress import REPORT_SECONDS, ScanProgress
@@ -13,7 +13,7 @@ def item(key: str, created_ms: int) -> UnrecordedWrite:
     return UnrecordedWrite("object", "bucket", key, 1, created_ms, True, envelope)
 
 
-def test_many_are_put_back_at_once_and_those_of_one_key_in_their_order() -> None:
+def test_restores_run_concurrently_but_in_order_for_each_key() -> None:
     newest, oldest, other = item("a", 3), item("a", 1), item("b", 2)
     assert list(ordered_batches([newest, other, oldest])) == [[oldest, other], [newest]]
     many = [item(str(number), number) for number in range(PUT_AT_ONCE + 1)]
@@ -21,7 +21,7 @@ def test_many_are_put_back_at_once_and_those_of_one_key_in_their_order() -> None
     assert list(ordered_batches([])) == []
 
 
-def test_a_long_look_says_how_far_it_is() -> None:
+def test_long_scan_reports_progress() -> None:
     told: list[str] = []
     seconds = 0.0
     progress = ScanProgress(4000, lambda: seconds, told.append)

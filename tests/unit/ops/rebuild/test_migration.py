@@ -1,4 +1,4 @@
-"""Migration of metadata into etcd: batches, lost answers and differences."""
+"""Migration of metadata to etcd: batches, lost responses and mismatches."""
 
 import asyncio
 import dataclasses
@@ -50,7 +50,7 @@ KEYS = 450
 
 
 class Move:
-    """A stopped store with some hundred keys, and an empty target."""
+    """A stopped store with a few hundred keys, and an empty target."""
 
     def __init__(self, folder: Path, lost_responses: float) -> None:
         made = open_directory(folder, (), SystemRandomness())
@@ -78,7 +78,7 @@ class Move:
             for n in range(3)
         )
         values = {b"o/%04d" % n: chance.randbytes(50) for n in range(KEYS)}
-        # Together far beyond what one request may hold.
+        # Together, these far exceed the size limit of one request.
         values |= {b"b/large%d" % n: chance.randbytes(400_000) for n in range(8)}
         values |= {
             keys.map_epoch(Epoch(4)): ClusterMap(Epoch(4), drives, Scheme(2, 1)).encode(),
@@ -90,7 +90,7 @@ class Move:
             await self.source.txn(Txn((), (Put(key, value),)))
 
     def once(self) -> migration._Migration:
-        """A run of the command, which finds the folder as the one before left it."""
+        """Return a new run of the command, on the directory as the previous run left it."""
         (stage,) = [stage for stage in MigrationStage if (self.folder / stage.value).exists()]
         self.directory = dataclasses.replace(self.directory, stage=stage)
         return migration._Migration(
@@ -124,7 +124,7 @@ def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(migration, "RETRY_SECONDS", 0.0)
 
 
-def test_all_keys_move_in_requests_that_etcd_takes(tmp_path: Path) -> None:
+def test_all_keys_are_copied_in_requests_within_the_etcd_size_limit(tmp_path: Path) -> None:
     async def story(move: Move) -> None:
         done = await move.once().run()
         there = await move.everything()
@@ -149,16 +149,17 @@ def test_all_keys_move_in_requests_that_etcd_takes(tmp_path: Path) -> None:
     run(tmp_path, story)
 
 
-def test_lost_answers_neither_lose_nor_repeat_a_batch(tmp_path: Path) -> None:
+def test_lost_responses_neither_lose_nor_repeat_a_batch(tmp_path: Path) -> None:
     async def story(move: Move) -> None:
         for _ in range(20):
             try:
                 done = await move.once().run()
-            except OutcomeUnknown:  # of the first or the last transaction: then it is run again
+            # the first or last transaction lost its response; run the command again
+            except OutcomeUnknown:
                 continue
             break
         else:
-            raise AssertionError("it never got through")
+            raise AssertionError("the migration never finished")
         there = await move.everything()
         assert sum(key.startswith(b"o/") for key in there) == KEYS
         assert MIGRATION not in there
@@ -167,7 +168,7 @@ def test_lost_answers_neither_lose_nor_repeat_a_batch(tmp_path: Path) -> None:
     run(tmp_path, story, lost_responses=0.4)
 
 
-def test_a_copy_that_differs_is_not_finished(tmp_path: Path) -> None:
+def test_migration_does_not_finish_if_the_copy_differs(tmp_path: Path) -> None:
     async def story(move: Move) -> None:
         copy, spoil = migration._Migration._copy, Txn((), (Put(b"o/0007", b"other"),))
 
@@ -188,7 +189,7 @@ def test_a_copy_that_differs_is_not_finished(tmp_path: Path) -> None:
     run(tmp_path, story)
 
 
-def test_a_store_that_was_written_to_meanwhile_is_copied_anew(tmp_path: Path) -> None:
+def test_store_changed_after_an_interrupted_migration_is_copied_again(tmp_path: Path) -> None:
     async def story(move: Move) -> None:
         finish = migration._Migration._finish
 
@@ -210,7 +211,7 @@ def test_a_store_that_was_written_to_meanwhile_is_copied_anew(tmp_path: Path) ->
     run(tmp_path, story)
 
 
-def test_only_an_etcd_of_its_own_takes_a_store(tmp_path: Path) -> None:
+def test_migration_requires_an_empty_etcd(tmp_path: Path) -> None:
     async def story(move: Move) -> None:
         await move.target.txn(Txn((), (Put(b"q/other", b"x"),)))
         with pytest.raises(OperationFailed, match="not empty"):
@@ -226,13 +227,13 @@ def test_only_an_etcd_of_its_own_takes_a_store(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("command", ["migrate", "cancel"])
-def test_an_etcd_that_is_not_there_is_told_soon_and_in_one_sentence(
+def test_unreachable_etcd_is_reported_quickly_in_one_sentence(
     tmp_path: Path, command: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(migration, "CONNECT_SECONDS", 0.2)
     with socket.create_server(("127.0.0.1", 0)) as taken:
         url = f"http://127.0.0.1:{taken.getsockname()[1]}"
-    # Nobody listens there any more.
+    # Nothing listens on this port.
 
     async def story(move: Move) -> None:
         os.close(move.directory.lock)
@@ -245,13 +246,13 @@ def test_an_etcd_that_is_not_there_is_told_soon_and_in_one_sentence(
         )
         with pytest.raises(OperationFailed, match=f"etcd cannot be reached at {url}"):
             await work
-        assert (move.folder / "ostraka.json").exists()  # nothing has happened to it
+        assert (move.folder / "ostraka.json").exists()  # the store is unchanged
         move.directory = open_for_migration(move.folder)
 
     run(tmp_path, story)
 
 
-def test_an_etcd_that_is_away_for_a_moment_is_waited_for_while_all_is_compared(
+def test_comparison_waits_for_a_briefly_offline_etcd(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     compare = migration._Migration._compare
@@ -275,7 +276,7 @@ def test_an_etcd_that_is_away_for_a_moment_is_waited_for_while_all_is_compared(
     run(tmp_path, story)
 
 
-def test_a_folder_that_moves_is_not_served(tmp_path: Path) -> None:
+def test_directory_under_migration_cannot_be_served(tmp_path: Path) -> None:
     made = open_directory(tmp_path, (), SystemRandomness())
     write_marker(made)
     before = json.loads((tmp_path / "ostraka.json").read_text())

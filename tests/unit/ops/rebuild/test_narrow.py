@@ -25,14 +25,14 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
 
 
 async def set_away(service: Service, count: int) -> None:
-    """So many of the six drives."""
+    """Take `count` of the six drives offline."""
     for number, drive in enumerate(service.node.drives.values()):
         drive.fails = Outcome.DRIVE_FAILED if number < count else None
     await service.topology.poll()
 
 
 def told_of(service: Service, kind: str, part: int = 0) -> UnrecordedWrite:
-    """What the only blob's shards tell."""
+    """Return the unrecorded write that the shards of the only blob describe."""
     envelopes: list[ShardEnvelope] = [
         decode_envelope(envelope)
         for drive in service.node.drives.values()
@@ -51,13 +51,13 @@ def clients_of(service: Service) -> Clients:
 
 
 async def lose(service: Service, key: bytes) -> None:
-    """From the metadata, with the request for re-encoding."""
+    """Delete a record and its re-encoding request from the metadata."""
     gone = (DeleteRange(key), DeleteRange(keys.reduced_width(key)))
     await service.rig.memory.txn(Txn((), gone))
 
 
 @pytest.mark.parametrize(("away", "queued"), [(0, 0), (2, 1)])
-def test_an_object_that_is_put_back_narrow_is_queued_for_reencoding(
+def test_restored_object_with_reduced_width_is_queued_for_reencoding(
     run: Run, away: int, queued: int
 ) -> None:
     async def scenario(service: Service) -> None:
@@ -74,7 +74,9 @@ def test_an_object_that_is_put_back_narrow_is_queued_for_reencoding(
 
 
 @pytest.mark.parametrize(("away", "queued"), [(0, 0), (2, 1)])
-def test_so_is_what_a_part_that_is_put_back_becomes(run: Run, away: int, queued: int) -> None:
+def test_object_completed_from_a_restored_part_is_queued_for_reencoding(
+    run: Run, away: int, queued: int
+) -> None:
     async def scenario(service: Service) -> None:
         upload = await service.create()
         await set_away(service, away)
@@ -92,8 +94,8 @@ def test_so_is_what_a_part_that_is_put_back_becomes(run: Run, away: int, queued:
     run(scenario)
 
 
-def test_a_damaged_record_refuses_its_own_part_and_ends_nothing_else(run: Run) -> None:
-    """`serve` puts back what is missing when it starts, and would not start."""
+def test_damaged_record_fails_only_its_own_part(run: Run) -> None:
+    """`serve` restores missing records at startup, so an error would keep it from starting."""
 
     async def scenario(service: Service) -> None:
         upload = await service.create()

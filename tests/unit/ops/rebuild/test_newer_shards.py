@@ -48,7 +48,9 @@ TRUE = ShardEnvelope(
 
 
 class Decaying(MemoryNode):
-    """A node that finds `decayed` shards damaged when it is to verify them; `silent`: not at all."""
+    """A node whose verification reports `decayed` shards as damaged, or fails if `silent` is
+    set.
+    """
 
     decayed: frozenset[int] = frozenset()
     silent = False
@@ -67,7 +69,7 @@ class Decaying(MemoryNode):
 
 
 def told(envelopes: Sequence[ShardEnvelope], decayed: Sequence[int]) -> list[UnrecordedWrite]:
-    """What is told of one object whose copies bear these envelopes."""
+    """Return the unrecorded writes found for one object whose copies have these envelopes."""
 
     async def main() -> list[UnrecordedWrite]:
         node = Decaying(DRIVES)
@@ -86,7 +88,7 @@ def told(envelopes: Sequence[ShardEnvelope], decayed: Sequence[int]) -> list[Unr
                 (
                     Put(keys.REBUILT, encode(rebuilt)),
                     Put(keys.bucket("bucket"), encode(bucket)),
-                    Put(keys.bucket("damaged"), b"\xff"),  # costs its own objects, and no other
+                    Put(keys.bucket("damaged"), b"\xff"),  # affects only its own objects
                 ),
             )
         )
@@ -104,36 +106,36 @@ def told(envelopes: Sequence[ShardEnvelope], decayed: Sequence[int]) -> list[Unr
 
 
 def copies(*changed: int, **change: object) -> list[ShardEnvelope]:
-    """Three copies; those of the given indexes tell something else."""
+    """Return three envelopes, with `change` applied to those at the `changed` indexes."""
     return [
         msgspec.structs.replace(TRUE, index=index, **(change if index in changed else {}))
         for index in range(3)
     ]
 
 
-def test_an_object_is_told_as_its_shards_have_it() -> None:
+def test_object_is_reconstructed_from_its_shards() -> None:
     (item,) = told(copies(), decayed=())
     assert (item.bucket, item.key, item.readable) == ("bucket", "key", True)
 
 
-def test_a_header_that_decayed_is_not_believed() -> None:
+def test_corrupt_header_is_ignored() -> None:
     record = encode(msgspec.structs.replace(RECORD, etag=b"decayed"))
     (item,) = told(copies(0, record=record, owner_key=keys.object_(BUCKET_ID, b"kez")), decayed=[0])
     assert (item.key, item.readable) == ("key", True)
     assert decode(ObjectRecord, item.envelope.record).etag == b"e"
 
 
-def test_a_header_that_decayed_does_not_hide_what_the_others_tell() -> None:
+def test_corrupt_header_does_not_hide_the_intact_ones() -> None:
     (item,) = told(copies(0, created_ms=1), decayed=[0])
     assert item.key == "key"
 
 
-def test_what_no_whole_shard_tells_is_told_and_not_put_back() -> None:
+def test_object_without_an_intact_shard_is_reported_and_not_restored() -> None:
     (item,) = told(copies(), decayed=[0, 1, 2])
     assert not item.readable
 
 
-def test_one_whole_copy_is_enough() -> None:
+def test_one_intact_copy_is_enough() -> None:
     (item,) = told(copies(), decayed=[0, 2])
     assert item.readable
     assert item.envelope.index == 1

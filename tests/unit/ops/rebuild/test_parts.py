@@ -37,7 +37,7 @@ PART = SnapshotPart(
 
 
 class Drives:
-    """A node of one drive for each of the parts told: all copies of one blob."""
+    """A node with one drive for each given part header. All are copies of one blob."""
 
     def __init__(self, told: Sequence[SnapshotPart]) -> None:
         self._shards = {
@@ -64,7 +64,7 @@ class Drives:
 
 
 @pytest.mark.parametrize("place", [0, 1, 2])
-def test_a_header_that_decayed_does_not_spoil_what_the_others_tell(place: int) -> None:
+def test_corrupt_header_does_not_override_the_intact_ones(place: int) -> None:
     decayed = msgspec.structs.replace(PART, digest=b"x" * 16, last_revision=77)
     told = [decayed if index == place else PART for index in range(3)]
     nodes = {"n": cast("NodeInterface", Drives(told))}

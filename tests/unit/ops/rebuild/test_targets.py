@@ -1,4 +1,4 @@
-"""A rebuild waits until all drives can be read, and is a later life than any that they have seen."""
+"""A rebuild waits until all drives are readable, and uses a higher incarnation than theirs."""
 
 import asyncio
 from pathlib import Path
@@ -19,7 +19,7 @@ DRIVES = [DriveId(bytes([n]) * 16) for n in range(1, 4)]
 
 
 class Starting(MemoryNode):
-    """A node one of whose drives is not in order yet."""
+    """A node with one drive that is not ready yet."""
 
     last = DriveCondition.FAILED
 
@@ -28,7 +28,7 @@ class Starting(MemoryNode):
         return (*others, msgspec.structs.replace(last, path="/d3", condition=self.last))
 
 
-def test_a_drive_that_failed_or_does_not_know_all_yet_is_waited_for() -> None:
+def test_rebuild_waits_for_failed_and_recovering_drives() -> None:
     async def main() -> None:
         node, said = Starting(DRIVES), list[str]()
         waiting = asyncio.create_task(wait_for_drives({"n": node}, 3, said.append))
@@ -42,8 +42,10 @@ def test_a_drive_that_failed_or_does_not_know_all_yet_is_waited_for() -> None:
     asyncio.run(main())
 
 
-def test_a_life_that_began_while_the_nodes_ran_is_over_with_a_rebuild(tmp_path: Path) -> None:
-    """An older etcd took the place of theirs: parts of the copy tell of that life already."""
+def test_rebuild_uses_a_higher_incarnation_than_the_drive_marks(tmp_path: Path) -> None:
+    """An older etcd was restored while the nodes ran, so snapshot parts already use that
+    incarnation.
+    """
     create_identity(
         RealFiles(),
         SeededRandomness(1),

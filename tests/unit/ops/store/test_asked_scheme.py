@@ -1,4 +1,4 @@
-"""`serve --scheme` on a store that is there, and what `drive replace` says that it moves."""
+"""`serve --scheme` on an existing store, and the data size that `drive replace` reports."""
 
 import asyncio
 import dataclasses
@@ -20,7 +20,7 @@ from tests.support.doubles.cluster_maps import record
 from tests.unit.ops.admin.test_drive_out import views
 
 
-def test_less_protection_is_not_given_without_a_word() -> None:
+def test_lower_redundancy_requires_an_explicit_option() -> None:
     async def scene() -> None:
         maps = MapStore(MemoryMetastore(SystemClock()))
         await maps.replace(first_map([record(n) for n in range(6)], Scheme(3, 2), 4096), 0)
@@ -40,7 +40,7 @@ def test_less_protection_is_not_given_without_a_word() -> None:
     asyncio.run(scene())
 
 
-def test_others_files_on_the_drives_are_not_said_to_move() -> None:
+def test_unrelated_files_on_the_drives_do_not_count_as_data_to_move() -> None:
     now = first_map([record(n) for n in range(6)], Scheme(4, 2), 4096)
     drives = [
         dataclasses.replace(view, capacity_bytes=10**12, free_bytes=9 * 10**11, shards=3)

@@ -1,4 +1,4 @@
-"""The configuration and folder of `ostraka serve`."""
+"""The configuration and the directory of `ostraka serve`."""
 
 import json
 import os
@@ -27,7 +27,7 @@ def test_unknown_variables_with_our_prefix_are_errors() -> None:
         credentials_from_environment({"ostraka_region": "x"})
 
 
-def test_root_credentials_of_the_environment_come_in_pairs() -> None:
+def test_root_credentials_in_the_environment_must_be_set_together() -> None:
     with pytest.raises(ConfigError, match="must be set together"):
         credentials_from_environment({"OSTRAKA_ROOT_ACCESS_KEY": "ROOT"})
     pair = credentials_from_environment(
@@ -57,12 +57,14 @@ def test_root_credentials_of_the_environment_come_in_pairs() -> None:
         {"tls_cert": Path(__file__), "tls_key": Path(__file__)},
     ],
 )
-def test_contradictions_are_refused_before_anything_starts(options: dict[str, object]) -> None:
+def test_conflicting_options_are_rejected_before_anything_starts(
+    options: dict[str, object],
+) -> None:
     with pytest.raises(ConfigError):
         GatewayConfig(**options)  # type: ignore[arg-type]
 
 
-def test_drives_by_number_and_by_path_exclude_each_other(tmp_path: Path) -> None:
+def test_drive_count_and_drive_paths_are_mutually_exclusive(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="either"):
         drive_settings(tmp_path, 3, ("/mnt/a",))
     with pytest.raises(ConfigError):
@@ -72,14 +74,14 @@ def test_drives_by_number_and_by_path_exclude_each_other(tmp_path: Path) -> None
     assert [d.may_adopt for d in drive_settings(tmp_path, None, ("/mnt/a",))] == [False]
 
 
-def test_a_scheme_wider_than_the_drives_is_refused() -> None:
+def test_scheme_wider_than_the_drive_count_is_rejected() -> None:
     assert choose_scheme(None, 6) == Scheme(4, 2)
     assert choose_scheme(Scheme(2, 1), 6) == Scheme(2, 1)
     with pytest.raises(ConfigError, match="needs 6 drives"):
         choose_scheme(Scheme(4, 2), 5)
 
 
-def test_a_new_folder_gets_six_drives_and_random_credentials(tmp_path: Path) -> None:
+def test_new_directory_gets_six_drives_and_random_credentials(tmp_path: Path) -> None:
     directory = open_directory(tmp_path / "data", (), RANDOM)
     assert directory.is_new
     assert [Path(d.path).name for d in directory.drives] == [f"drive{n}" for n in range(1, 7)]
@@ -95,8 +97,8 @@ def test_a_new_folder_gets_six_drives_and_random_credentials(tmp_path: Path) -> 
     assert root_credentials(directory, None, RANDOM)[0] == credentials
 
 
-def test_a_new_store_replaces_no_cluster_key_and_lies_in_no_drive(tmp_path: Path) -> None:
-    """It may be that of a cluster which was set up here, or of a store that lost its other files."""
+def test_new_store_is_not_created_over_a_cluster_key_or_inside_a_drive(tmp_path: Path) -> None:
+    """The key may belong to a cluster set up here, or to a store that lost its other files."""
     (tmp_path / "cluster.key").write_bytes(b"k" * 32)
     opened = open_directory(tmp_path, (), RANDOM)
     assert opened.is_new
@@ -107,7 +109,7 @@ def test_a_new_store_replaces_no_cluster_key_and_lies_in_no_drive(tmp_path: Path
         open_directory(tmp_path / "mount", (), RANDOM)
 
 
-def test_a_second_process_cannot_open_the_folder(tmp_path: Path) -> None:
+def test_second_process_cannot_open_the_directory(tmp_path: Path) -> None:
     directory = open_directory(tmp_path, (), RANDOM)
     with pytest.raises(StoreDirectoryError, match="in use"):
         open_directory(tmp_path, (), RANDOM)
@@ -138,7 +140,7 @@ def test_drives_keep_their_slots_and_can_only_be_added(tmp_path: Path) -> None:
         _reopen(more, tmp_path, drive_settings(tmp_path, 4, ()))
 
 
-def test_a_folder_of_a_newer_format_is_refused(tmp_path: Path) -> None:
+def test_directory_with_a_newer_format_is_rejected(tmp_path: Path) -> None:
     first = open_directory(tmp_path, (), RANDOM)
     write_marker(first)
     marker = tmp_path / "ostraka.json"
@@ -149,7 +151,7 @@ def test_a_folder_of_a_newer_format_is_refused(tmp_path: Path) -> None:
         _reopen(first, tmp_path)
 
 
-def test_a_missing_drive_folder_is_not_made_again(tmp_path: Path) -> None:
+def test_missing_drive_directory_is_not_recreated(tmp_path: Path) -> None:
     first = open_directory(tmp_path, (), RANDOM)
     write_marker(first)
     (tmp_path / "drive2").rmdir()
@@ -157,7 +159,7 @@ def test_a_missing_drive_folder_is_not_made_again(tmp_path: Path) -> None:
     assert not (tmp_path / "drive2").exists()
 
 
-def test_secrets_do_not_show(tmp_path: Path) -> None:
+def test_secrets_are_not_printed(tmp_path: Path) -> None:
     assert "hush" not in repr(Secret("hush"))
     assert "hush" not in f"{[Secret('hush')]}"
 
@@ -175,7 +177,7 @@ def test_secrets_do_not_show(tmp_path: Path) -> None:
         "\udcff",
     ],
 )
-def test_garbled_credentials_are_refused(text: str, tmp_path: Path) -> None:
+def test_malformed_credentials_are_rejected(text: str, tmp_path: Path) -> None:
     directory = open_directory(tmp_path / "d", (), RANDOM)
     path = tmp_path / "d" / "credentials.json"
     path.write_bytes(text.encode(errors="surrogateescape"))
@@ -187,7 +189,7 @@ def test_garbled_credentials_are_refused(text: str, tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "change", [{"cluster_id": "00"}, {"cluster_id": 7}, {"drives": []}, {"drives": 3}, None]
 )
-def test_a_garbled_marker_is_refused(change: dict[str, object] | None, tmp_path: Path) -> None:
+def test_malformed_marker_is_rejected(change: dict[str, object] | None, tmp_path: Path) -> None:
     directory = open_directory(tmp_path / "d", (), RANDOM)
     write_marker(directory)
     os.close(directory.lock)
@@ -199,7 +201,7 @@ def test_a_garbled_marker_is_refused(change: dict[str, object] | None, tmp_path:
 
 
 @pytest.mark.parametrize("paths", [("",), ("a\0b",)])
-def test_drives_must_have_names(paths: tuple[str, ...], tmp_path: Path) -> None:
+def test_drive_paths_must_not_be_empty(paths: tuple[str, ...], tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="--drive"):
         drive_settings(tmp_path, None, paths)
 
@@ -214,5 +216,5 @@ def test_drives_must_have_names(paths: tuple[str, ...], tmp_path: Path) -> None:
         ("store.example.com", True, "https://store.example.com:9000"),
     ],
 )
-def test_a_port_of_ones_own_can_be_asked_at_its_url(bind: str, secure: bool, url: str) -> None:
+def test_local_url_is_derived_from_the_bind_address(bind: str, secure: bool, url: str) -> None:
     assert own_url(bind, 9000, secure=secure) == url

@@ -1,4 +1,4 @@
-"""`serve` finds its drives by identity, at any path and in any order, and a refusal changes nothing."""
+"""`serve` finds its drives by identity, at any path and in any order. An error changes nothing."""
 
 import os
 import random
@@ -114,19 +114,19 @@ def test_a_drive_can_be_added_while_the_others_move(store):
     assert names(store.open("new d3 d2 b a")) == ["a", "b", "d2", "d3", "new"]
 
 
-def test_an_empty_folder_does_not_replace_a_drive_that_is_still_there(store):
+def test_empty_directory_does_not_replace_a_drive_that_still_exists(store):
     (store.root / "new").mkdir()
     assert "d3 is not among those given" in store.refusal("d0 d1 d2 new")
 
 
-def test_folders_of_the_drives_option_do_not_replace_unmounted_drives(store):
+def test_directories_of_the_drives_option_do_not_replace_unmounted_drives(store):
     for slot in range(4):
         store.erase(f"d{slot}")
     with pytest.raises(StoreDirectoryError, match="d0 is not among those given"):
         open_store(store.path, count=4)
 
 
-def test_a_mount_that_took_the_place_of_a_folder_is_never_reformatted(tmp_path):
+def test_mount_that_replaced_a_directory_is_never_reformatted(tmp_path):
     made = open_store(tmp_path / "store", count=2)
     write_marker(made)
     format_drive(tmp_path / "store/drive2", made.cluster_id, 1)
@@ -145,7 +145,7 @@ def test_dir_moves_together_with_the_drives_inside_it(tmp_path):
     assert found == [str(tmp_path / "new" / name) for name in "ab"]
 
 
-def test_a_drive_given_twice_or_with_its_copy_is_refused(store):
+def test_drive_given_twice_or_with_its_copy_is_rejected(store):
     (store.root / "link").symlink_to("d1")
     assert "d1 and link are the same directory" in store.refusal("d0 d1 d2 d3 link")
     shutil.copytree(store.root / "d1", store.root / "copy")
@@ -154,7 +154,7 @@ def test_a_drive_given_twice_or_with_its_copy_is_refused(store):
     assert "d1 and d2 are two copies of drive 2" in store.refusal()
 
 
-def test_another_stores_drive_is_refused_unless_it_hides_a_known_mount(store):
+def test_another_stores_drive_is_rejected_unless_it_hides_a_known_mount(store):
     format_drive(store.root / "other", b"o" * 16, 0)
     assert "other belongs to another store" in store.refusal("d0 d1 d2 d3 other")
     format_drive(store.root / "d2", b"o" * 16, 0)

@@ -1,4 +1,4 @@
-"""Map changes with lost answers are applied exactly once."""
+"""A map change is applied exactly once even if its response is lost."""
 
 import asyncio
 
@@ -14,7 +14,9 @@ from tests.support.doubles.membership import drive
 
 
 class Late(MemoryMetastore):
-    """Forgets the answer to the next transaction, which arrives only with the one after it."""
+    """A metastore that fails the next transaction and then applies it just before the following
+    one.
+    """
 
     def __init__(self) -> None:
         super().__init__(SystemClock())
@@ -31,7 +33,7 @@ class Late(MemoryMetastore):
         return await super().txn(txn)
 
 
-def test_a_change_whose_answer_was_late_took_place() -> None:
+def test_change_that_commits_late_is_applied_once() -> None:
     async def scene() -> None:
         metastore = Late()
         maps = MapStore(metastore)

@@ -1,4 +1,4 @@
-"""Drives remember how new the metadata was that they served; what is older deletes nothing."""
+"""Drives record the newest metadata that they served, and older metadata may delete nothing."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -47,7 +47,7 @@ def drive_in(folder: Path) -> DriveId:
     ).drive
 
 
-def test_the_form_of_a_mark() -> None:
+def test_mark_encoding() -> None:
     stored = bytes.fromhex(
         "4f6d644d0100000063636363636363636363636363636363010000000000000028000000000000000300000000000000"
         "0700000000000000508aa3089a1e7ed5"
@@ -59,10 +59,11 @@ def test_the_form_of_a_mark() -> None:
         assert decode_marks(stored[:at]) == []
 
 
-def test_the_newest_whole_mark_of_any_drive_counts(tmp_path: Path) -> None:
+def test_newest_intact_mark_of_any_drive_is_used(tmp_path: Path) -> None:
     folders = [tmp_path / name for name in "abc"]
     drives = {str(folder): drive_in(folder) for folder in folders}
-    assert read_newest_mark(RealFiles(), drives, CLUSTER_ID) is None  # as before there were marks
+    # like a drive of a release without marks
+    assert read_newest_mark(RealFiles(), drives, CLUSTER_ID) is None
     memory = MetadataMarkWriter(RealFiles())
     for revision in (40, 41, 42):
         memory.finish(MARK._replace(revision=revision), drives)
@@ -73,15 +74,15 @@ def test_the_newest_whole_mark_of_any_drive_counts(tmp_path: Path) -> None:
     (folders[1] / MARK_NAME).unlink()
     assert read_newest_mark(RealFiles(), drives, CLUSTER_ID) == newest
     data = bytearray((folders[2] / MARK_NAME).read_bytes())
-    data[0] ^= 1  # of two marks in turn the one before remains
+    data[0] ^= 1  # marks alternate between two places, so the previous one remains
     (folders[2] / MARK_NAME).write_bytes(data)
     kept = read_newest_mark(RealFiles(), drives, CLUSTER_ID)
     assert kept is not None
     assert kept.revision in (41, 42)
 
 
-def test_nothing_is_written_where_the_drive_is_not(tmp_path: Path) -> None:
-    """Its mount may have gone: a folder that is not empty would be refused later."""
+def test_no_mark_is_written_where_the_drive_is_missing(tmp_path: Path) -> None:
+    """The drive may be unmounted, and a nonempty mount point would be rejected later."""
     drive = drive_in(tmp_path / "a")
     (tmp_path / "empty").mkdir()
     other = {str(tmp_path / "empty"): drive, str(tmp_path / "a"): DriveId(bytes(16))}
@@ -112,7 +113,7 @@ async def mark_of(store: MemoryMetastore) -> MetadataMark:
     [{"revision": 1000}, {"snapshot": 4, "part": 0}, {"part": 8}],
     ids=["revision", "snapshot", "part"],
 )
-def test_older_metadata_is_held_and_gets_an_incarnation_of_its_own(change: dict[str, Any]) -> None:
+def test_older_metadata_holds_deletion_and_gets_a_new_incarnation(change: dict[str, Any]) -> None:
     async def scenario(store: MemoryMetastore) -> None:
         before = await mark_of(store)
         remembered = before._replace(**change)
@@ -123,13 +124,13 @@ def test_older_metadata_is_held_and_gets_an_incarnation_of_its_own(change: dict[
         assert (record.behind, record.running, record.as_of_ms) == (True, False, 9)
         assert (record.revision, record.incarnation) == (before.revision, 2)
         assert (await mark_of(store)).incarnation == 2
-        # From now on it is the newest that there is: confirmed once, it is not held again.
+        # It is the newest metadata from here on, so it is not held again once confirmed.
         assert not await hold_if_older(store, remembered)
 
     run(scenario)
 
 
-def test_metadata_that_is_as_new_or_of_another_cluster_is_not_held() -> None:
+def test_current_or_foreign_metadata_does_not_hold_deletion() -> None:
     async def scenario(store: MemoryMetastore) -> None:
         mark = await mark_of(store)
         others = (None, mark, mark._replace(revision=1), mark._replace(cluster_id=b"", revision=99))
@@ -140,7 +141,7 @@ def test_metadata_that_is_as_new_or_of_another_cluster_is_not_held() -> None:
     run(scenario)
 
 
-def test_metadata_that_others_may_have_known_better_is_held() -> None:
+def test_possibly_stale_metadata_holds_deletion() -> None:
     async def scenario(store: MemoryMetastore) -> None:
         await hold_deletion(store)
         (held,) = await store.get_many([keys.REBUILT])
@@ -151,7 +152,7 @@ def test_metadata_that_others_may_have_known_better_is_held() -> None:
     run(scenario)
 
 
-def test_metadata_whose_log_is_known_to_be_cut_is_held() -> None:
+def test_metadata_with_a_truncated_log_holds_deletion() -> None:
     async def scenario(store: MemoryMetastore) -> None:
         assert await hold_if_older(store, None, is_cut=True)
         assert (await mark_of(store)).incarnation == 2
@@ -159,7 +160,7 @@ def test_metadata_whose_log_is_known_to_be_cut_is_held() -> None:
     run(scenario)
 
 
-def test_the_record_of_a_rebuild_before_there_were_marks_reads_as_it_did() -> None:
+def test_rebuild_record_from_a_release_without_marks_is_still_read() -> None:
     stored = b"\x01" + msgspec.msgpack.encode([False, 2, 3, 40, 50])
     record = RebuiltRecord(running=False, incarnation=2, number=3, revision=40, as_of_ms=50)
     assert decode(RebuiltRecord, stored) == record

@@ -1,4 +1,4 @@
-"""Socket folders of gateways are removed, also after a kill."""
+"""The socket directories of gateways are removed, even after a kill."""
 
 import os
 import tempfile
@@ -10,7 +10,7 @@ import pytest
 from ops.store.run_directory import temporary_run_directory
 
 
-def test_what_a_killed_gateway_left_is_cleared_away_and_nothing_else(
+def test_only_directories_of_killed_gateways_are_removed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))

@@ -1,4 +1,4 @@
-"""What commands on the same machine learn of a running store's ports."""
+"""Local commands find the ports of a running store."""
 
 from pathlib import Path
 
@@ -12,7 +12,7 @@ from ops.store.running_store import RunningStore, read_ports, write_ports
 STORE = RunningStore(s3_url="http://127.0.0.1:9000", admin_url="http://127.0.0.1:9001")
 
 
-def test_no_flipped_bit_sends_commands_elsewhere(tmp_path: Path) -> None:
+def test_no_flipped_bit_redirects_commands_to_another_port(tmp_path: Path) -> None:
     run = tmp_path / "run"
     run.mkdir()
     write_ports(run, STORE)
@@ -25,11 +25,12 @@ def test_no_flipped_bit_sends_commands_elsewhere(tmp_path: Path) -> None:
         flipped[bit // 8] ^= 1 << bit % 8
         file.write_bytes(flipped)
         assert read_ports(tmp_path) in (None, written), bit
-    file.write_bytes(b'{"s3_url":"http://a:1","admin_url":"http://a:2"}')  # of an earlier version
+    # the format of an earlier release
+    file.write_bytes(b'{"s3_url":"http://a:1","admin_url":"http://a:2"}')
     assert read_ports(tmp_path) == RunningStore(s3_url="http://a:1", admin_url="http://a:2")
 
 
-def test_a_running_store_whose_ports_are_not_known_is_not_called_stopped(
+def test_running_store_with_unknown_ports_is_not_reported_as_stopped(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     address = client.AdminAddress("http://a:1", Credentials("a", Secret("b")), store=tmp_path)

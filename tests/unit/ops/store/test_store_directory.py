@@ -1,4 +1,4 @@
-"""The folder of `serve` and the drives that it names."""
+"""The directory of `serve` and the drives that it lists."""
 
 import os
 from dataclasses import replace
@@ -26,7 +26,7 @@ CLUSTER = b"\x01" * 16
 IDENTITY = DriveIdentity(CLUSTER, DriveId(bytes(range(16))), Slot(0), 1, False)
 
 
-def test_the_key_on_another_stores_drive_is_left_there(tmp_path: Path) -> None:
+def test_key_on_another_stores_drive_is_left_unchanged(tmp_path: Path) -> None:
     drives = []
     for number, cluster in enumerate((CLUSTER, b"\x02" * 16)):
         drive = tmp_path / f"drive{number}"
@@ -38,7 +38,7 @@ def test_the_key_on_another_stores_drive_is_left_there(tmp_path: Path) -> None:
     assert [Path(drive.path, SECRETS_NAME).exists() for drive in drives] == [False, True]
 
 
-def test_roots_new_key_is_to_be_shown_until_a_start_has_shown_it(tmp_path: Path) -> None:
+def test_new_root_key_stays_pending_until_a_start_has_printed_it(tmp_path: Path) -> None:
     directory = open_directory(tmp_path / "store", (), SystemRandomness())
     made, fresh = root_credentials(directory, None, SystemRandomness())
     assert fresh
@@ -48,13 +48,13 @@ def test_roots_new_key_is_to_be_shown_until_a_start_has_shown_it(tmp_path: Path)
 
 
 def flip_digit(file: Path, name: str) -> None:
-    """One bit in the value of that field."""
+    """Flip one bit in the value of the named field."""
     data = bytearray(file.read_bytes())
     data[data.index(b":", data.index(name.encode())) + 5] ^= 1
     file.write_bytes(data)
 
 
-def test_a_damaged_marker_is_written_anew_as_the_drives_tell(tmp_path: Path) -> None:
+def test_damaged_marker_is_rebuilt_from_the_drives(tmp_path: Path) -> None:
     path = tmp_path / "store"
     made = open_directory(path, (), SystemRandomness())
     write_marker(made)
@@ -73,7 +73,7 @@ def test_a_damaged_marker_is_written_anew_as_the_drives_tell(tmp_path: Path) -> 
     assert not again.has_marker
 
 
-def test_a_flipped_bit_gives_root_no_other_key(tmp_path: Path) -> None:
+def test_flipped_bit_in_the_root_credentials_is_detected(tmp_path: Path) -> None:
     directory = open_directory(tmp_path / "store", (), SystemRandomness())
     root_credentials(directory, None, SystemRandomness())
     flip_digit(directory.path / "credentials.json", "secret_key")
@@ -94,7 +94,7 @@ def test_keys_of_an_earlier_version_get_a_checksum(tmp_path: Path) -> None:
         root_credentials(directory, None, SystemRandomness())
 
 
-def test_who_has_no_cluster_key_is_told_to_put_it_back(tmp_path: Path) -> None:
+def test_missing_or_damaged_cluster_key_error_suggests_restoring_a_copy(tmp_path: Path) -> None:
     made = open_directory(tmp_path / "store", (), SystemRandomness())
     write_marker(made)
     key = made.path / "cluster.key"
@@ -110,7 +110,7 @@ def test_who_has_no_cluster_key_is_told_to_put_it_back(tmp_path: Path) -> None:
         load_directory(made.path)
 
 
-def test_damaged_keys_are_written_anew_from_the_drives_copies(tmp_path: Path) -> None:
+def test_damaged_keys_are_restored_from_the_copies_on_the_drives(tmp_path: Path) -> None:
     path = tmp_path / "store"
     made = open_directory(path, (), SystemRandomness())
     root, _ = root_credentials(made, None, SystemRandomness())
@@ -129,13 +129,13 @@ def test_damaged_keys_are_written_anew_from_the_drives_copies(tmp_path: Path) ->
         assert again.cluster_key == key.read_bytes() == made.cluster_key
         assert root_credentials(again, None, SystemRandomness())[0] == root
         os.close(again.lock)
-    credentials.unlink()  # by who wants another key pair
+    credentials.unlink()  # an operator deletes the file to get new credentials
     again = open_directory(path, (), SystemRandomness())
     assert root_credentials(again, None, SystemRandomness())[0] != root
     os.close(again.lock)
 
 
-def test_drives_of_a_running_store_are_said_to_be_in_use(tmp_path: Path) -> None:
+def test_drives_of_a_running_store_are_reported_as_in_use(tmp_path: Path) -> None:
     drive = tmp_path / "drive"
     drive.mkdir()
     (drive / IDENTITY_NAME).write_bytes(IDENTITY.encode())

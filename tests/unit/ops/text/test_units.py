@@ -18,19 +18,19 @@ from ops.text.units import parse_size, size_text
         ),
     ],
 )
-def test_sizes_have_units_of_a_thousand_or_of_1024(text: str, size_bytes: int) -> None:
+def test_sizes_accept_decimal_and_binary_units(text: str, size_bytes: int) -> None:
     assert parse_size(text) == size_bytes
 
 
 @pytest.mark.parametrize(
     "text", ["", "ten", "-1", "1e3", "1XB", "1iB", "1.GiB", "0x10", "1 2", "٣"]
 )
-def test_what_is_no_size_is_refused(text: str) -> None:
+def test_invalid_size_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="is not a size"):
         parse_size(text)
 
 
-def test_people_read_units_of_1024() -> None:
+def test_sizes_are_formatted_in_binary_units() -> None:
     assert [size_text(n, binary=True) for n in (0, 1023, 1536, 10 << 30)] == [
         *("0 B", "1023 B", "1.5 KiB", "10 GiB")
     ]

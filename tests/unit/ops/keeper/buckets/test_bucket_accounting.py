@@ -1,4 +1,4 @@
-"""Counts of bucket contents are right under every interleaving of reads and writes."""
+"""Bucket usage counts are correct under every interleaving of reads and writes."""
 
 import asyncio
 import random
@@ -48,7 +48,7 @@ NAMES = [f"k{number}" for number in range(12)]
 
 
 class SlowAnswers(FaultyMetastore):
-    """What was read arrives late: other things happen, and are told, in between."""
+    """A metastore that delays read responses, so that writes and watch events overtake them."""
 
     async def range(self, request: Range) -> RangeResult:
         result = await super().range(request)
@@ -58,7 +58,7 @@ class SlowAnswers(FaultyMetastore):
 
 
 class Writer:
-    """Changes records at random, as commits would leave them."""
+    """A writer that changes records at random, in the ways that real commits do."""
 
     def __init__(self, rig: Rig, bucket_id: bytes, seed: int) -> None:
         self._memory = rig.memory
@@ -82,7 +82,7 @@ class Writer:
         return encode(PartRecord(data=ref, etag=b"", modified_ms=1, commit_id=b""))
 
     async def step(self) -> None:
-        """One transaction."""
+        """Commit one random transaction."""
         choice = self._random.random()
         key = keys.object_(self._bucket, self._random.choice(NAMES).encode())  # type: ignore[arg-type]
         writes: list[Operation]
@@ -112,14 +112,14 @@ class Writer:
         if choice < 0.95:
             kept = (
                 keys.finished_upload(key) if choice < 0.93 else key
-            )  # earlier releases kept it there
+            )  # the location used by earlier releases
             return [
                 DeleteRange(parts, prefix_end(parts)),
                 *((DeleteRange(key),) if kept != key else ()),
                 Put(kept, _upload(upload_id, DONE)),
                 Put(object_key, self._object()),
             ]
-        return [DeleteRange(key)]  # aborted: the parts' records stay a while
+        return [DeleteRange(key)]  # abort; the part records remain for a while
 
 
 def _upload(upload_id: bytes, state: str) -> bytes:
@@ -129,7 +129,7 @@ def _upload(upload_id: bytes, state: str) -> bytes:
 
 
 async def recounted(rig: Rig, bucket_id: bytes) -> tuple[int, ...]:
-    """The same, in the plainest way."""
+    """Count the bucket's usage directly from its records, as a reference."""
 
     async def family(prefix: bytes, kind: Any) -> list[Any]:
         found = await rig.memory.range(Range(prefix, prefix_end(prefix)))
@@ -169,11 +169,11 @@ async def settled(rig: Rig, duty: BucketAccounting) -> None:
             and not any(c.is_changed for c in duty._counts.values())
         ):
             return
-    raise AssertionError("it is never done")
+    raise AssertionError("accounting never settled")
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_counts_come_out_right_whatever_happens_while_they_are_read(
+def test_counts_are_correct_with_concurrent_writes(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(bucket_counts, "PAGE_RECORDS", 3)
@@ -211,7 +211,7 @@ def test_counts_come_out_right_whatever_happens_while_they_are_read(
         await settled(rig, duty)
         assert told(await read_usage(rig.metadata, bucket)) == await recounted(rig, bucket)
         assert await read_usage(rig.metadata, other) is None
-        # And from here on by its changes alone.
+        # From here on, the counts are updated only from watch events.
         for _ in range(50):
             await writers[0].step()
         await settled(rig, duty)
@@ -222,7 +222,7 @@ def test_counts_come_out_right_whatever_happens_while_they_are_read(
     asyncio.run(main())
 
 
-def test_a_watch_that_breaks_is_followed_by_counting_anew() -> None:
+def test_broken_watch_triggers_a_recount() -> None:
     async def main() -> None:
         rig = Rig()
         await rig.ready()
@@ -244,8 +244,8 @@ def test_a_watch_that_breaks_is_followed_by_counting_anew() -> None:
     asyncio.run(main())
 
 
-def test_counts_of_an_older_store_that_took_the_place_of_this_one_bear_its_revisions() -> None:
-    """With greater ones gateways took their own writes for counted, and let more in than a quota allows."""
+def test_counts_use_the_revisions_of_a_restored_older_metastore() -> None:
+    """Higher revisions would make gateways treat their writes as counted and exceed the quota."""
 
     async def main() -> None:
         rig = Rig()
@@ -256,7 +256,7 @@ def test_counts_of_an_older_store_that_took_the_place_of_this_one_bear_its_revis
         duty = BucketAccounting(rig.metadata, rig.clock, rig.randomness)
         await settled(rig, duty)
         assert duty._following is not None
-        duty._revision += 1000  # as of the store before
+        duty._revision += 1000  # a revision of the replaced metastore
         duty._following.cancel()
         await Writer(rig, bucket, 7).step()
         await settled(rig, duty)
@@ -268,7 +268,7 @@ def test_counts_of_an_older_store_that_took_the_place_of_this_one_bear_its_revis
     asyncio.run(main())
 
 
-def test_a_fault_of_who_follows_costs_a_recount_alone(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_error_in_the_watcher_only_causes_a_recount(monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
         rig = Rig()
         await rig.ready()
@@ -280,7 +280,7 @@ def test_a_fault_of_who_follows_costs_a_recount_alone(monkeypatch: pytest.Monkey
         await settled(rig, duty)
 
         def fails(*_: object) -> None:
-            raise KeyError("nobody expected this")
+            raise KeyError("unexpected error")
 
         with monkeypatch.context() as patch:
             patch.setattr(BucketCount, "take", fails)
@@ -295,7 +295,7 @@ def test_a_fault_of_who_follows_costs_a_recount_alone(monkeypatch: pytest.Monkey
     asyncio.run(main())
 
 
-def test_a_damaged_record_is_passed_over() -> None:
+def test_damaged_record_is_skipped() -> None:
     async def main() -> None:
         rig = Rig()
         await rig.ready()
@@ -319,7 +319,7 @@ def test_a_damaged_record_is_passed_over() -> None:
     asyncio.run(main())
 
 
-def test_without_quotas_nothing_is_followed() -> None:
+def test_no_watch_runs_without_quotas() -> None:
     async def main() -> None:
         rig = Rig()
         await rig.ready()
@@ -336,7 +336,7 @@ def test_without_quotas_nothing_is_followed() -> None:
     asyncio.run(main())
 
 
-def test_an_upload_that_begins_while_a_page_is_under_way_is_counted_with_its_parts() -> None:
+def test_upload_started_during_a_page_read_is_counted_with_its_parts() -> None:
     bucket, upload_id = b"bucketid", b"u" * 16
     count = BucketCount(bucket, "bucket", "o", {})
     upload_key = keys.UPLOADS + bucket + b"k" + keys.END + upload_id
@@ -348,7 +348,7 @@ def test_an_upload_that_begins_while_a_page_is_under_way_is_counted_with_its_par
     assert count.begin() is not None
     begun = KeyValue(upload_key, _upload(upload_id, OPEN), 5, 5, 1)
     count.take(Event(begun, deleted=False))
-    assert count.index[upload_id] is count, "else its parts would not be told it"
+    assert count.index[upload_id] is count, "its parts would not be attributed to it otherwise"
     count.take(Event(KeyValue(keys.part(UploadId(upload_id), 1), part, 6, 6, 1), deleted=False))
     count.read(RangeResult(4, (), more=False, count=0))
     assert count.is_whole
@@ -356,7 +356,7 @@ def test_an_upload_that_begins_while_a_page_is_under_way_is_counted_with_its_par
     assert (usage.parts, usage.parts_bytes) == (1, 7)
 
 
-def test_what_a_keeper_that_was_deposed_publishes_late_does_not_stay() -> None:
+def test_late_counts_from_a_former_leader_are_replaced() -> None:
     async def main() -> None:
         rig = Rig()
         await rig.ready()
@@ -373,7 +373,7 @@ def test_what_a_keeper_that_was_deposed_publishes_late_does_not_stay() -> None:
         await settled(rig, old)
         for _ in range(20):
             await writer.step()
-        for _ in range(20):  # it hears of these, and has its say, but not of those that follow
+        for _ in range(20):  # the old keeper sees and publishes these, but not the later ones
             await asyncio.sleep(0)
         held.free.clear()
         rig.clock.seconds += 1.0

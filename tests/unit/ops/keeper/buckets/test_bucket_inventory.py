@@ -57,7 +57,7 @@ def test_daily_and_weekly_reports_are_due_at_midnight(weekly: bool, last: str, d
     assert due_ms(rule, at(last), DAY_MS) == at(due)
 
 
-def test_columns_have_one_order_however_they_were_asked_for() -> None:
+def test_column_order_is_independent_of_the_configuration() -> None:
     rule = InventoryRule(id="r", bucket="b", all_versions=True, fields=("ETag", "Size"))
     assert columns_of(rule) == (
         *("Bucket", "Key", "VersionId", "IsLatest", "IsDeleteMarker", "Size", "ETag"),
@@ -65,7 +65,7 @@ def test_columns_have_one_order_however_they_were_asked_for() -> None:
     assert columns_of(RULE) == ("Bucket", "Key")
 
 
-def test_places_are_those_of_aws() -> None:
+def test_report_keys_match_those_of_aws() -> None:
     assert reports_prefix(RULE, "source") == "source/r"
     there = InventoryRule(id="r", bucket="b", prefix="a/b")
     assert reports_prefix(there, "source") == "a/b/source/r"
@@ -86,7 +86,7 @@ def document(identity: str, prefix: str, filtered: str, key_id: str) -> bytes:
     ).encode()
 
 
-def test_as_many_of_the_longest_configurations_as_a_bucket_may_have_can_be_read_again() -> None:
+def test_maximum_number_of_maximum_size_configurations_can_be_read_back() -> None:
     known = frozenset(OPTIONAL_FIELDS)
     longest = ("p" * 512, "f" * 1024, "k" * 2048)
     rules = []
@@ -102,14 +102,14 @@ def test_as_many_of_the_longest_configurations_as_a_bucket_may_have_can_be_read_
 
 
 class Stage:
-    """A bucket of seven objects with RULE, a keeper's context, and what was put into bucket b."""
+    """A bucket with seven objects and RULE, a keeper context, and the files written to bucket b."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.put: dict[str, bytes] = {}
         self.refused: tuple[str, ...] = ()
         monkeypatch.setattr(inventory_report, "put_service_object", self._put)
         monkeypatch.setattr(inventory_report, "PAGE_RECORDS", 2)
-        monkeypatch.setattr(inventory_report, "FILE_SIZE_BYTES", 1)  # a file a page
+        monkeypatch.setattr(inventory_report, "FILE_SIZE_BYTES", 1)  # one file per page
 
     async def _put(
         self, context: Context, entry: BucketEntry, key: str, data: bytes, **_: Any
@@ -140,7 +140,7 @@ class Stage:
         return change
 
     def listed(self) -> list[str]:
-        """The keys in the files that the only manifest names."""
+        """Return the object keys in the files that the single manifest lists."""
         (manifest,) = (json.loads(self.put[key]) for key in self.put if key.endswith(".json"))
         lines = [gzip.decompress(self.put[file["key"]]).decode() for file in manifest["files"]]
         return [line.split('"')[3] for line in "".join(lines).splitlines()]
@@ -151,7 +151,7 @@ async def finish(duty: InventoryReports) -> None:
         pass
 
 
-def test_another_keeper_goes_on_where_one_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_another_keeper_resumes_an_interrupted_report(monkeypatch: pytest.MonkeyPatch) -> None:
     stage = Stage(monkeypatch)
 
     async def scenario() -> None:
@@ -163,7 +163,7 @@ def test_another_keeper_goes_on_where_one_stopped(monkeypatch: pytest.MonkeyPatc
         assert stage.listed() == [f"k{number}" for number in range(7)]
         assert other.listed == 3
         before = dict(stage.put)
-        await finish(stopped)  # it has not heard of the other: nobody is told of what it writes
+        await finish(stopped)  # unaware of the other keeper; its files appear in no manifest
         assert {key for key in stage.put.keys() - before.keys() if "/data/" not in key} == set()
         await finish(other)  # nothing is due
         stage.rig.clock.wall_ms += DAY_MS
@@ -174,7 +174,7 @@ def test_another_keeper_goes_on_where_one_stopped(monkeypatch: pytest.MonkeyPatc
     asyncio.run(scenario())
 
 
-def test_files_that_went_with_their_bucket_are_written_again(
+def test_files_deleted_with_their_bucket_are_written_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     stage = Stage(monkeypatch)
@@ -193,7 +193,7 @@ def test_files_that_went_with_their_bucket_are_written_again(
     asyncio.run(scenario())
 
 
-def test_damage_holds_up_no_other_and_what_is_gone_is_forgotten(
+def test_damaged_record_blocks_no_other_report_and_stale_state_is_removed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     stage = Stage(monkeypatch)
@@ -216,10 +216,10 @@ def test_damage_holds_up_no_other_and_what_is_gone_is_forgotten(
 
 
 @pytest.mark.parametrize("is_damaged", [True, False])
-def test_a_report_comes_though_nobody_can_say_when_the_last_one_did(
+def test_report_is_written_when_the_time_of_the_last_one_is_unknown(
     monkeypatch: pytest.MonkeyPatch, is_damaged: bool
 ) -> None:
-    """Its record is damaged, or the keeper's clock was ahead by a month."""
+    """The schedule record is damaged, or the keeper's clock was a month ahead."""
     stage = Stage(monkeypatch)
 
     async def scenario() -> None:
@@ -243,7 +243,7 @@ def test_a_report_comes_though_nobody_can_say_when_the_last_one_did(
     asyncio.run(scenario())
 
 
-def test_a_report_that_cannot_be_written_keeps_no_other_of_its_bucket_back(
+def test_failing_report_does_not_block_other_reports_of_its_bucket(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     stage = Stage(monkeypatch)
@@ -257,12 +257,12 @@ def test_a_report_that_cannot_be_written_keeps_no_other_of_its_bucket_back(
         assert stage.listed() == [f"k{number}" for number in range(7)]
         stage.put.clear()
         await finish(duty)
-        assert not stage.put  # it is known as written
+        assert not stage.put  # it is recorded as written
 
     asyncio.run(scenario())
 
 
-def test_a_manifest_that_was_refused_comes_later_and_its_files_stay(
+def test_rejected_manifest_is_retried_and_its_files_are_kept(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     stage = Stage(monkeypatch)
@@ -283,7 +283,7 @@ def test_a_manifest_that_was_refused_comes_later_and_its_files_stay(
     asyncio.run(scenario())
 
 
-def test_lists_name_canonical_ids_and_dates_are_of_whole_seconds() -> None:
+def test_rows_use_canonical_ids_and_whole_seconds() -> None:
     rule = InventoryRule(
         id="r", bucket="b", fields=("LastModifiedDate", "ObjectAccessControlList", "ObjectOwner")
     )

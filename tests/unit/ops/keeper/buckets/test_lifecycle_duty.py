@@ -1,4 +1,4 @@
-"""The keeper's lifecycle duty over an in-memory store."""
+"""The keeper's lifecycle job, tested on an in-memory store."""
 
 import asyncio
 import contextlib
@@ -49,7 +49,7 @@ async def _tag(rig: Rig, key: str, tags: Tags) -> None:
     assert await rig.metadata.versions.update(entry, current, changed)
 
 
-def test_a_damaged_record_holds_up_neither_its_bucket_nor_the_next(
+def test_damaged_record_blocks_neither_its_bucket_nor_the_next(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv(LIFECYCLE_DAY_SECONDS, "1")
@@ -80,10 +80,10 @@ def test_a_damaged_record_holds_up_neither_its_bucket_nor_the_next(
     asyncio.run(scenario())
 
 
-def test_a_lone_marker_is_ended_only_if_nothing_took_its_place(
+def test_lone_delete_marker_expires_only_if_it_was_not_overwritten(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """In a suspended bucket an object that is written over a marker has the marker's id."""
+    """With versioning suspended, an object that overwrites a marker has the same version ID."""
     rules = pack_lifecycle((LifecycleRule(id="r", enabled=True, expire_lone_markers=True),))
 
     def suspended(record: BucketRecord) -> BucketRecord:
@@ -115,10 +115,10 @@ def test_a_lone_marker_is_ended_only_if_nothing_took_its_place(
     asyncio.run(scenario())
 
 
-def test_what_is_tagged_anew_since_it_was_judged_does_not_end(
+def test_object_retagged_after_evaluation_does_not_expire(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """In a suspended bucket the delete marker would take the object's place."""
+    """With versioning suspended, the delete marker would replace the object."""
     tags = (("keep", "no"),)
     rules = pack_lifecycle((LifecycleRule(id="r", enabled=True, expire_days=1, tags=tags),))
 
@@ -151,8 +151,8 @@ def test_what_is_tagged_anew_since_it_was_judged_does_not_end(
     asyncio.run(scenario())
 
 
-def test_a_lone_marker_stays_until_it_is_replicated() -> None:
-    """Else the other store would keep the object that it deletes."""
+def test_lone_delete_marker_is_kept_until_it_is_replicated() -> None:
+    """Otherwise the destination would keep the deleted object."""
     rules = pack_lifecycle((LifecycleRule(id="r", enabled=True, expire_lone_markers=True),))
 
     async def scene(it: ReplicatedBucket) -> None:
@@ -178,8 +178,10 @@ def test_a_lone_marker_stays_until_it_is_replicated() -> None:
     play(scene)
 
 
-def test_what_expired_is_not_deleted_in_the_other_store_either() -> None:
-    """Not even when what was there before is replicated: an archive keeps for longer."""
+def test_expiration_is_not_replicated() -> None:
+    """This also holds for backfill, because the destination may be an archive with longer
+    retention.
+    """
 
     async def scene(it: ReplicatedBucket) -> None:
         await it.rig.metadata.change_bucket(
@@ -199,10 +201,12 @@ def test_what_expired_is_not_deleted_in_the_other_store_either() -> None:
     play(scene)
 
 
-def test_the_last_buckets_have_their_turn_however_often_a_pass_is_interrupted(
+def test_repeatedly_interrupted_pass_reaches_the_last_buckets(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """By outages, or since another keeper leads: each pass began with the first bucket."""
+    """A pass resumes after an outage or a leader change instead of restarting at the first
+    bucket.
+    """
     monkeypatch.setattr(lifecycle, "PAGE_RECORDS", 2)
     monkeypatch.setattr(lifecycle, "CHECKPOINT_SECONDS", 0.0)
     rule = LifecycleRule(id="r", enabled=True, noncurrent_days=1, noncurrent_kept=1)
@@ -246,7 +250,7 @@ def test_the_last_buckets_have_their_turn_however_often_a_pass_is_interrupted(
     asyncio.run(scenario())
 
 
-def test_an_answer_that_is_lost_does_not_hold_up_the_rest_of_the_bucket(
+def test_lost_response_does_not_block_the_rest_of_the_bucket(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def scenario() -> None:
@@ -274,11 +278,9 @@ def test_an_answer_that_is_lost_does_not_hold_up_the_rest_of_the_bucket(
     asyncio.run(scenario())
 
 
-def test_what_nobody_expected_in_one_bucket_holds_up_no_other(
+def test_unexpected_error_in_one_bucket_does_not_block_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Each pass ended there; and would go on there, if it is noted how far it was."""
-
     def judge_or_fail(rules: Any, key: str, **more: Any) -> Any:
         if key == "bug":
             raise KeyError(key)

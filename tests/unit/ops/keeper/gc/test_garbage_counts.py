@@ -22,7 +22,7 @@ def small_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class Scene:
-    """A queue of garbage, and keepers that count it."""
+    """A garbage queue and the keepers that count it."""
 
     def __init__(self) -> None:
         self.rig = Rig()
@@ -63,7 +63,7 @@ async def settled() -> None:
         await asyncio.sleep(0)
 
 
-def test_what_a_keeper_that_was_deposed_tells_late_does_not_stay() -> None:
+def test_late_counts_from_a_former_leader_are_replaced() -> None:
     async def scenario(scene: Scene) -> None:
         await scene.queue(20)
         scene.held.free.clear()
@@ -80,8 +80,8 @@ def test_what_a_keeper_that_was_deposed_tells_late_does_not_stay() -> None:
     run(scenario)
 
 
-def test_who_leads_puts_right_what_another_told_meanwhile() -> None:
-    """Of what a keeper that did not collect holds for waiting, most is done."""
+def test_leader_corrects_counts_published_by_another_keeper() -> None:
+    """A keeper that collected nothing publishes entries as pending although most are done."""
 
     async def scenario(scene: Scene) -> None:
         former, leader = scene.keeper(), scene.keeper()
@@ -96,8 +96,10 @@ def test_who_leads_puts_right_what_another_told_meanwhile() -> None:
     run(scenario)
 
 
-def test_who_leads_again_counts_from_what_another_left() -> None:
-    """Processes add what they queued since the last figures: without new ones they would refuse writes."""
+def test_reelected_leader_continues_from_the_counts_of_its_predecessor() -> None:
+    """Processes add their own entries to the last published counts, so stale counts block
+    writes.
+    """
 
     async def scenario(scene: Scene) -> None:
         first, second = scene.keeper(), scene.keeper()
@@ -108,13 +110,14 @@ def test_who_leads_again_counts_from_what_another_left() -> None:
         await scene.tell(second)
         before = await scene.told()
         await scene.queue(SLOWED // PUBLISH_DIVISOR)
-        await scene.tell(first, collected=SLOWED // PUBLISH_DIVISOR)  # as fast as it comes
+        # collected as fast as it is queued
+        await scene.tell(first, collected=SLOWED // PUBLISH_DIVISOR)
         assert await scene.told() != before
 
     run(scenario)
 
 
-def test_what_was_not_told_for_another_was_first_is_told_the_next_time() -> None:
+def test_counts_that_lost_a_race_are_published_next_time() -> None:
     async def scenario(scene: Scene) -> None:
         keeper = scene.keeper(scene.held)
         await scene.queue(20)
@@ -131,7 +134,7 @@ def test_what_was_not_told_for_another_was_first_is_told_the_next_time() -> None
     run(scenario)
 
 
-def test_figures_of_another_history_or_a_later_version_are_replaced() -> None:
+def test_counts_from_another_history_or_a_later_release_are_replaced() -> None:
     async def scenario(scene: Scene) -> None:
         for value in (encode(GarbageCountRecord(entries=3, revision=1 << 40)), b"\xff"):
             await scene.rig.memory.txn(Txn((), (Put(keys.GARBAGE_WAITING, value),)))

@@ -1,6 +1,6 @@
-"""Blobs of uploads are deleted when unused, and only then.
+"""Blobs of multipart uploads are deleted if and only if they are unused.
 
-Interleavings come from a store that answers late, unfairly, or not at all, by seed.
+A seeded metastore produces the interleavings by delaying, reordering and dropping responses.
 """
 
 import asyncio
@@ -106,7 +106,7 @@ class Case:
         )
 
     async def complete(self) -> ObjectRecord | None:
-        """Complete with all parts there are; None when a race was lost."""
+        """Complete the upload with all of its parts. Return None after losing a race."""
         upload = await self.upload()
         if upload is None or upload.record.state == uploads.DONE:
             return None
@@ -167,7 +167,7 @@ class Case:
         )
 
     async def used_blobs(self) -> set[bytes]:
-        """What an upload's part records and the object name."""
+        """Return the blobs that the upload's part records and the object refer to."""
         named: set[bytes] = set()
         if (upload := await self.upload()) is not None and upload.record.state != uploads.DONE:
             parts = await uploads.read_parts(self.rig.memory, self.upload_id)
@@ -192,7 +192,7 @@ def test_a_part_is_in_use_from_its_commit_until_it_is_replaced(hinted: bool) -> 
         assert await case.in_use(first, hinted=hinted)
         await case.commit(second)
         assert await case.in_use(second, hinted=hinted)
-        assert await case.in_use(first, hinted=hinted)  # queued: not the sweep's business
+        assert await case.in_use(first, hinted=hinted)  # queued as garbage, so the sweep leaves it
         garbage = keys.garbage(first.data.blob)
         await case.rig.memory.txn(Txn((), (DeleteRange(garbage),)))
         assert not await case.in_use(first, hinted=hinted)
@@ -200,7 +200,7 @@ def test_a_part_is_in_use_from_its_commit_until_it_is_replaced(hinted: bool) -> 
     asyncio.run(main())
 
 
-def test_parts_of_an_object_are_in_use_and_lost_ones_beside_them_are_not() -> None:
+def test_parts_of_an_object_are_in_use_but_uncommitted_parts_are_not() -> None:
     async def main() -> None:
         case = await Case.begin()
         used, lost = case.part(), case.part(2)
@@ -225,7 +225,7 @@ def test_parts_of_an_object_are_in_use_and_lost_ones_beside_them_are_not() -> No
     asyncio.run(main())
 
 
-def test_a_blob_is_not_claimed_when_its_copy_moved_while_the_copies_were_looked_at() -> None:
+def test_blob_is_not_claimed_if_its_copy_moves_during_the_reference_check() -> None:
     async def main() -> None:
         case = await Case.begin()
         used = case.part()
@@ -247,7 +247,7 @@ def test_a_blob_is_not_claimed_when_its_copy_moved_while_the_copies_were_looked_
         get_many = case.rig.faulty.get_many
 
         async def get_many_late(wanted: Sequence[bytes]) -> tuple[KeyValue | None, ...]:
-            if b"o/later" in wanted:  # it is another key's by now, which was passed already
+            if b"o/later" in wanted:  # the copy moves to a key that was already checked
                 earlier = keys.reference(case.upload_id, b"o/earlier")
                 moved = (DeleteRange(b"o/later"), DeleteRange(later), Put(earlier, b""))
                 await memory.txn(Txn((), (*moved, Put(b"o/earlier", encode(record)))))
@@ -261,8 +261,10 @@ def test_a_blob_is_not_claimed_when_its_copy_moved_while_the_copies_were_looked_
     asyncio.run(main())
 
 
-def test_a_part_whose_first_sending_arrives_late_is_not_replaced_by_itself() -> None:
-    """What refused the second one, a damage mark that was gone, may be there again by then."""
+def test_delayed_first_commit_of_a_part_does_not_replace_the_same_part() -> None:
+    """The damage mark whose absence failed the retry may exist again when the first attempt
+    arrives.
+    """
 
     async def main() -> None:
         case = await Case.begin()
@@ -275,7 +277,7 @@ def test_a_part_whose_first_sending_arrives_late_is_not_replaced_by_itself() -> 
         async def late(txn: Txn) -> TxnResult:
             sent.append(txn)
             if len(sent) == 1:
-                raise OutcomeUnknown("it is on its way")
+                raise OutcomeUnknown("still in flight")
             if len(sent) == 2:
                 await case.rig.memory.txn(Txn((), (DeleteRange(mark.key),)))
                 refused = await apply(txn)
@@ -303,7 +305,7 @@ def test_a_part_whose_first_sending_arrives_late_is_not_replaced_by_itself() -> 
     asyncio.run(main())
 
 
-def test_a_claimed_blob_can_not_become_a_part() -> None:
+def test_claimed_blob_cannot_become_a_part() -> None:
     async def main() -> None:
         case = await Case.begin()
         part = case.part()
@@ -315,7 +317,7 @@ def test_a_claimed_blob_can_not_become_a_part() -> None:
     asyncio.run(main())
 
 
-def test_a_part_of_an_upload_that_ended_is_refused_by_its_key() -> None:
+def test_part_commit_after_an_abort_fails_on_the_upload_key() -> None:
     async def main() -> None:
         case = await Case.begin()
         upload = await case.upload()
@@ -327,7 +329,7 @@ def test_a_part_of_an_upload_that_ended_is_refused_by_its_key() -> None:
     asyncio.run(main())
 
 
-def test_a_part_that_lost_a_race_is_compared_with_what_is_there_after_the_pause(
+def test_part_commit_rereads_the_current_part_after_its_backoff(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def main() -> None:
@@ -379,7 +381,7 @@ def test_unused_parts_are_queued_in_entries_of_bounded_size() -> None:
 
 @pytest.mark.parametrize("seed", range(150))
 def test_no_interleaving_loses_a_used_blob_or_leaks_a_part(seed: int) -> None:
-    """Parts, a sweep that suspects every blob at once, completion and abort run side by side."""
+    """Run part uploads, completion, abort and a sweep that suspects every blob concurrently."""
 
     async def attempt(call: Awaitable[object]) -> object:
         try:
@@ -410,14 +412,14 @@ def test_no_interleaving_loses_a_used_blob_or_leaks_a_part(seed: int) -> None:
         assert not used & claimed
         queued = {ref.blob for entry in garbage for ref in entry.blobs}
         assert not used & queued
-        # Nothing is leaked: what is neither used nor queued can be claimed now.
+        # No leak: every blob that is neither used nor queued can be claimed.
         groups = {entry.group for entry in garbage}
         for part in parts:
             blob = part.data.blob
             if blob in used | queued | claimed or case.upload_id in groups:
                 continue
             assert await case.claim(part)
-        # A part that was acknowledged is used, replaced, or went with its upload.
+        # An acknowledged part is in use, was replaced, or was deleted with its upload.
         ended = (now := await case.upload()) is None or now.record.state == uploads.DONE
         for part, result in zip(parts, results[:4], strict=True):
             if result is None and not ended:
@@ -426,7 +428,7 @@ def test_no_interleaving_loses_a_used_blob_or_leaks_a_part(seed: int) -> None:
     asyncio.run(main())
 
 
-def test_tidying_forgets_old_answers_and_reopens_what_was_cut_off() -> None:
+def test_cleanup_deletes_old_results_and_reopens_interrupted_completions() -> None:
     async def main() -> None:
         case = await Case.begin()
         await case.commit(case.part())
@@ -449,7 +451,7 @@ def test_tidying_forgets_old_answers_and_reopens_what_was_cut_off() -> None:
     asyncio.run(main())
 
 
-def test_an_answer_is_kept_for_an_hour_whatever_the_clocks_on_the_wall_say() -> None:
+def test_completion_result_is_kept_for_an_hour_regardless_of_wall_clocks() -> None:
     class Clock(SystemClock):
         seconds = 0.0
 
@@ -486,8 +488,8 @@ def test_upload_ids_sort_by_time_and_read_back_from_text() -> None:
         assert uploads.parse_upload_id(text) is None
 
 
-def test_a_completion_that_was_reopened_behind_its_back_commits_nothing() -> None:
-    """Else the object would name a part that was replaced meanwhile, and whose blob is garbage."""
+def test_completion_commits_nothing_after_its_upload_was_reopened() -> None:
+    """Otherwise the object could refer to a replaced part whose blob is garbage."""
 
     async def main() -> None:
         case = await Case.begin()
@@ -510,7 +512,7 @@ def test_a_completion_that_was_reopened_behind_its_back_commits_nothing() -> Non
     asyncio.run(main())
 
 
-def test_the_sweep_finds_a_lost_part_beside_a_long_object_and_reads_the_table_once(
+def test_sweep_finds_an_orphaned_part_and_reads_the_part_table_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("ops.keeper.gc.sweep.GRACE_SECONDS", -1.0)
@@ -547,7 +549,8 @@ def test_the_sweep_finds_a_lost_part_beside_a_long_object_and_reads_the_table_on
         assert await service.body() == b"p" * 4096 * 29
         for (
             drive
-        ) in service.node.drives.values():  # the table cannot be read: anything may be in use
+            # the part table is unreadable, so any part may be in use
+        ) in service.node.drives.values():
             drive.shards = {k: v for k, v in drive.shards.items() if k.blob != read[0].blob}
         await sweep.work()
         assert service.blobs() == before - stray - {read[0].blob}
@@ -556,11 +559,10 @@ def test_the_sweep_finds_a_lost_part_beside_a_long_object_and_reads_the_table_on
 
 
 @pytest.mark.parametrize("count", [2, 30])
-def test_a_sweep_asks_no_node_about_parts_that_an_object_names(
+def test_sweep_queries_no_node_for_parts_that_an_object_uses(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, count: int
 ) -> None:
-    """It asked all nodes about each part, and remembered each: a store of many large objects took days and
-    gigabytes."""
+    """Querying every node for every part would take days and gigabytes in a large store."""
 
     async def scenario(service: Service) -> None:
         upload_id = await service.create()

@@ -1,4 +1,4 @@
-"""The sweep sets orphans aside, and deletes them only when that cannot be a mistake any more."""
+"""The sweep quarantines orphans and deletes them only when a mistake is ruled out."""
 
 import dataclasses
 
@@ -229,8 +229,8 @@ def test_recent_orphans_halt_the_sweep_only_in_much_larger_numbers(monkeypatch):
     run(scenario)
 
 
-def test_what_an_offline_drive_kept_of_deleted_objects_does_not_halt_the_sweep():
-    """Unreadable remnants are deleted at once. A whole copy is set aside like any orphan."""
+def test_deleted_objects_on_a_returning_drive_do_not_halt_the_sweep():
+    """Unreadable remnants are deleted at once. A complete copy is quarantined like any orphan."""
 
     async def scenario(cluster):
         sweep = start_sweep(cluster)

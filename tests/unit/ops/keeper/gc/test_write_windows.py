@@ -1,4 +1,4 @@
-"""Write windows bound late first commits."""
+"""Write windows limit how late the first commit of a blob can arrive."""
 
 import asyncio
 
@@ -23,7 +23,7 @@ from tests.support.doubles.garbage_collection import (
 )
 
 
-def test_the_first_window_that_was_closed_is_not_opened_by_a_late_sending() -> None:
+def test_delayed_transaction_does_not_reopen_the_first_closed_window() -> None:
     async def scene() -> None:
         at = CollectorHarness()
         sent: list[Txn] = []
@@ -45,7 +45,7 @@ def test_the_first_window_that_was_closed_is_not_opened_by_a_late_sending() -> N
     asyncio.run(scene())
 
 
-def test_a_window_is_open_while_it_is_the_newest_and_one_longer() -> None:
+def test_window_stays_open_until_two_newer_ones_exist() -> None:
     async def scene() -> None:
         at = CollectorHarness()
         windows = WriteWindowManager(at.metastore, at.clock)
@@ -64,7 +64,7 @@ def test_a_window_is_open_while_it_is_the_newest_and_one_longer() -> None:
     asyncio.run(scene())
 
 
-def test_another_keeper_waits_anew_and_does_not_overtake() -> None:
+def test_new_keeper_restarts_the_wait_before_advancing_the_window() -> None:
     async def scene() -> None:
         at = CollectorHarness()
         one, other = (
@@ -84,7 +84,7 @@ def test_another_keeper_waits_anew_and_does_not_overtake() -> None:
     asyncio.run(scene())
 
 
-def test_which_window_a_commit_compares_and_whether_it_is_open() -> None:
+def test_commit_checks_that_its_window_is_open() -> None:
     assert window_compare(()) == absent(keys.WINDOWED)
     assert window_compare((3, 4)) == exists(keys.window(4))
     assert is_open(exists(keys.window(3)), (3, 4))
@@ -96,7 +96,7 @@ def test_which_window_a_commit_compares_and_whether_it_is_open() -> None:
     assert window_of(relied[:1]) is None
 
 
-def test_an_entry_stays_until_the_windows_are_closed_that_were_open_when_it_was_claimed() -> None:
+def test_garbage_entry_is_kept_until_windows_open_at_its_claim_are_closed() -> None:
     async def scene() -> None:
         at = CollectorHarness()
         await at.metastore.txn(Txn((), (Put(keys.window(4), b"\x01"),)))
@@ -115,7 +115,7 @@ def test_an_entry_stays_until_the_windows_are_closed_that_were_open_when_it_was_
     asyncio.run(scene())
 
 
-def test_without_garbage_no_window_moves() -> None:
+def test_window_does_not_advance_without_garbage() -> None:
     async def scene() -> None:
         at = CollectorHarness()
         for _ in range(5):
@@ -125,7 +125,7 @@ def test_without_garbage_no_window_moves() -> None:
     asyncio.run(scene())
 
 
-def test_what_another_record_uses_is_told_of_for_as_long_and_queued_anew_by_the_last() -> None:
+def test_referenced_blob_is_not_claimed_until_its_last_reference_requeues_it() -> None:
     async def scene() -> None:
         at = CollectorHarness()
         copy_key = keys.object_(b"b" * 8, b"copy")  # type: ignore[arg-type]

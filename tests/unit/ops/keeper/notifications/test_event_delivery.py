@@ -1,5 +1,4 @@
-"""Delivery of event notifications: retries, expiry and slow destinations; and the transactional
-queue."""
+"""The transactional event queue and its delivery: retries, expiry and slow destinations."""
 
 import asyncio
 import json
@@ -28,7 +27,9 @@ from tests.support.doubles.metadata_doubles import OWNER, Rig, stored
 
 
 class Webhooks:
-    """Takes messages, unless it is `down` at that address or the key is one that it never takes."""
+    """Fake webhooks that accept a message unless its address is `down` or its key is always
+    rejected.
+    """
 
     def __init__(self) -> None:
         self.taken: list[tuple[str, str]] = []
@@ -47,14 +48,14 @@ class Webhooks:
 
 
 class Scene:
-    """Two destinations, and the duty."""
+    """Two event destinations and the delivery job."""
 
     def __init__(self) -> None:
         self.rig, self.webhooks = Rig(), Webhooks()
         self.duty = EventDelivery(self.rig.metadata, self.rig.clock, self.webhooks.send)
 
     async def queue(self, destination: str, *names: str, age_seconds: int = 0) -> None:
-        """Events of keys with these names."""
+        """Queue one event for each of the given object keys."""
         at_ms = self.rig.clock.wall_ms - age_seconds * 1000
         for name in names:
             event = EventRecord(
@@ -84,7 +85,7 @@ def play(scene: Callable[[Scene], Awaitable[None]]) -> None:
     asyncio.run(run())
 
 
-def test_events_go_out_in_order_and_only_once() -> None:
+def test_events_are_delivered_in_order_and_only_once() -> None:
     async def scene(it: Scene) -> None:
         names = [f"{number:03}" for number in range(250)]
         await it.queue("one", *names)
@@ -97,7 +98,7 @@ def test_events_go_out_in_order_and_only_once() -> None:
     play(scene)
 
 
-def test_a_destination_that_is_down_gets_all_later_and_holds_up_no_other() -> None:
+def test_offline_destination_catches_up_and_does_not_block_others() -> None:
     async def scene(it: Scene) -> None:
         it.webhooks.down.add("http://one")
         await it.queue("one", "a")
@@ -108,14 +109,14 @@ def test_a_destination_that_is_down_gets_all_later_and_holds_up_no_other() -> No
         assert it.duty.deliveries["one"].failed == 10
         it.webhooks.down.clear()
         await it.later(1)
-        assert it.webhooks.taken == [("two", "b")]  # not before its pause is over
+        assert it.webhooks.taken == [("two", "b")]  # no retry before the backoff ends
         await it.later(PAUSE_SECONDS[1])
         assert it.webhooks.taken == [("two", "b"), ("one", "a")]
 
     play(scene)
 
 
-def test_a_destination_that_hangs_holds_up_no_other() -> None:
+def test_hung_destination_does_not_block_others() -> None:
     async def scene(it: Scene) -> None:
         it.webhooks.hangs.add("http://one")
         await it.queue("one", "a")
@@ -130,7 +131,7 @@ def test_a_destination_that_hangs_holds_up_no_other() -> None:
     play(scene)
 
 
-def test_an_event_that_is_never_taken_holds_up_no_other_and_goes_after_a_day() -> None:
+def test_rejected_event_does_not_block_others_and_expires_after_a_day() -> None:
     async def scene(it: Scene) -> None:
         it.webhooks.never.add("b")
         await it.queue("one", "a", "b", "c", "d", "e", "f")
@@ -145,8 +146,8 @@ def test_an_event_that_is_never_taken_holds_up_no_other_and_goes_after_a_day() -
     play(scene)
 
 
-def test_an_event_is_not_given_up_before_it_was_tried() -> None:
-    """Whatever its age: the keeper's clock may be ahead by days, or no keeper ran for so long."""
+def test_event_does_not_expire_before_its_first_attempt() -> None:
+    """An event can look days old because the keeper's clock is ahead or no keeper was running."""
 
     async def scene(it: Scene) -> None:
         await it.queue("one", "a", "b", age_seconds=2 * AGE_SECONDS_MAX)
@@ -157,7 +158,7 @@ def test_an_event_is_not_given_up_before_it_was_tried() -> None:
     play(scene)
 
 
-def test_nor_because_another_one_was_refused() -> None:
+def test_event_does_not_expire_because_another_was_rejected() -> None:
     async def scene(it: Scene) -> None:
         names = [f"{number:03}" for number in range(3 * notifications.ROUND_EVENTS)]
         it.webhooks.never |= {*names[: notifications.WEBHOOK_CONCURRENCY]}
@@ -170,8 +171,8 @@ def test_nor_because_another_one_was_refused() -> None:
     play(scene)
 
 
-def test_an_event_that_is_never_taken_is_not_tried_with_each_page_of_others() -> None:
-    """Where it ran into a timeout, hardly ten events a second were delivered, and the rest given up."""
+def test_rejected_event_is_not_retried_with_every_page() -> None:
+    """A timeout on every page would limit delivery to about ten events per second."""
 
     async def scene(it: Scene) -> None:
         it.webhooks.never.add("000")
@@ -187,8 +188,8 @@ def test_an_event_that_is_never_taken_is_not_tried_with_each_page_of_others() ->
     play(scene)
 
 
-def test_many_events_that_are_never_taken_hold_up_no_other() -> None:
-    """More than are sent at once, and more than are read at once."""
+def test_many_rejected_events_do_not_block_others() -> None:
+    """More events are rejected than fit in one send batch or one read page."""
 
     async def scene(it: Scene) -> None:
         names = [f"{number:03}" for number in range(notifications.ROUND_EVENTS + 10)]
@@ -207,8 +208,10 @@ def test_many_events_that_are_never_taken_hold_up_no_other() -> None:
     play(scene)
 
 
-def test_what_was_refused_is_remembered_though_an_event_comes_before_it() -> None:
-    """Of a gateway whose clock is behind. All others were tried again then, a few a minute, before later ones."""
+def test_rejections_are_remembered_when_an_earlier_event_arrives() -> None:
+    """A gateway whose clock is behind queues such an event. It must not cause a retry of all
+    others.
+    """
 
     async def scene(it: Scene) -> None:
         names = [f"{number:03}" for number in range(3 * notifications.ROUND_EVENTS)]
@@ -227,7 +230,7 @@ def test_what_was_refused_is_remembered_though_an_event_comes_before_it() -> Non
     play(scene)
 
 
-def test_a_broker_gets_the_events_of_an_object_in_order_or_waits() -> None:
+def test_broker_receives_the_events_of_an_object_in_order() -> None:
     async def scene(it: Scene) -> None:
         broker = "kafka://one:9092/events"
         await it.rig.metadata.destinations.create("one", broker, replace=True)
@@ -261,8 +264,8 @@ def test_a_broker_gets_the_events_of_an_object_in_order_or_waits() -> None:
     play(scene)
 
 
-def test_events_are_later_than_those_of_before_a_move_to_another_metadata() -> None:
-    """Whose revisions begin anew: who compares sequencers would take them for old ones."""
+def test_sequencers_keep_increasing_after_a_metadata_migration() -> None:
+    """Revisions restart after a migration, but consumers order events by their sequencers."""
 
     async def sequencer(life: int, changes: int) -> str:
         it, told = Scene(), list[str]()
@@ -286,8 +289,8 @@ def test_events_are_later_than_those_of_before_a_move_to_another_metadata() -> N
     asyncio.run(scene())
 
 
-def test_of_too_many_the_oldest_go(monkeypatch: pytest.MonkeyPatch) -> None:
-    """However many came in a pause."""
+def test_oldest_events_are_dropped_when_the_queue_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The limit holds however many events arrive during a backoff."""
     monkeypatch.setattr(notifications, "WAITING_MAX", 5)
     monkeypatch.setattr(notifications, "_DROPPED_AT_ONCE", 2)
 
@@ -303,7 +306,7 @@ def test_of_too_many_the_oldest_go(monkeypatch: pytest.MonkeyPatch) -> None:
     play(scene)
 
 
-def test_a_destination_whose_record_is_damaged_holds_up_no_other() -> None:
+def test_damaged_destination_record_does_not_block_others() -> None:
     async def scene(it: Scene) -> None:
         await it.rig.memory.txn(Txn((), (Put(keys.destination("one"), b"\xff"),)))
         await it.queue("one", "a")
@@ -317,7 +320,7 @@ def test_a_destination_whose_record_is_damaged_holds_up_no_other() -> None:
     play(scene)
 
 
-def test_what_is_sent_to_a_deleted_destination_goes() -> None:
+def test_events_for_a_deleted_destination_are_dropped() -> None:
     async def scene(it: Scene) -> None:
         await it.queue("gone", "a", "b")
         await it.queue("two", "c")
@@ -329,8 +332,8 @@ def test_what_is_sent_to_a_deleted_destination_goes() -> None:
     play(scene)
 
 
-def test_a_removal_in_the_millisecond_of_the_write_is_an_event_of_its_own() -> None:
-    """By the clock of another machine."""
+def test_write_and_delete_in_the_same_millisecond_are_separate_events() -> None:
+    """The two timestamps can be equal because they come from different machines."""
 
     async def scene() -> None:
         rig = Rig()
@@ -356,8 +359,8 @@ def test_a_removal_in_the_millisecond_of_the_write_is_an_event_of_its_own() -> N
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_there_is_an_event_exactly_for_each_change_that_took_place(seed: int) -> None:
-    """Two gateways write and delete one key while answers get lost."""
+def test_every_committed_change_has_exactly_one_event(seed: int) -> None:
+    """Two gateways write and delete one key while metastore responses are lost."""
 
     async def scene() -> None:
         rig = Rig(seed, lost_responses=0.3)
@@ -415,7 +418,7 @@ def test_there_is_an_event_exactly_for_each_change_that_took_place(seed: int) ->
     asyncio.run(scene())
 
 
-def test_one_of_the_most_destinations_that_there_may_be_can_be_changed(
+def test_destination_can_be_changed_at_the_destination_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(destinations, "DESTINATIONS_MAX", 2)

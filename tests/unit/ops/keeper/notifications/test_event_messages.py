@@ -1,4 +1,4 @@
-"""Notification messages, compared with recorded ones of AWS."""
+"""Notification messages match messages recorded from AWS."""
 
 import json
 
@@ -27,7 +27,7 @@ NOTHING = {"eTag": "d41d8cd98f00b204e9800998ecf8427e"}
         ("ObjectAcl:Put", "2.3", ETAG),
     ],
 )
-def test_what_is_told_of_an_object(event: str, version: str, told: dict[str, object]) -> None:
+def test_message_describes_the_object(event: str, version: str, told: dict[str, object]) -> None:
     record = EventRecord(
         event=event,
         rule_id="rule",

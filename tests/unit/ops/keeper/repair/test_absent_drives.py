@@ -1,4 +1,4 @@
-"""Drives that are taken out of the map after an absence, leadership and history compaction."""
+"""Marking offline drives out, closing epochs, and compacting metadata history."""
 
 import asyncio
 from collections.abc import Coroutine
@@ -38,7 +38,7 @@ def run(scene: Coroutine[Any, Any, T]) -> T:
 
 
 class HandClock(SystemClock):
-    """Monotonic time that the test moves."""
+    """A clock whose monotonic time is set by the test."""
 
     def __init__(self) -> None:
         self.at = 100.0
@@ -61,12 +61,12 @@ def record(number: int, condition: str = "up") -> DriveRecord:
 
 
 def drives(*numbers: int) -> frozenset[DriveId]:
-    """The ids of these."""
+    """Return the IDs of the drives with these numbers."""
     return frozenset(DriveId(record(number).drive) for number in numbers)
 
 
 class Fallible(MemoryMetastore):
-    """A store that may stop answering."""
+    """A metastore that can be made to stop responding."""
 
     down = False
 
@@ -77,7 +77,7 @@ class Fallible(MemoryMetastore):
 
 
 class Rig:
-    """Seven drives on seven hosts under 4+2; grace of ten seconds."""
+    """Seven drives on seven hosts, with scheme 4+2 and a grace period of ten seconds."""
 
     def __init__(self) -> None:
         self.clock = HandClock()
@@ -111,7 +111,7 @@ class Rig:
         return {d.drive_id[0] for d in now.drives if d.state is DriveState.OUT}
 
 
-def test_an_absence_counts_only_while_it_is_seen() -> None:
+def test_offline_time_counts_only_while_it_is_observed() -> None:
     absences = DriveStateTimer()
     drive = DriveId(b"d" * 16)
     absences.observe(0.0, [drive])
@@ -120,14 +120,14 @@ def test_an_absence_counts_only_while_it_is_seen() -> None:
     absences.record_gap()
     absences.observe(50.0, [drive])
     assert absences.seconds == {drive: 3.0}
-    absences.observe(90.0, [drive])  # this process stood still
+    absences.observe(90.0, [drive])  # this process was stalled
     assert absences.seconds == {drive: 8.0}
     absences.observe(91.0, [])
     assert absences.seconds == {}
     assert absences.longer_than(0) == frozenset()
 
 
-def test_a_drive_is_out_after_the_grace_time_and_not_before() -> None:
+def test_drive_is_marked_out_only_after_the_grace_period() -> None:
     async def scene() -> None:
         rig = await Rig().open()
         await rig.pass_(3)
@@ -147,7 +147,7 @@ def test_a_drive_is_out_after_the_grace_time_and_not_before() -> None:
     run(scene())
 
 
-def test_a_drive_that_returns_in_time_stays() -> None:
+def test_drive_that_returns_within_the_grace_period_stays_in() -> None:
     async def scene() -> None:
         rig = await Rig().open()
         await rig.pass_(1)
@@ -161,14 +161,14 @@ def test_a_drive_that_returns_in_time_stays() -> None:
     run(scene())
 
 
-def test_nobody_is_put_out_while_more_than_one_domain_is_missing(
+def test_no_drive_is_marked_out_while_several_failure_domains_are_missing(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def scene() -> None:
         rig = await Rig().open(9)
         await rig.gone(3)
         await rig.pass_(8)
-        await rig.gone(4)  # the second goes before the first one's grace is over
+        await rig.gone(4)  # the second goes offline within the first one's grace period
         await rig.pass_(30)
         assert await rig.out() == set()
         assert rig.departures.status()["held_back"] == "more than one failure domain is missing"
@@ -183,7 +183,7 @@ def test_nobody_is_put_out_while_more_than_one_domain_is_missing(
     assert caplog.text.count("more than one failure domain") == 1
 
 
-def test_all_leases_lost_at_once_put_nobody_out() -> None:
+def test_losing_all_leases_at_once_marks_no_drive_out() -> None:
     async def scene() -> None:
         rig = await Rig().open()
         for number in range(7):
@@ -194,7 +194,7 @@ def test_all_leases_lost_at_once_put_nobody_out() -> None:
     run(scene())
 
 
-def test_grace_does_not_count_while_the_metadata_store_is_unwell() -> None:
+def test_grace_period_pauses_while_the_metastore_is_unhealthy() -> None:
     async def scene() -> None:
         rig = await Rig().open()
         await rig.gone(3)
@@ -212,7 +212,7 @@ def test_grace_does_not_count_while_the_metadata_store_is_unwell() -> None:
     run(scene())
 
 
-def test_a_keeper_that_does_not_lead_watches_and_may_take_over() -> None:
+def test_standby_keeper_tracks_offline_drives_and_can_take_over() -> None:
     async def scene() -> None:
         rig = await Rig().open()
         await rig.gone(3)
@@ -224,7 +224,7 @@ def test_a_keeper_that_does_not_lead_watches_and_may_take_over() -> None:
     run(scene())
 
 
-def test_a_drive_that_its_node_calls_failed_is_not_waited_for() -> None:
+def test_failed_drive_is_marked_out_without_a_grace_period() -> None:
     async def scene() -> None:
         rig = await Rig().open()
         await rig.there(3, "failed")
@@ -236,7 +236,7 @@ def test_a_drive_that_its_node_calls_failed_is_not_waited_for() -> None:
     run(scene())
 
 
-def test_a_drive_that_was_put_out_is_in_use_again_once_it_is_back_and_stays() -> None:
+def test_drive_marked_out_is_used_again_after_it_stays_online() -> None:
     async def scene() -> None:
         rig = await Rig().open()
         await rig.gone(3)
@@ -244,7 +244,7 @@ def test_a_drive_that_was_put_out_is_in_use_again_once_it_is_back_and_stays() ->
         assert await rig.out() == {3}
         await rig.there(3)
         await rig.pass_(1)
-        await rig.gone(3)  # it does not stay
+        await rig.gone(3)  # it goes offline again
         await rig.pass_(1)
         await rig.there(3)
         await rig.pass_(1)
@@ -253,13 +253,13 @@ def test_a_drive_that_was_put_out_is_in_use_again_once_it_is_back_and_stays() ->
         assert await rig.out() == set()
         now, _ = await rig.maps.current()
         assert now is not None
-        assert now.open_epochs == (2, 1)  # what was being rebuilt is not waited for
+        assert now.open_epochs == (2, 1)  # the running rebuild does not delay its return
         assert rig.departures.status()["taken_back"] == 1
 
     run(scene())
 
 
-def test_what_an_operator_declared_out_or_was_emptying_stays_out() -> None:
+def test_drive_that_was_draining_or_marked_out_by_an_operator_stays_out() -> None:
     async def scene() -> None:
         rig = await Rig().open(9)
         emptied, declared = DriveId(record(3).drive), DriveId(record(4).drive)
@@ -278,7 +278,7 @@ def test_what_an_operator_declared_out_or_was_emptying_stays_out() -> None:
     run(scene())
 
 
-def test_an_epoch_is_closed_when_the_inventory_under_it_found_nothing_out_of_place() -> None:
+def test_epoch_closes_when_its_scan_finds_no_misplaced_shards() -> None:
     async def scene() -> None:
         rig = await Rig().open()
         await rig.maps.change(lambda now: add_drives(now, [record(9)]))
@@ -293,11 +293,11 @@ def test_an_epoch_is_closed_when_the_inventory_under_it_found_nothing_out_of_pla
             assert now is not None
             return (now.epoch, *now.open_epochs)
 
-        assert await epochs() == (2, 1)  # no inventory yet
+        assert await epochs() == (2, 1)  # no shard scan yet
         progress.due, progress.epoch, progress.misplaced = False, 2, 3
         assert await epochs() == (2, 1)
         progress.misplaced, progress.unlisted = 0, 1
-        assert await epochs() == (2, 1)  # nobody knows where all parts are
+        assert await epochs() == (2, 1)  # not all parts could be located
         progress.unlisted, progress.epoch = 0, 1
         assert await epochs() == (2, 1)  # it ran under another map
         progress.epoch = 2
@@ -308,9 +308,8 @@ def test_an_epoch_is_closed_when_the_inventory_under_it_found_nothing_out_of_pla
     run(scene())
 
 
-def test_an_epoch_stays_open_while_a_drive_that_the_inventory_could_not_ask_may_come_back() -> None:
-    """A draining drive and the home of what it holds are both away: nothing that was seen lies out of
-    place, and yet nothing was moved."""
+def test_epoch_stays_open_while_an_unscanned_drive_may_return() -> None:
+    """With a draining drive and its target both offline, the scan sees no misplaced shard."""
 
     async def scene() -> None:
         rig = await Rig().open(8)
@@ -334,9 +333,10 @@ def test_an_epoch_stays_open_while_a_drive_that_the_inventory_could_not_ask_may_
     run(scene())
 
 
-def test_an_epoch_stays_open_while_nobody_has_seen_what_a_draining_drive_holds() -> None:
-    """Its node goes, or makes an index anew, within an inventory and so late that no keeper waits for it
-    yet: what it holds was not there to be moved."""
+def test_epoch_stays_open_until_a_draining_drive_was_scanned() -> None:
+    """The node goes offline or rebuilds an index during the scan, before any keeper waits for
+    it.
+    """
 
     async def scene() -> None:
         rig = await Rig().open(8)
@@ -360,8 +360,10 @@ def test_an_epoch_stays_open_while_nobody_has_seen_what_a_draining_drive_holds()
     run(scene())
 
 
-def test_on_one_machine_a_drive_that_cannot_be_used_holds_an_epoch_open() -> None:
-    """Nobody puts it out after a while: it comes back, is replaced, or an operator gives it up."""
+def test_unusable_drive_keeps_the_epoch_open_on_a_single_machine() -> None:
+    """`serve` never marks a drive out: it must return, be replaced or be marked out by an
+    operator.
+    """
 
     async def scene() -> None:
         rig = await Rig().open(8)
@@ -386,8 +388,8 @@ def test_on_one_machine_a_drive_that_cannot_be_used_holds_an_epoch_open() -> Non
     run(scene())
 
 
-def test_an_epoch_stays_open_until_an_inventory_counted_on_a_new_drive() -> None:
-    """A keeper that has no connection to its node yet finds nothing that could be moved there."""
+def test_epoch_stays_open_until_a_scan_covers_a_new_drive() -> None:
+    """A keeper that is not yet connected to the drive's node finds nothing to move there."""
 
     async def scene() -> None:
         rig = await Rig().open()
@@ -399,7 +401,7 @@ def test_an_epoch_stays_open_until_an_inventory_counted_on_a_new_drive() -> None
         )
         await moves.work()
         assert moves.status() == {"closed": 0, "waits_for": [record(9).drive.hex()]}
-        await rig.gone(9)  # no less to be waited for
+        await rig.gone(9)  # an offline drive is still waited for
         await moves.work()
         assert moves.status()["closed"] == 0
         await rig.there(9, "failed")
@@ -409,7 +411,7 @@ def test_an_epoch_stays_open_until_an_inventory_counted_on_a_new_drive() -> None
     run(scene())
 
 
-def test_an_epoch_stays_open_when_another_has_led_since_the_inventory_began() -> None:
+def test_epoch_stays_open_if_the_leader_changed_during_the_scan() -> None:
     async def scene() -> None:
         rig = await Rig().open()
         await rig.maps.change(lambda now: add_drives(now, [record(9)]))
@@ -427,7 +429,7 @@ def test_an_epoch_stays_open_when_another_has_led_since_the_inventory_began() ->
     run(scene())
 
 
-def test_a_change_of_the_map_is_made_once_and_on_the_newest() -> None:
+def test_map_change_is_applied_once_to_the_newest_map() -> None:
     async def scene() -> None:
         empty = MapStore(MemoryMetastore(SystemClock()))
         with pytest.raises(OperationFailed, match="admin init"):
@@ -447,7 +449,7 @@ def test_a_change_of_the_map_is_made_once_and_on_the_newest() -> None:
     run(scene())
 
 
-def test_old_history_is_forgotten_and_young_history_kept() -> None:
+def test_old_history_is_compacted_and_recent_history_is_kept() -> None:
     async def scene() -> None:
         clock = HandClock()
         metastore = MemoryMetastore(SystemClock())
@@ -467,7 +469,7 @@ def test_old_history_is_forgotten_and_young_history_kept() -> None:
     run(scene())
 
 
-def test_history_is_forgotten_also_after_an_older_etcd_was_restored() -> None:
+def test_history_is_compacted_after_an_older_etcd_was_restored() -> None:
     async def scene() -> None:
         clock = HandClock()
         newer, older = MemoryMetastore(SystemClock()), MemoryMetastore(SystemClock())
@@ -485,8 +487,8 @@ def test_history_is_forgotten_also_after_an_older_etcd_was_restored() -> None:
     run(scene())
 
 
-def test_a_keeper_that_leads_nothing_compacts() -> None:
-    """Without space etcd grants no lease to lead with, and compaction is what makes room."""
+def test_keeper_compacts_without_being_leader() -> None:
+    """A full etcd grants no lease for leadership, and only compaction frees space."""
     led: list[str] = []
 
     def leading(duty: Job) -> Job:

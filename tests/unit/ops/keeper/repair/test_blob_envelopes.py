@@ -1,4 +1,4 @@
-"""One shard that says something else than the others of its blob: nothing is deleted or copied on its word."""
+"""No blob is deleted or copied on the evidence of one shard that disagrees with the others."""
 
 import msgspec
 import pytest
@@ -18,7 +18,7 @@ def no_grace(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def envelopes(cluster: Cluster, ref: BlobRef) -> list[ShardEnvelope]:
-    """Of each shard that is there, by index."""
+    """Return the envelopes of the blob's existing shards, in index order."""
     held = {
         shard.index: decode_envelope(envelope)
         for drive in cluster.node.drives.values()
@@ -29,7 +29,7 @@ def envelopes(cluster: Cluster, ref: BlobRef) -> list[ShardEnvelope]:
 
 
 def garble(cluster: Cluster, ref: BlobRef, *indexes: int, **fields: object) -> None:
-    """These shards name another owner, under checksums that are right."""
+    """Give these shards a wrong owner, with valid checksums."""
     for drive in cluster.node.drives.values():
         for index in indexes:
             shard = ShardId(BlobId(ref.blob), index)
@@ -68,8 +68,8 @@ def test_the_sweep_corrects_the_one_shard_that_names_another_owner(
     run(scenario)
 
 
-def test_most_shards_are_not_believed_against_the_metadata() -> None:
-    """Earlier repairs may have copied what was wrong."""
+def test_metadata_overrides_a_majority_of_shard_envelopes() -> None:
+    """Earlier repairs may have copied the wrong envelope to most shards."""
 
     async def scenario(cluster: Cluster) -> None:
         ref = next(ref for ref in cluster.refs if ref.k == 4 and ref.size_bytes)
@@ -83,7 +83,7 @@ def test_most_shards_are_not_believed_against_the_metadata() -> None:
     run(scenario)
 
 
-def test_a_blob_that_nobody_uses_is_deleted_once_all_its_shards_say_the_same() -> None:
+def test_unused_blob_is_deleted_once_all_its_envelopes_agree() -> None:
     async def scenario(cluster: Cluster) -> None:
         unused, divided, one_wrong = [ref for ref in cluster.refs if ref.k == 4][:3]
         for ref in (unused, divided, one_wrong):
@@ -104,8 +104,10 @@ def test_a_blob_that_nobody_uses_is_deleted_once_all_its_shards_say_the_same() -
     run(scenario)
 
 
-def test_all_blobs_of_a_group_that_nobody_uses_are_deleted_in_one_pass() -> None:
-    """A keeper that dies while it stores an object of many parts again leaves thousands."""
+def test_all_unused_blobs_of_a_group_are_deleted_in_one_pass() -> None:
+    """A keeper that crashes while re-encoding a multipart object leaves thousands of unused
+    blobs.
+    """
 
     async def scenario(cluster: Cluster) -> None:
         parts = [ref for ref in cluster.refs if ref.k == 4][:5]
@@ -122,7 +124,7 @@ def test_all_blobs_of_a_group_that_nobody_uses_are_deleted_in_one_pass() -> None
     run(scenario)
 
 
-def test_a_record_that_cannot_be_read_may_use_the_blob() -> None:
+def test_blob_is_kept_if_its_record_is_unreadable() -> None:
     async def scenario(cluster: Cluster) -> None:
         before = cluster.bodies()
         owner = envelopes(cluster, cluster.refs[0])[0].owner_key

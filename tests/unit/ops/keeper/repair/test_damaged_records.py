@@ -1,4 +1,4 @@
-"""A metadata record that cannot be decoded costs its own object, and is mended from the drives."""
+"""An undecodable metadata record affects only its object and is repaired from the drives."""
 
 from pathlib import Path
 
@@ -31,7 +31,7 @@ __all__ = ["run"]
 
 
 async def flip(metastore: Metastore, record_key: bytes, at: int = 0) -> bytes:
-    """Another bit in a record; its first byte is the version. The record as it was."""
+    """Flip a bit in a record and return the original value. Byte 0 is the format version."""
     (found,) = await metastore.get_many([record_key])
     assert found is not None
     value = bytearray(found.value)
@@ -45,7 +45,7 @@ async def damage(service: Service, key: str) -> None:
     await flip(service.rig.memory, bucket.object_key(key))
 
 
-def test_others_are_listed_and_read_and_the_key_can_be_written_and_deleted(run: Run) -> None:
+def test_damaged_record_can_be_overwritten_or_deleted_and_affects_no_other_key(run: Run) -> None:
     async def listed(s: Service) -> list[str]:
         listing = await s.call("ListObjectsV2", "GET", "?list-type=2&fetch-owner=true")
         versions = await s.call("ListObjectVersions", "GET", "?versions")
@@ -74,7 +74,7 @@ def test_others_are_listed_and_read_and_the_key_can_be_written_and_deleted(run: 
     run(scenario)
 
 
-def test_repair_goes_past_a_damaged_record_and_mends_it_from_its_shards() -> None:
+def test_repair_continues_past_a_damaged_record_and_restores_it_from_shards() -> None:
     async def scenario(cluster: Cluster) -> None:
         key = keys.object_(BucketId(bytes(8)), b"6")
         before = await flip(cluster.metastore, key)
@@ -86,7 +86,7 @@ def test_repair_goes_past_a_damaged_record_and_mends_it_from_its_shards() -> Non
         assert found.value == before
         assert cluster.repair.damaged_records.status() == {"count": 0, "mended": 1, "keys": []}
         cluster.clock.seconds += 1000
-        await cluster.repair.work()  # now what it names is whole again, too
+        await cluster.repair.work()  # the record's blob is repaired too
         assert not cluster.repair.progress.pending
         for blob in await locate_blobs(cluster.refs, {"local": cluster.node}):
             assert blob.missing == ()
@@ -94,7 +94,7 @@ def test_repair_goes_past_a_damaged_record_and_mends_it_from_its_shards() -> Non
     run_repair(scenario)
 
 
-def test_a_record_that_decays_meanwhile_is_found_by_the_next_count() -> None:
+def test_newly_damaged_record_is_found_by_the_next_count() -> None:
     async def scenario(cluster: Cluster) -> None:
         await cluster.repair.work()
         key = keys.object_(BucketId(bytes(8)), b"6")
@@ -110,7 +110,7 @@ def test_a_record_that_decays_meanwhile_is_found_by_the_next_count() -> None:
     run_repair(scenario)
 
 
-def test_what_cannot_be_mended_is_named_and_its_shards_stay() -> None:
+def test_unrepairable_record_is_reported_and_its_shards_are_kept() -> None:
     async def scenario(cluster: Cluster) -> None:
         key = keys.object_(BucketId(bytes(8)), b"6")
         await cluster.metastore.txn(Txn((), (Put(key, b"\xffgibberish"),)))
@@ -127,7 +127,7 @@ def test_what_cannot_be_mended_is_named_and_its_shards_stay() -> None:
     run_repair(scenario)
 
 
-def test_garbage_goes_on_past_a_damaged_part_of_an_upload_that_was_aborted(
+def test_garbage_collection_continues_past_a_damaged_part_of_an_aborted_upload(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario(s: multipart_service.Service) -> None:
@@ -154,10 +154,10 @@ def test_garbage_goes_on_past_a_damaged_part_of_an_upload_that_was_aborted(
     multipart_service.runner_in(tmp_path, monkeypatch)(scenario)
 
 
-def test_parts_of_an_aborted_upload_whose_garbage_entry_is_damaged_are_not_kept(
+def test_parts_of_an_aborted_upload_are_deleted_despite_a_damaged_garbage_entry(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Nobody else would have deleted their records, by which their blobs are in use."""
+    """Nothing else would delete the part records, which keep their blobs in use."""
 
     async def scenario(s: multipart_service.Service) -> None:
         upload = await s.create()

@@ -1,4 +1,4 @@
-"""The keeper's inventory misses no blob that moves meanwhile."""
+"""The shard scan misses no blob whose record moves during the scan."""
 
 import asyncio
 
@@ -31,7 +31,7 @@ def object_record(name: str) -> bytes:
 
 
 async def walked(store: MemoryMetastore, change: Txn, step: int) -> set[str]:
-    """The blobs that an inventory sees while the change comes after so many of its pages."""
+    """Return the blobs that a scan sees if `change` is committed after `step` pages."""
     found: set[str] = set()
     pages = inventory.scan_blobs(store, objects=None)  # type: ignore[arg-type]
     turn = 0
@@ -49,7 +49,7 @@ async def walked(store: MemoryMetastore, change: Txn, step: int) -> set[str]:
 
 @pytest.mark.parametrize("step", STEPS)
 @pytest.mark.parametrize("target", [b"a", b"z"])
-def test_a_part_that_becomes_an_object_meanwhile_is_seen(
+def test_scan_sees_a_part_whose_upload_completes_during_the_scan(
     monkeypatch: pytest.MonkeyPatch, step: int, target: bytes
 ) -> None:
     monkeypatch.setattr(inventory, "PAGE_RECORDS", 1)
@@ -71,8 +71,8 @@ def test_a_part_that_becomes_an_object_meanwhile_is_seen(
     asyncio.run(main())
 
 
-def test_objects_of_many_parts_are_not_all_looked_at_together() -> None:
-    """A page of them took more memory than a keeper has. It began anew, and never came to the end."""
+def test_scan_limits_how_many_multipart_objects_it_loads_at_once() -> None:
+    """A whole page of multipart objects can need more memory than a keeper has."""
     parts = tuple(
         PartRef(
             number=number,

@@ -1,4 +1,4 @@
-"""Repair over in-memory nodes."""
+"""Shard repair, tested on in-memory nodes."""
 
 import dataclasses
 import itertools
@@ -35,7 +35,7 @@ def test_two_shards_of_a_blob_are_never_rebuilt_on_one_drive() -> None:
         for found in await locate_blobs(cluster.refs, {"local": cluster.node}):
             held = [holding.drive for where in found.shards.values() for holding in where]
             assert len(held) == len(set(held))
-            # Copies find spare drives; four plus two has none to spare, and says so.
+            # Replicated blobs find spare drives. 4+2 has no spare, which is reported.
             assert found.tolerance == (2 if found.ref.k == 1 else 0)
         assert cluster.repair.progress.pending > 0
         assert cluster.repair.progress.tolerance == 0
@@ -44,7 +44,7 @@ def test_two_shards_of_a_blob_are_never_rebuilt_on_one_drive() -> None:
 
 
 @pytest.mark.parametrize("pair", [(0, 1), (2, 5), (3, 4)])
-def test_drives_that_come_back_empty_get_every_shard_home(pair: tuple[int, int]) -> None:
+def test_drives_that_return_empty_get_all_their_shards_back(pair: tuple[int, int]) -> None:
     async def scenario(cluster: Cluster) -> None:
         before = cluster.bodies()
         cluster.wipe(*(DRIVES[n] for n in pair))
@@ -63,7 +63,7 @@ def test_drives_that_come_back_empty_get_every_shard_home(pair: tuple[int, int])
     run(scenario)
 
 
-def test_what_cannot_be_read_is_counted_and_not_invented() -> None:
+def test_unreadable_blob_is_counted_and_not_rebuilt() -> None:
     async def scenario(cluster: Cluster) -> None:
         cluster.wipe(*DRIVES[:3])
         cluster.live = frozenset(DRIVES)
@@ -75,13 +75,13 @@ def test_what_cannot_be_read_is_counted_and_not_invented() -> None:
 
 
 class NoLists:
-    """Objects whose lists of parts cannot be read."""
+    """A blob reader that cannot read any part table."""
 
     async def read_bytes(self, ref: BlobRef) -> bytes:
         raise BlobUnavailable("away")
 
 
-def test_a_list_of_parts_that_cannot_be_read_holds_up_nothing_but_the_end_of_moves() -> None:
+def test_unreadable_part_table_blocks_only_the_closing_of_the_epoch() -> None:
     async def scenario(cluster: Cluster) -> None:
         listed = keys.object_(BucketId(bytes(8)), b"0-listed")
         lost = BlobRef(blob=bytes(16), k=4, m=2, stripe_size_bytes=STRIPE, size_bytes=9)
@@ -112,14 +112,14 @@ def test_a_list_of_parts_that_cannot_be_read_holds_up_nothing_but_the_end_of_mov
         assert census["by_tolerance"]["lost"]["blobs"] == 1
         await cluster.metastore.txn(Txn((), (DeleteRange(listed),)))
         cluster.clock.seconds += 1000
-        await cluster.repair.work()  # what could not be read is looked at again
+        await cluster.repair.work()  # the unreadable table is retried
         assert cluster.repair.progress.unlisted == 0
 
     run(scenario)
 
 
 @pytest.mark.parametrize("home_is_whole", [True, False])
-def test_a_second_shard_of_an_index_goes_only_beside_a_whole_one_at_home(
+def test_duplicate_shard_is_deleted_only_if_the_preferred_copy_is_intact(
     home_is_whole: bool,
 ) -> None:
     async def scenario(cluster: Cluster) -> None:
@@ -143,7 +143,7 @@ def test_a_second_shard_of_an_index_goes_only_beside_a_whole_one_at_home(
     run(scenario)
 
 
-def test_a_node_that_goes_while_a_shard_is_on_its_way_there_costs_only_that_shard() -> None:
+def test_node_failure_during_a_transfer_affects_only_that_shard() -> None:
     async def scenario(cluster: Cluster) -> None:
         cluster.wipe(DRIVES[1], DRIVES[2])
         cluster.live = frozenset(DRIVES)
@@ -159,7 +159,7 @@ def test_a_node_that_goes_while_a_shard_is_on_its_way_there_costs_only_that_shar
     run(scenario)
 
 
-def test_what_a_drive_holds_that_is_waited_for_is_not_rebuilt_elsewhere() -> None:
+def test_shards_of_an_awaited_drive_are_not_rebuilt_elsewhere() -> None:
     async def scenario(cluster: Cluster) -> None:
         before = cluster.bodies()
         lost = DRIVES[2]
@@ -171,9 +171,7 @@ def test_what_a_drive_holds_that_is_waited_for_is_not_rebuilt_elsewhere() -> Non
         assert cluster.repair.progress.pending > 0
         mark = keys.damage(Partition(3), Slot(2))
         await cluster.metastore.txn(Txn((), (Put(mark, b""),)))
-        assert (
-            not await cluster.repair.has_damage_marks()
-        )  # it is about the drive that is waited for
+        assert not await cluster.repair.has_damage_marks()  # the mark belongs to the awaited drive
         other = keys.damage(Partition(3), Slot(1))
         await cluster.metastore.txn(Txn((), (Put(other, b""),)))
         assert await cluster.repair.has_damage_marks()
@@ -190,10 +188,10 @@ def test_what_a_drive_holds_that_is_waited_for_is_not_rebuilt_elsewhere() -> Non
 
 
 @pytest.mark.parametrize("has_failed", [False, True])
-def test_a_drive_that_went_and_came_back_within_an_inventory_is_looked_at_again(
+def test_drive_that_was_briefly_offline_during_a_scan_is_scanned_again(
     has_failed: bool,
 ) -> None:
-    """Else nobody would ever count on what it holds, nor bring home what lies there."""
+    """Otherwise its shards would never be counted or moved to their preferred drives."""
 
     async def scenario(cluster: Cluster) -> None:
         await cluster.repair.work()
@@ -207,7 +205,7 @@ def test_a_drive_that_went_and_came_back_within_an_inventory_is_looked_at_again(
             return tuple(tuple(info for info in infos if info.drive != away) for infos in found)
 
         async def with_it_again(wanted: Range) -> RangeResult:
-            if wanted.key.startswith(keys.REFERENCES):  # behind the objects
+            if wanted.key.startswith(keys.REFERENCES):  # after the objects were scanned
                 cluster.live, cluster.waits, cluster.lost = (
                     frozenset(DRIVES),
                     frozenset(),
@@ -228,9 +226,11 @@ def test_a_drive_that_went_and_came_back_within_an_inventory_is_looked_at_again(
     run(scenario)
 
 
-def test_what_an_inventory_could_not_ask_is_told_until_one_has_asked_it() -> None:
-    """A drive that is draining and the one that takes over from it, away together and one after the
-    other: as long as one of them may come back, nobody knows that the moves are done."""
+def test_unscanned_drive_is_reported_until_a_scan_covers_it() -> None:
+    """A draining drive and its target are offline, together and then in turn.
+
+    The moves are not known to be complete while either drive may return.
+    """
 
     async def scenario(cluster: Cluster) -> None:
         await cluster.repair.work()
@@ -262,7 +262,7 @@ def test_what_an_inventory_could_not_ask_is_told_until_one_has_asked_it() -> Non
         assert await look(leaving, home) == {leaving, home}
         assert await look(leaving) == {leaving}
         assert await look() == frozenset()
-        # What has a drive left to go to has gone there.
+        # Every shard that had an available target has moved.
         for found in await locate_blobs(cluster.refs, {"local": cluster.node}):
             if found.ref.k == 1:
                 assert leaving not in found.drives
@@ -271,7 +271,7 @@ def test_what_an_inventory_could_not_ask_is_told_until_one_has_asked_it() -> Non
     run(scenario)
 
 
-def test_what_could_not_be_thinned_out_is_tried_again_by_and_by() -> None:
+def test_failed_deletion_of_a_duplicate_shard_is_retried_later() -> None:
     async def scenario(cluster: Cluster) -> None:
         await cluster.repair.work()
         ref = next(ref for ref in cluster.refs if ref.k == 1 and ref.size_bytes)
@@ -296,7 +296,7 @@ def test_what_could_not_be_thinned_out_is_tried_again_by_and_by() -> None:
     run(scenario)
 
 
-def test_what_was_seen_before_another_led_counts_no_more() -> None:
+def test_scan_results_are_discarded_after_a_leader_change() -> None:
     async def scenario(cluster: Cluster) -> None:
         def seen() -> tuple[bool, int]:
             return cluster.repair.progress.due, cluster.repair.progress.epoch
@@ -305,7 +305,7 @@ def test_what_was_seen_before_another_led_counts_no_more() -> None:
         assert seen() == (False, 1)
         cluster.repair.restart()
         assert seen() == (True, 0)
-        # Nor what an inventory finds that began before.
+        # The result of a scan that began before the leader change is discarded too.
         located = cluster.node.locate
 
         async def led_meanwhile(blobs: Sequence[BlobId]) -> tuple[tuple[ShardInfo, ...], ...]:
@@ -322,7 +322,7 @@ def test_what_was_seen_before_another_led_counts_no_more() -> None:
     run(scenario)
 
 
-def test_who_may_not_lead_any_more_deletes_no_shard_of_a_blob_in_use() -> None:
+def test_former_leader_deletes_no_shard_of_a_blob_in_use() -> None:
     async def scenario(cluster: Cluster) -> None:
         ref = next(ref for ref in cluster.refs if ref.k == 1 and ref.size_bytes)
         order = cluster.placement.write_order(BlobId(ref.blob))
@@ -332,7 +332,7 @@ def test_who_may_not_lead_any_more_deletes_no_shard_of_a_blob_in_use() -> None:
         cluster.term = NO_TERM
         await cluster.repair.work()
         assert shard in spare.shards
-        # Nor one that another keeper led in the middle of, though this one leads again.
+        # The same holds if another keeper led during the scan and this one leads again.
         cluster.term = 8
         located = cluster.node.locate
 
@@ -351,7 +351,7 @@ def test_who_may_not_lead_any_more_deletes_no_shard_of_a_blob_in_use() -> None:
     run(scenario)
 
 
-def test_nodes_learn_of_the_term_before_they_are_asked_what_they_hold() -> None:
+def test_nodes_are_fenced_with_the_term_before_they_are_scanned() -> None:
     async def scenario(cluster: Cluster) -> None:
         await cluster.repair.work()
         assert cluster.node.term == 7
@@ -359,16 +359,16 @@ def test_nodes_learn_of_the_term_before_they_are_asked_what_they_hold() -> None:
         assert cluster.node.calls.count("begin_term") == 1
         cluster.repair.progress.due = True
         await cluster.repair.work()
-        assert cluster.node.calls.count("begin_term") == 2  # it may have started anew
+        assert cluster.node.calls.count("begin_term") == 2  # the node may have restarted
 
     run(scenario)
 
 
 @pytest.mark.parametrize("places", [(3, 1, 2, 0, 4, 5), (1, 2, 0, 4, 3, 5), (1, 2, 3, 4, 5, 0)])
-def test_shards_that_lie_in_each_others_places_go_home_with_none_missing_meanwhile(
+def test_swapped_shards_move_to_their_preferred_drives_with_none_missing(
     places: tuple[int, ...],
 ) -> None:
-    """No drive of their own is free for any of them; nor is there a spare one."""
+    """Every preferred drive is occupied, and there is no spare drive."""
 
     async def scenario(cluster: Cluster) -> None:
         before = cluster.bodies()
@@ -398,9 +398,11 @@ def test_shards_that_lie_in_each_others_places_go_home_with_none_missing_meanwhi
 
 
 @pytest.mark.parametrize("seed", range(60))
-def test_wherever_shards_lie_they_all_come_home_and_nothing_is_risked_meanwhile(seed: int) -> None:
-    """Second shards, several on a drive, shards in each other's places, in any mixture: what cannot go
-    home would keep an epoch open, and with it the map as it is."""
+def test_randomly_placed_shards_reach_preferred_drives_without_losing_tolerance(seed: int) -> None:
+    """Mix duplicate shards, several shards per drive, and swapped shards at random.
+
+    A shard that cannot reach its preferred drive would keep the epoch open and block map changes.
+    """
 
     async def scenario(cluster: Cluster) -> None:
         chance = random.Random(seed)
@@ -434,8 +436,8 @@ def test_wherever_shards_lie_they_all_come_home_and_nothing_is_risked_meanwhile(
     run(scenario, objects=6)
 
 
-def test_a_second_shard_does_not_hide_that_two_lie_in_each_others_places() -> None:
-    """A copy that was being moved when the power went, twice over: three copies on four drives."""
+def test_duplicate_shard_does_not_hide_two_swapped_shards() -> None:
+    """Two power failures during moves leave three copies on four drives."""
 
     async def scenario(cluster: Cluster) -> None:
         ref = next(ref for ref in cluster.refs if ref.k == 1 and ref.size_bytes)
@@ -453,7 +455,7 @@ def test_a_second_shard_does_not_hide_that_two_lie_in_each_others_places() -> No
 
 
 def scatter(cluster: Cluster, ref: BlobRef, chance: random.Random) -> None:
-    """The blob's shards somewhere: each on one drive or more, a drive of its own or not."""
+    """Place each shard of the blob on one or more random drives, which shards may share."""
     drives = list(cluster.node.drives.values())
     at_home = [
         (drive, shard) for drive in drives for shard in drive.shards if shard.blob == ref.blob
@@ -468,7 +470,7 @@ def scatter(cluster: Cluster, ref: BlobRef, chance: random.Random) -> None:
 
 
 async def losses_borne(cluster: Cluster, ref: BlobRef) -> int:
-    """The most drives of which any may be lost together with the blob still readable."""
+    """Return the largest number of arbitrary drives that the blob can lose and stay readable."""
     (found,) = await locate_blobs([ref], {"local": cluster.node})
     for count in range(1, len(DRIVES) + 1):
         for lost in itertools.combinations(DRIVES, count):
@@ -482,7 +484,7 @@ async def _unreachable(*_: object) -> tuple[Outcome, ...]:
     raise PeerUnavailable("the connection broke")
 
 
-def test_a_decayed_envelope_stops_neither_repair_nor_sweep() -> None:
+def test_corrupt_envelope_stops_neither_repair_nor_sweep() -> None:
     async def scenario(cluster: Cluster) -> None:
         ref = next(ref for ref in cluster.refs if ref.k == 4 and ref.size_bytes)
         order = cluster.placement.write_order(BlobId(ref.blob))
@@ -506,7 +508,7 @@ def test_a_decayed_envelope_stops_neither_repair_nor_sweep() -> None:
 
 
 class CountingMetastore(MemoryMetastore):
-    """Counts the calls that read."""
+    """A metastore that counts read calls."""
 
     calls = 0
 
@@ -519,8 +521,8 @@ class CountingMetastore(MemoryMetastore):
         return await super().read(requests)
 
 
-def test_a_sweep_under_load_asks_for_many_new_shards_at_once() -> None:
-    """What clients have just written is most of what it finds then."""
+def test_sweep_batches_metadata_reads_for_new_shards() -> None:
+    """Under load, most shards that the sweep finds were just written by clients."""
 
     async def scenario(cluster: Cluster) -> None:
         counting = CountingMetastore(cluster.clock)
@@ -554,7 +556,7 @@ def test_a_reported_shard_shows_at_once_that_its_blob_is_unreadable():
     run(scenario)
 
 
-def test_a_damaged_shard_is_rebuilt_while_only_a_copy_uses_it_and_its_group_is_queued() -> None:
+def test_damaged_shard_is_rebuilt_if_only_a_copy_uses_its_queued_blob() -> None:
     async def scenario(cluster: Cluster) -> None:
         ref = next(ref for ref in cluster.refs if ref.k == 4 and ref.size_bytes)
         order = cluster.placement.write_order(BlobId(ref.blob))
@@ -582,7 +584,7 @@ def test_a_damaged_shard_is_rebuilt_while_only_a_copy_uses_it_and_its_group_is_q
     run(scenario)
 
 
-def test_a_damaged_shard_is_replaced_at_home_by_one_that_another_drive_brought_back() -> None:
+def test_damaged_shard_is_replaced_by_an_intact_duplicate_from_another_drive() -> None:
     async def scenario(cluster: Cluster) -> None:
         await cluster.repair.work()
         ref = next(ref for ref in cluster.refs if ref.k == 1 and ref.size_bytes)

@@ -1,4 +1,4 @@
-"""An inventory that takes hours comes to its end, and holds up nothing."""
+"""A shard scan that takes hours finishes and does not block other repairs."""
 
 import asyncio
 from collections.abc import Sequence
@@ -18,8 +18,10 @@ from tests.support.doubles.memory_node import MemoryNode
 from tests.support.doubles.repair_cluster import DRIVES, Cluster, run
 
 
-def test_an_inventory_goes_on_where_a_node_did_not_answer(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It began anew. Where a node restarts every few minutes, what comes last was never repaired."""
+def test_scan_resumes_where_a_node_failed_to_respond(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Restarting instead would never reach the last objects if a node restarts every few
+    minutes.
+    """
     monkeypatch.setattr(repair, "NODE_RETRY_SECONDS", 0.0)
     monkeypatch.setattr(inventory, "PAGE_RECORDS", 10)
 
@@ -54,8 +56,8 @@ def test_an_inventory_goes_on_where_a_node_did_not_answer(monkeypatch: pytest.Mo
     run(scenario)
 
 
-def test_blobs_of_small_shards_are_mended_together() -> None:
-    """One after the other they waited for a flush each: a lost drive of small objects took days."""
+def test_blobs_with_small_shards_are_repaired_concurrently() -> None:
+    """With one flush per blob, rebuilding a drive of small objects would take days."""
 
     async def scenario(cluster: Cluster) -> None:
         cluster.wipe(DRIVES[1])
@@ -80,7 +82,7 @@ def test_blobs_of_small_shards_are_mended_together() -> None:
     run(scenario)
 
 
-def test_what_is_found_damaged_behind_an_inventory_does_not_wait_for_its_end(
+def test_damage_reported_during_a_scan_is_repaired_before_the_scan_ends(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(inventory, "PAGE_RECORDS", 10)
@@ -109,10 +111,10 @@ def test_what_is_found_damaged_behind_an_inventory_does_not_wait_for_its_end(
     run(scenario)
 
 
-def test_what_is_deleted_while_damaged_shards_are_rebuilt_does_not_count_as_lost(
+def test_object_deleted_during_a_rebuild_does_not_count_as_lost(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """These were rebuilt between the reading of records and the search for their blobs."""
+    """The rebuild runs between reading a page of records and locating their blobs."""
     monkeypatch.setattr(inventory, "PAGE_RECORDS", 10)
 
     async def scenario(cluster: Cluster) -> None:
@@ -137,9 +139,7 @@ def test_what_is_deleted_while_damaged_shards_are_rebuilt_does_not_count_as_lost
     run(scenario)
 
 
-def test_all_nodes_are_asked_at_once_where_shards_are() -> None:
-    """One after the other, twenty nodes took twenty times as long."""
-
+def test_shard_locations_are_queried_from_all_nodes_concurrently() -> None:
     async def main() -> None:
         everybody = asyncio.Barrier(3)
 

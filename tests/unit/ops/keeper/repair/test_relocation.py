@@ -1,4 +1,4 @@
-"""Which shards of a blob can move together."""
+"""Planning which shards of a blob can move together."""
 
 import pytest
 
@@ -20,7 +20,9 @@ HOMES = {0: A, 1: B, 2: C}
         {0: [A], 1: [A], 2: [A]},
     ],
 )
-def test_with_every_home_in_use_all_go_home(held: dict[int, list[DriveId]]) -> None:
+def test_all_shards_move_when_every_preferred_drive_is_available(
+    held: dict[int, list[DriveId]],
+) -> None:
     assert relocatable_shards(held, HOMES) == [0, 1, 2]
 
 
@@ -34,11 +36,11 @@ def test_with_every_home_in_use_all_go_home(held: dict[int, list[DriveId]]) -> N
         ({0: [D], 1: [E], 2: [B, A]}, []),
     ],
 )
-def test_what_is_in_the_way_of_one_whose_home_is_away_stays(
+def test_shard_stays_if_its_target_holds_a_shard_whose_own_drive_is_offline(
     held: dict[int, list[DriveId]], able: list[int]
 ) -> None:
     assert relocatable_shards(held, {0: A, 1: B}) == able
 
 
-def test_what_is_missing_is_in_nobodys_way() -> None:
+def test_missing_shard_blocks_no_move() -> None:
     assert relocatable_shards({0: [B], 1: [], 2: [C]}, HOMES) == [0, 2]

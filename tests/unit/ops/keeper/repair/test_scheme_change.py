@@ -1,4 +1,4 @@
-"""Objects that move between storage classes keep everything else."""
+"""A transition between storage classes changes nothing else about an object."""
 
 import asyncio
 import hashlib
@@ -37,7 +37,7 @@ from tests.support.doubles.multipart_service import Run, Service, runner_in
 BODY = hashlib.sha256(b"body").digest() * 8000  # 256,000 bytes
 MOVED = {"storage_class": "COLD", "scheme": (5, 1)}
 WHERE = ("group", "data", "parts", "manifest", "storage_class", "scheme")
-"""What a move may change of a record."""
+"""The record fields that a transition may change."""
 
 
 @pytest.fixture
@@ -52,7 +52,7 @@ async def change_map(service: Service, edit: Callable[[ClusterMap], ClusterMap])
 
 
 async def with_rules(service: Service, *rules: LifecycleRule, versioning: str = "") -> None:
-    """A class of 5+1, and a bucket whose rules move to it."""
+    """Define a 5+1 storage class and give the bucket these lifecycle rules."""
     await change_map(service, lambda now: with_class(now, "COLD", Scheme(5, 1)))
 
     def change(record: BucketRecord) -> BucketRecord:
@@ -84,7 +84,7 @@ async def whole_pass(duty: Lifecycle, service: Service) -> None:
 
 
 def records_beside(service: Service, blob: bytes) -> list[ObjectRecord]:
-    """What the shards of a blob say of their object."""
+    """Return the object records stored in the envelopes of the blob's shards."""
     return [
         decode(ObjectRecord, decode_envelope(envelope).record)
         for drive in service.node.drives.values()
@@ -106,7 +106,9 @@ async def demand_moved(service: Service, before: ObjectRecord, key: str = "key")
 
 
 async def demand_tidy(service: Service) -> None:
-    """Every blob is an object's or queued as garbage; no reference is left."""
+    """Assert that every blob belongs to an object or is queued as garbage, and no reference
+    remains.
+    """
     record = await service.record()
     used = {ref.blob for ref in await blobs_of(record, service.store)} if record else set()
     queued = {ref.blob for entry in await service.garbage() for ref in entry.blobs}
@@ -119,7 +121,7 @@ async def demand_tidy(service: Service) -> None:
     assert await service.under(keys.REFERENCES) == []
 
 
-def test_an_object_moves_and_nothing_else_of_it_changes(run: Run) -> None:
+def test_transition_changes_nothing_else_about_an_object(run: Run) -> None:
     async def scenario(service: Service) -> None:
         await service.call("PutObject", "PUT", "key", BODY, x_amz_meta_a="1", x_amz_tagging="t=1")
         before = await service.record()
@@ -147,7 +149,7 @@ def test_an_object_moves_and_nothing_else_of_it_changes(run: Run) -> None:
     run(scenario)
 
 
-def test_bytes_that_lie_as_wanted_are_not_written_again(run: Run) -> None:
+def test_data_already_in_the_target_scheme_is_not_rewritten(run: Run) -> None:
     async def scenario(service: Service) -> None:
         await service.call("PutObject", "PUT", "key", b"small")
         await with_rules(service, to_cold())
@@ -165,7 +167,7 @@ def test_bytes_that_lie_as_wanted_are_not_written_again(run: Run) -> None:
     run(scenario)
 
 
-def test_after_a_change_of_the_default_scheme_copies_and_moves_are_as_safe_as_new_objects(
+def test_copies_and_transitions_match_the_tolerance_of_a_new_default_scheme(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("gateway.operations.multipart.complete.INLINE_TABLE_SIZE_BYTES_MAX", 0)
@@ -191,7 +193,7 @@ def test_after_a_change_of_the_default_scheme_copies_and_moves_are_as_safe_as_ne
                 "gateway.operations.objects.copy_encryption.OBJECT_SIZE_BYTES_MAX", 10_000
             )
             await service.call("CopyObject", "PUT", "copy", x_amz_copy_source="/bucket/key")
-            assert await tolerances(service, "copy") == {2}  # too long to be stored again
+            assert await tolerances(service, "copy") == {2}  # too large to be re-encoded
         await with_rules(service, to_cold())
         await change_map(service, lambda now: with_class(now, "COLD", Scheme(3, 3)))
         await whole_pass(duty_of(service), service)
@@ -222,7 +224,7 @@ def test_a_multipart_object_moves_with_its_manifest(
 
 
 class Meddler:
-    """Does something while the keeper's copy of a blob is on its way: the first, or a later one."""
+    """A hook that runs an action while the keeper copies its first blob, or a later one."""
 
     def __init__(
         self, service: Service, meddle: Callable[[], Awaitable[object]], *, after: int = 0
@@ -240,7 +242,7 @@ class Meddler:
         return staged
 
 
-def test_what_is_written_meanwhile_wins(run: Run) -> None:
+def test_concurrent_write_wins_over_a_transition(run: Run) -> None:
     async def scenario(service: Service) -> None:
         await service.call("PutObject", "PUT", "key", BODY)
         await with_rules(service, to_cold())
@@ -257,7 +259,7 @@ def test_what_is_written_meanwhile_wins(run: Run) -> None:
     run(scenario)
 
 
-def test_nothing_moves_once_the_rules_are_gone(run: Run) -> None:
+def test_nothing_moves_after_the_rules_are_deleted(run: Run) -> None:
     async def scenario(service: Service) -> None:
         await service.call("PutObject", "PUT", "key", BODY)
         before = await service.record()
@@ -273,7 +275,7 @@ def test_nothing_moves_once_the_rules_are_gone(run: Run) -> None:
     run(scenario)
 
 
-def test_a_keeper_that_ends_meanwhile_leaves_the_object_as_it_was(run: Run) -> None:
+def test_keeper_that_stops_during_a_transition_leaves_the_object_unchanged(run: Run) -> None:
     async def scenario(service: Service) -> None:
         upload = await service.create()
         parts = [(n, await service.part(upload, n, bytes([n]) * 20_000)) for n in (1, 2)]
@@ -296,7 +298,7 @@ def test_a_keeper_that_ends_meanwhile_leaves_the_object_as_it_was(run: Run) -> N
         working = asyncio.create_task(whole_pass(duty, service))
         with pytest.raises(asyncio.CancelledError):
             await working
-        assert claimable == [False]  # the sweep stood back while it was copied
+        assert claimable == [False]  # the sweep was held off during the copy
         assert await service.record() == before
         await demand_tidy(service)
         await whole_pass(duty_of(service), service)
@@ -306,7 +308,7 @@ def test_a_keeper_that_ends_meanwhile_leaves_the_object_as_it_was(run: Run) -> N
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_a_lost_answer_loses_nothing(run: Run, seed: int) -> None:
+def test_lost_response_loses_no_data(run: Run, seed: int) -> None:
     async def scenario(service: Service) -> None:
         await service.call("PutObject", "PUT", "key", BODY)
         before = await service.record()
@@ -348,7 +350,7 @@ def test_a_class_that_lost_its_scheme_or_does_not_fit_moves_nothing(run: Run) ->
     run(scenario)
 
 
-def test_noncurrent_versions_move_locked_ones_too_and_the_newest_stay(run: Run) -> None:
+def test_noncurrent_transition_includes_locked_versions_and_skips_the_newest(run: Run) -> None:
     async def scenario(service: Service) -> None:
         kept = (Transition(storage_class="COLD", days=1, kept=1),)
         rule = to_cold(transitions=(), noncurrent_transitions=kept)
@@ -386,7 +388,7 @@ async def whole(body: Any) -> bytes:
     return b"".join([bytes(piece) async for group in body.chunks() for piece in group])
 
 
-def test_a_narrow_object_of_a_class_gets_the_width_of_its_class(run: Run) -> None:
+def test_reduced_width_object_is_restored_to_the_width_of_its_class(run: Run) -> None:
     async def scenario(service: Service) -> None:
         await with_rules(service)
         for drive in list(service.node.drives.values())[:2]:
@@ -420,7 +422,7 @@ def test_a_narrow_object_of_a_class_gets_the_width_of_its_class(run: Run) -> Non
 
 
 async def to_move_with_drives_away(service: Service) -> None:
-    """What is stored is due for another scheme, and two drives have failed since."""
+    """Make the stored objects due for a transition, then fail two drives."""
     await with_rules(service, to_cold())
     two_copies = Scheme(2, 1, service.map.scheme.stripe_size_bytes)
     await change_map(service, lambda now: with_class(now, "COLD", two_copies))
@@ -429,8 +431,8 @@ async def to_move_with_drives_away(service: Service) -> None:
     await service.topology.poll()
 
 
-def test_many_parts_move_while_a_drive_is_away(run: Run) -> None:
-    """Each of them lacks a mark of its own: more than a transaction has room for."""
+def test_many_parts_move_while_a_drive_is_offline(run: Run) -> None:
+    """Each part needs its own damage mark, which is more than one transaction can hold."""
 
     async def scenario(service: Service) -> None:
         upload = await service.create()
@@ -455,11 +457,10 @@ def test_many_parts_move_while_a_drive_is_away(run: Run) -> None:
 
 @pytest.mark.parametrize("most", [scheme_change.MARKS_COMPARED_MAX, 1])
 @pytest.mark.parametrize("which", range(3))
-def test_a_move_is_not_done_when_the_marks_of_a_drive_are_taken_away(
+def test_transition_is_skipped_if_damage_marks_are_removed_during_the_copy(
     run: Run, monkeypatch: pytest.MonkeyPatch, which: int, most: int
 ) -> None:
-    """Of either drive, or both: an inventory begins when the last one is gone, and did not see the
-    copy."""
+    """Removing the last mark of either drive starts a shard scan that would miss the new copy."""
     monkeypatch.setattr(scheme_change, "MARKS_COMPARED_MAX", most)
 
     async def scenario(service: Service) -> None:

@@ -1,4 +1,4 @@
-"""The scrub over in-memory nodes."""
+"""The scrub job, tested on in-memory nodes."""
 
 import asyncio
 import hashlib
@@ -38,7 +38,7 @@ PARTITIONS = 64
 
 
 class HandClock(SystemClock):
-    """Time passes by sleeping, and by hand."""
+    """A clock that advances only when the test sets it or a task sleeps."""
 
     def __init__(self) -> None:
         self.now = 1_000.0
@@ -58,11 +58,11 @@ def _cut(body: bytes, offset: int, length: int) -> bytes:
 
 
 class VerifyingNode(MemoryNode):
-    """One that verifies as a real node does; `stubborn` shards cannot be verified at all."""
+    """A node that verifies checksums like a real one, but fails for the `stubborn` shards."""
 
     stubborn: frozenset[ShardId] = frozenset()
     condition = DriveCondition.UP
-    """Of its first drive."""
+    """The condition that the node reports for its first drive."""
 
     async def reports(self) -> tuple[DriveReport, ...]:
         first, *others = await super().reports()
@@ -85,7 +85,7 @@ class VerifyingNode(MemoryNode):
 
 
 class Store:
-    """Six drives with forty blobs; a scrub whose pass lasts a hundred seconds."""
+    """Six drives with forty blobs, and a scrub whose pass takes 100 seconds."""
 
     def __init__(self, *, decode_every: int = 1) -> None:
         self.clock = HandClock()
@@ -135,7 +135,7 @@ class Store:
         return next(d for d in DRIVES if shard in self.node.drives[d].shards), shard
 
     def falsify(self, ref: BlobRef, index: int) -> None:
-        """Other bytes with a checksum that fits."""
+        """Change a shard's data and give it a matching checksum."""
         drive, shard = self.where(ref, index)
         body, envelope = self.node.drives[drive].shards[shard]
         size = len(body) - 8 if ref.size_bytes <= STRIPE else -(-STRIPE // ref.k)
@@ -170,7 +170,7 @@ def run(scenario: Callable[[Store, list[BlobRef]], Awaitable[None]]) -> None:
     asyncio.run(main())
 
 
-def test_a_pass_verifies_every_shard_once_and_decodes_every_blob_of_its_draw() -> None:
+def test_pass_verifies_every_shard_once_and_decodes_every_sampled_blob() -> None:
     async def scenario(store: Store, refs: list[BlobRef]) -> None:
         await store.one_pass()
         progress = store.scrub.progress
@@ -186,7 +186,7 @@ def test_a_pass_verifies_every_shard_once_and_decodes_every_blob_of_its_draw() -
     run(scenario)
 
 
-def test_status_tells_people_how_far_it_is() -> None:
+def test_status_reports_scrub_progress() -> None:
     async def scenario(store: Store, _: list[BlobRef]) -> None:
         await store.scrub.work()
         store.clock.now += 86_400 * 2
@@ -204,7 +204,7 @@ def test_status_tells_people_how_far_it_is() -> None:
     run(scenario)
 
 
-def test_what_decayed_is_reported_to_its_node_and_nothing_else() -> None:
+def test_only_corrupt_shards_are_reported_to_their_node() -> None:
     async def scenario(store: Store, refs: list[BlobRef]) -> None:
         decayed = [store.where(refs[n], index) for n, index in ((3, 4), (2, 0), (11, 5))]
         for drive, shard in decayed:
@@ -212,18 +212,19 @@ def test_what_decayed_is_reported_to_its_node_and_nothing_else() -> None:
         await store.one_pass()
         assert set(store.node.reported) == set(decayed)
         assert store.scrub.progress.damaged == 3
-        assert store.scrub.progress.different == 0  # damage is no proof of a wrong blob
+        # a damaged shard does not prove that the blob is wrong
+        assert store.scrub.progress.different == 0
 
     run(scenario)
 
 
 @pytest.mark.parametrize(("number", "encrypted"), [(41, False), (40, False), (41, True)])
-def test_a_blob_that_decodes_to_other_bytes_is_counted_though_its_shards_are_intact(
+def test_blob_with_intact_shards_that_decodes_incorrectly_is_counted(
     number: int, encrypted: bool
 ) -> None:
     async def scenario(store: Store, _: list[BlobRef]) -> None:
         ref = await store.store(number, encrypted=encrypted)
-        for _round in range(30):  # until the chosen shards are among those drawn
+        for _round in range(30):  # until the sample includes the chosen shards
             store.falsify(ref, 0)
             await store.one_pass()
             if store.scrub.progress.different:
@@ -234,7 +235,7 @@ def test_a_blob_that_decodes_to_other_bytes_is_counted_though_its_shards_are_int
     run(scenario)
 
 
-def test_encrypted_bytes_are_not_compared_with_an_etag_of_other_bytes() -> None:
+def test_encrypted_data_is_not_compared_with_the_plaintext_etag() -> None:
     async def scenario(store: Store, refs: list[BlobRef]) -> None:
         await store.store(41, encrypted=True, etag=bytes(16))
         await store.one_pass()
@@ -244,7 +245,7 @@ def test_encrypted_bytes_are_not_compared_with_an_etag_of_other_bytes() -> None:
     run(scenario)
 
 
-def test_another_keeper_goes_on_where_one_stopped_and_two_do_not_undo_each_other() -> None:
+def test_another_keeper_resumes_the_scrub_and_two_keepers_do_not_conflict() -> None:
     async def scenario(store: Store, _: list[BlobRef]) -> None:
         while store.scrub.progress.partition < PARTITIONS // 2:
             if not await store.scrub.work():
@@ -263,7 +264,7 @@ def test_another_keeper_goes_on_where_one_stopped_and_two_do_not_undo_each_other
     run(scenario)
 
 
-def test_a_shard_that_its_node_cannot_verify_holds_nothing_up() -> None:
+def test_unverifiable_shard_does_not_block_the_scrub() -> None:
     async def scenario(store: Store, refs: list[BlobRef]) -> None:
         _, shard = store.where(refs[7], 1)
         store.node.stubborn = frozenset({shard})
@@ -274,7 +275,7 @@ def test_a_shard_that_its_node_cannot_verify_holds_nothing_up() -> None:
     run(scenario)
 
 
-def test_a_node_that_is_away_is_waited_for() -> None:
+def test_scrub_waits_for_an_offline_node() -> None:
     async def scenario(store: Store, _: list[BlobRef]) -> None:
         await store.scrub.work()
         store.clock.now += 30
@@ -303,7 +304,7 @@ def test_large_shards_are_verified_in_steps(monkeypatch: pytest.MonkeyPatch) -> 
     run(scenario)
 
 
-def test_progress_that_cannot_be_read_or_is_of_other_partitions_begins_anew() -> None:
+def test_scrub_restarts_if_its_progress_is_unreadable_or_for_other_partitions() -> None:
     async def scenario(store: Store, _: list[BlobRef]) -> None:
         await store.metastore.txn(Txn((), (Put(keys.SCRUB, b"\xff??"),)))
         await store.one_pass()
@@ -323,7 +324,7 @@ def test_the_length_of_a_pass_comes_from_the_environment(
     assert pass_seconds() == seconds
 
 
-def test_what_a_drive_does_not_know_yet_does_not_pass_for_verified() -> None:
+def test_shards_not_yet_indexed_by_a_drive_do_not_count_as_verified() -> None:
     async def main() -> None:
         store = Store()
         for number in range(8):

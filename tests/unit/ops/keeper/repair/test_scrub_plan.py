@@ -29,12 +29,12 @@ def test_partitions_fall_due_evenly_over_a_pass_and_a_batch_is_bounded(
     assert plan.next_batch(state, int((1_000 + days) * DAY_MS), PASS).until == until
 
 
-def test_a_pass_that_a_clock_began_in_the_future_begins_now() -> None:
+def test_pass_with_a_start_time_in_the_future_starts_now() -> None:
     state = plan.next_batch(plan.first_pass(9_000 * DAY_MS, 4096), 1_000 * DAY_MS, PASS)
     assert plan.next_batch(state, 1_001 * DAY_MS, PASS).until == 256
 
 
-def test_a_batch_that_is_begun_is_finished_before_more_falls_due() -> None:
+def test_started_batch_finishes_before_the_next_is_due() -> None:
     state = plan.next_batch(plan.first_pass(0, 4096), DAY_MS // 2, PASS)
     assert plan.next_batch(state, 9 * DAY_MS, PASS) is state
 
@@ -59,7 +59,7 @@ def test_every_partition_is_due_once_in_each_pass(power: int, steps: list[int]) 
 
 
 @given(st.binary(min_size=16, max_size=16), st.integers(0, 16), st.data())
-def test_a_batch_holds_the_shards_of_its_partitions_alone(
+def test_batch_contains_only_the_shards_of_its_partitions(
     name: bytes, power: int, data: st.DataObject
 ) -> None:
     count = 1 << power
@@ -74,14 +74,15 @@ def test_a_batch_holds_the_shards_of_its_partitions_alone(
     assert listed == (first <= partition_of(blob, count) < until)
 
 
-def test_drives_are_walked_one_after_the_other_and_each_goes_on_where_it_was() -> None:
+def test_drives_are_scrubbed_in_turn_and_each_resumes_at_its_position() -> None:
     state = plan.next_batch(plan.first_pass(0, 4096), DAY_MS, PASS)
     shard = ShardId(BlobId(b"\x00\x07" + bytes(14)), 3)
     assert plan.next_position(state, [B, A]) == (A, None)
     state = plan.mark_verified(state, A, shard)
     state = decode(plan.ScrubRecord, encode(state))  # as after a restart
     assert plan.next_position(state, [B, A]) == (A, shard)
-    assert plan.next_position(state, [B]) == (B, None)  # A is away now: its place is not B's
+    # A is offline; B does not inherit its position
+    assert plan.next_position(state, [B]) == (B, None)
     state = plan.finish_drive(state, A)
     assert plan.next_position(state, [A, B]) == (B, None)
     assert plan.next_position(plan.finish_drive(state, B), [A, B]) is None
@@ -97,7 +98,7 @@ def test_bytes_written_by_the_first_release_are_still_read() -> None:
     assert encode(state) == golden
 
 
-def test_the_age_is_that_of_the_sector_that_waits_longest() -> None:
+def test_age_is_that_of_the_least_recently_scrubbed_sector() -> None:
     state = plan.first_pass(0, 64)
     assert plan.oldest_age_seconds(state, 5_000) == 5
     for _ in range(64):
@@ -111,7 +112,7 @@ def test_the_age_is_that_of_the_sector_that_waits_longest() -> None:
     assert plan.oldest_age_seconds(state, 0) == 0
 
 
-def test_each_pass_draws_other_blobs_about_one_in_so_many() -> None:
+def test_each_pass_samples_different_blobs_at_the_configured_rate() -> None:
     chance = random.Random(3)
     blobs = [chance.randbytes(16) for _ in range(20_000)]
     first, second = ({b for b in blobs if plan.is_sampled(b, n, 100)} for n in (1, 2))
@@ -120,13 +121,13 @@ def test_each_pass_draws_other_blobs_about_one_in_so_many() -> None:
     assert len(first & second) < 20
 
 
-def test_a_piece_of_work_rests_so_long_that_the_rate_is_kept() -> None:
+def test_throttle_pauses_long_enough_to_keep_the_rate() -> None:
     pace = plan.ScrubThrottle()
     assert pace.pause_seconds(10 << 20, 1.0, 2 << 20) == pytest.approx(4)
     assert pace.pause_seconds(1 << 40, 1.0, 1 << 20) == plan.REST_SECONDS_MAX
 
 
-def test_under_load_of_clients_it_rests_longer_and_forgets_slowly_how_fast_it_was() -> None:
+def test_throttle_pauses_longer_under_client_load_and_its_baseline_decays_slowly() -> None:
     pace = plan.ScrubThrottle()
     calm = pace.pause_seconds(1 << 20, 0.01, 1 << 40)
     assert calm == pytest.approx(0.005)
@@ -137,6 +138,6 @@ def test_under_load_of_clients_it_rests_longer_and_forgets_slowly_how_fast_it_wa
     assert usual == pytest.approx(0.05)
 
 
-def test_the_rate_is_twice_what_a_pass_needs_and_never_tiny() -> None:
+def test_rate_is_twice_what_a_pass_needs_and_has_a_minimum() -> None:
     assert plan.rate_bytes(1 << 50, PASS) == pytest.approx(2 * (1 << 50) / PASS)
     assert plan.rate_bytes(0, PASS) == plan.RATE_MIN_BYTES

@@ -41,7 +41,7 @@ def found(k: int, m: int, size_bytes: int, places: list[list[DriveId]]) -> Locat
 
 @st.composite
 def _found(draw: st.DrawFn) -> LocatedBlob:
-    """A blob with any drives for each of its indexes: none, several, one for two of them."""
+    """Draw a blob whose shards are missing, duplicated or share drives at random."""
     k, m = draw(st.integers(1, 4)), draw(st.integers(0, 2))
     index = st.lists(_drives, max_size=2, unique=True)
     places = draw(st.lists(index, min_size=k + m, max_size=k + m))
@@ -49,7 +49,7 @@ def _found(draw: st.DrawFn) -> LocatedBlob:
 
 
 def looked_at(blobs: list[LocatedBlob], live: frozenset[DriveId]) -> dict[int, BlobTotal]:
-    """The same by looking at each blob again with only these drives."""
+    """Compute the reference totals by evaluating each blob with only the `live` drives."""
     told = dict.fromkeys(range(LOST, max((b.ref.m for b in blobs), default=0) + 1), NOTHING)
     for blob in blobs:
         left = {i: [h for h in held if h.drive in live] for i, held in blob.shards.items()}
@@ -59,10 +59,10 @@ def looked_at(blobs: list[LocatedBlob], live: frozenset[DriveId]) -> dict[int, B
 
 
 @given(st.lists(_found(), max_size=12), st.frozensets(_drives), st.sampled_from([0, 1, SETS_MAX]))
-def test_what_is_told_is_what_looking_again_would_find(
+def test_totals_by_tolerance_match_a_full_recount(
     blobs: list[LocatedBlob], live: frozenset[DriveId], sets_max: int
 ) -> None:
-    """Beyond the sets that are counted apart never more than that, and with all drives the same."""
+    """Aggregated drive sets never overstate tolerance, and are exact when all drives are online."""
     counting = RedundancyCounter(sets_max)
     for blob in blobs:
         counting.add(blob)
@@ -73,7 +73,7 @@ def test_what_is_told_is_what_looking_again_would_find(
     assert told.keys() == truth.keys()
     if sets_max == SETS_MAX:
         assert told == truth
-    for most in truth:  # so many blobs can lose at most that
+    for most in truth:  # compare the blobs that tolerate at most this many losses
         assert sum(told[left].blobs for left in told if left <= most) >= sum(
             truth[left].blobs for left in truth if left <= most
         )
@@ -83,20 +83,20 @@ def test_what_is_told_is_what_looking_again_would_find(
 
 
 def told(cluster: Cluster) -> dict[str, tuple[int, int]]:
-    """As gauges show it, with the drives that are live."""
+    """Return the totals by tolerance that the gauges show for the online drives."""
     stored = cluster.repair.redundancy.status(cluster.live)
     assert stored is not None
     return {left: (a["blobs"], a["bytes"]) for left, a in stored["by_tolerance"].items()}
 
 
-def test_a_drive_that_goes_shows_at_once_and_one_that_comes_back_too() -> None:
+def test_counts_change_at_once_when_a_drive_goes_offline_or_returns() -> None:
     async def scenario(cluster: Cluster) -> None:
-        assert cluster.repair.redundancy.status(cluster.live) is None  # nobody has looked yet
+        assert cluster.repair.redundancy.status(cluster.live) is None  # not counted yet
         await cluster.repair.work()
         whole = (40, sum(ref.size_bytes for ref in cluster.refs))
         assert told(cluster) == {"lost": (0, 0), "0": (0, 0), "1": (0, 0), "2": whole}
         cluster.live -= {DRIVES[0]}
-        # The 20 of four plus two lie on all six drives; of the copies some on three others.
+        # The 20 blobs with 4+2 use all six drives. Some replicated blobs use three other drives.
         copies = [
             sum(
                 DRIVES[0] not in [d.drive_id for d in cluster.placement.write_order(ref.blob)[:3]]  # type: ignore[arg-type]
@@ -119,11 +119,11 @@ def test_a_drive_that_goes_shows_at_once_and_one_that_comes_back_too() -> None:
     run(scenario)
 
 
-def test_an_inventory_counts_what_it_rebuilt() -> None:
+def test_scan_counts_the_shards_it_rebuilt() -> None:
     async def scenario(cluster: Cluster) -> None:
         cluster.wipe(DRIVES[0])
         await cluster.repair.work()
-        assert told(cluster)["1"][0] == 20  # four plus two has no sixth drive
+        assert told(cluster)["1"][0] == 20  # 4+2 has no sixth drive
         assert told(cluster)["2"][0] == 20
         cluster.live = frozenset(DRIVES)
         await cluster.repair.work()
@@ -132,8 +132,8 @@ def test_an_inventory_counts_what_it_rebuilt() -> None:
     run(scenario)
 
 
-def test_what_a_drive_holds_that_is_waited_for_is_no_loss_once_it_is_back() -> None:
-    """After a power cut all drives make their indexes anew while the first inventory runs."""
+def test_shards_of_an_awaited_drive_do_not_count_as_lost_after_it_returns() -> None:
+    """After a power failure, all drives rebuild their indexes during the first shard scan."""
 
     async def scenario(cluster: Cluster) -> None:
         away, locate = frozenset(DRIVES[:3]), cluster.node.locate
@@ -145,20 +145,18 @@ def test_what_a_drive_holds_that_is_waited_for_is_no_loss_once_it_is_back() -> N
         cluster.node.locate = of_those_there  # type: ignore[method-assign]
         cluster.live, cluster.waits = frozenset(DRIVES) - away, away
         await cluster.repair.work()
-        assert told(cluster)["lost"][0] >= 20  # four plus two
+        assert told(cluster)["lost"][0] >= 20  # the blobs with 4+2
         cluster.live, cluster.waits = frozenset(DRIVES), frozenset()
         assert told(cluster)["2"][0] == 40
 
     run(scenario)
 
 
-def test_between_inventories_the_census_counts_what_was_written_but_not_while_a_drive_is_away() -> (
-    None
-):
+def test_new_writes_are_counted_between_scans_unless_a_drive_is_offline() -> None:
     async def scenario(cluster: Cluster) -> None:
         census = cluster.repair.redundancy
         await census.work()
-        assert census.status(cluster.live) is None  # an inventory comes first
+        assert census.status(cluster.live) is None  # a shard scan comes first
         await cluster.repair.work()
         await cluster.store(100, 4, 4096)
         await census.work()
@@ -170,7 +168,7 @@ def test_between_inventories_the_census_counts_what_was_written_but_not_while_a_
         cluster.waits = frozenset()
         await census.work()
         assert told(cluster)["2"][0] == 41
-        # It repairs nothing and asks for no repair.
+        # Counting repairs nothing and requests no repair.
         assert cluster.repair.progress.examined == 40
         assert cluster.repair.progress.pending == 0
 
@@ -185,7 +183,7 @@ def shown(counts: StoreCounts) -> dict[tuple[str, str], float]:
     }
 
 
-def test_gauges_show_the_count_and_the_map_and_nothing_before_the_first() -> None:
+def test_gauges_show_counts_and_map_but_nothing_before_the_first_count() -> None:
     counting = RedundancyCounter(sets_max=1)
     counting.add(found(1, 1, 10, [[DRIVES[0]], [DRIVES[1]]]))
     counting.add(found(1, 1, 5, [[DRIVES[2]], [DRIVES[1]]]))
@@ -205,7 +203,7 @@ def test_gauges_show_the_count_and_the_map_and_nothing_before_the_first() -> Non
         jobs=msgspec.convert({"repair": repair}, JobStatuses),
     )
     gauges = shown(counts)
-    # Of the second blob no drive is known: one went, so it may have lost a shard.
+    # The second blob's drives are unknown. One drive is offline, so it may have lost a shard.
     assert gauges["ostraka_stored_blobs", "0"] == 2
     assert gauges["ostraka_stored_blob_bytes", "0"] == 15
     assert gauges["ostraka_stored_blobs", "lost"] == gauges["ostraka_stored_blobs", "1"] == 0
@@ -235,7 +233,9 @@ def test_gauges_show_the_count_and_the_map_and_nothing_before_the_first() -> Non
         ({"lost": (0, 0), "0": (0, 0)}, "stored by tolerance: nothing (counted 90 seconds ago)"),
     ],
 )
-def test_people_are_told_what_there_is(by_tolerance: dict[str, tuple[int, int]], line: str) -> None:
+def test_status_line_shows_totals_by_tolerance(
+    by_tolerance: dict[str, tuple[int, int]], line: str
+) -> None:
     stored = {
         "began_at_seconds": 1000.0,
         "by_tolerance": {left: {"blobs": n, "bytes": b} for left, (n, b) in by_tolerance.items()},

@@ -17,11 +17,13 @@ from tests.support.doubles.repair_cluster import DRIVES, Cluster, run
 
 
 @pytest.mark.parametrize("is_known", [True, False])
-def test_no_shard_goes_for_one_that_a_drive_tells_of_while_its_index_is_made_anew(
+def test_no_shard_is_deleted_as_a_duplicate_of_one_on_a_recovering_drive(
     is_known: bool,
 ) -> None:
-    """It may have been deleted there: of that the drive reads later. And the keeper learns a moment late
-    in which condition drives are."""
+    """The drive may not yet have replayed the shard's deletion.
+
+    The keeper also learns of the drive's condition with a delay.
+    """
 
     async def scenario(cluster: Cluster) -> None:
         await cluster.repair.work()
@@ -56,8 +58,8 @@ def test_no_shard_goes_for_one_that_a_drive_tells_of_while_its_index_is_made_ane
 
 
 @pytest.mark.parametrize("meanwhile", [False, True])
-def test_what_a_drive_held_that_failed_is_rebuilt_also_where_nobody_writes(meanwhile: bool) -> None:
-    """Whether it fails after an inventory or while one is under way, behind the objects."""
+def test_shards_of_a_failed_drive_are_rebuilt_in_an_idle_store(meanwhile: bool) -> None:
+    """The drive fails either after a shard scan or during one, after the objects were scanned."""
 
     async def scenario(cluster: Cluster) -> None:
         read = cluster.metastore.range
@@ -71,7 +73,7 @@ def test_what_a_drive_held_that_failed_is_rebuilt_also_where_nobody_writes(meanw
         await cluster.repair.work()
         cluster.metastore.range = read  # type: ignore[method-assign]
         cluster.wipe(DRIVES[0])
-        assert not await cluster.repair.work()  # its node has not said anything yet
+        assert not await cluster.repair.work()  # its node has not reported the failure yet
         cluster.lost = frozenset({DRIVES[0]})
         assert await cluster.repair.work()
         found = await locate_blobs(cluster.refs, {"local": cluster.node})
@@ -81,8 +83,8 @@ def test_what_a_drive_held_that_failed_is_rebuilt_also_where_nobody_writes(meanw
     run(scenario)
 
 
-def test_writes_that_do_without_a_full_drive_bring_one_inventory_after_the_other_no_more() -> None:
-    """They all say so, by marks, for as long as it is full."""
+def test_writes_that_skip_a_full_drive_do_not_trigger_repeated_scans() -> None:
+    """Every write leaves a damage mark for as long as the drive is full."""
 
     async def scenario(cluster: Cluster) -> None:
         async def write_without(slot: int) -> None:
@@ -91,7 +93,7 @@ def test_writes_that_do_without_a_full_drive_bring_one_inventory_after_the_other
 
         await cluster.repair.work()
         cluster.live -= {DRIVES[0]}
-        for _ in range(2):  # perhaps it filled up amid a write, and one shard is missing
+        for _ in range(2):  # it may have filled up during a write, leaving one shard missing
             await write_without(0)
             assert await cluster.repair.work()
         await write_without(0)
@@ -108,7 +110,7 @@ def test_writes_that_do_without_a_full_drive_bring_one_inventory_after_the_other
     run(scenario)
 
 
-def test_damage_that_cannot_be_mended_keeps_no_other_from_its_turn() -> None:
+def test_unrepairable_damage_does_not_block_other_repairs() -> None:
     async def scenario(cluster: Cluster) -> None:
         await cluster.repair.work()
         lost, whole = [ref for ref in cluster.refs if ref.k == 4 and ref.size_bytes][:2]
@@ -129,8 +131,8 @@ def test_damage_that_cannot_be_mended_keeps_no_other_from_its_turn() -> None:
     run(scenario)
 
 
-def test_a_draining_drive_is_emptied_though_a_home_of_what_it_holds_is_full() -> None:
-    """Else its epoch stays open, and no drive can be added to a cluster that needs room."""
+def test_draining_drive_is_emptied_although_a_preferred_drive_is_full() -> None:
+    """Otherwise the epoch stays open, and no drive can be added to a cluster that needs space."""
 
     async def scenario(cluster: Cluster) -> None:
         await cluster.repair.work()
@@ -153,8 +155,10 @@ def test_a_draining_drive_is_emptied_though_a_home_of_what_it_holds_is_full() ->
     run(scenario)
 
 
-def test_what_cannot_go_home_for_a_full_drive_is_not_out_of_place() -> None:
-    """One shard lies at the home of another, since its own is full: neither can move, and no epoch waits."""
+def test_shard_whose_preferred_drive_is_full_does_not_count_as_misplaced() -> None:
+    """A shard whose preferred drive is full occupies another's. Neither can move, and no epoch
+    waits.
+    """
 
     async def scenario(cluster: Cluster) -> None:
         ref = next(ref for ref in cluster.refs if ref.k == 1 and ref.size_bytes)

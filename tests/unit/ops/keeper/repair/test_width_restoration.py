@@ -36,7 +36,7 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
 
 
 class Unwilling:
-    """A store of blobs that cannot be read, or not written; counts how often it was asked."""
+    """A blob store whose reads fail with the given errors, and which counts the attempts."""
 
     def __init__(self, *errors: Exception) -> None:
         self._errors = errors
@@ -49,7 +49,7 @@ class Unwilling:
 
 
 async def queue(rig: Rig, *names: str) -> None:
-    """Objects that were stored narrower."""
+    """Store and queue objects with reduced width."""
     for key in names:
         record = rig.record()
         entry, previous = await rig.metadata.lookup("bucket", key, OWNER)
@@ -72,11 +72,13 @@ def duty_over(
 @pytest.mark.parametrize(
     ("error", "asked"),
     [
-        pytest.param(NotEnoughDrives("two drives are left"), 1, id="no drives: the rest waits too"),
-        pytest.param(BlobDamaged("one shard is left"), 2, id="a damaged blob: the rest goes on"),
+        pytest.param(
+            NotEnoughDrives("two drives are left"), 1, id="no drives: the others wait too"
+        ),
+        pytest.param(BlobDamaged("one shard is left"), 2, id="a damaged blob: the others continue"),
     ],
 )
-def test_what_cannot_be_reencoded_now_stays_queued(error: ObjectsError, asked: int) -> None:
+def test_object_that_cannot_be_reencoded_yet_stays_queued(error: ObjectsError, asked: int) -> None:
     async def main() -> None:
         rig = Rig()
         await rig.ready()
@@ -100,7 +102,7 @@ def test_what_cannot_be_reencoded_now_stays_queued(error: ObjectsError, asked: i
     ],
     ids=["metadata", "drives", "bug"],
 )
-def test_what_fails_every_time_does_not_keep_others_from_their_turn(error: Exception) -> None:
+def test_object_that_always_fails_does_not_block_others(error: Exception) -> None:
     async def main() -> None:
         rig = Rig()
         await rig.ready()
@@ -115,7 +117,7 @@ def test_what_fails_every_time_does_not_keep_others_from_their_turn(error: Excep
     asyncio.run(main())
 
 
-def test_a_record_that_cannot_be_read_is_passed_over() -> None:
+def test_unreadable_record_is_skipped() -> None:
     async def main() -> None:
         rig = Rig()
         await rig.ready()
@@ -130,7 +132,7 @@ def test_a_record_that_cannot_be_read_is_passed_over() -> None:
     asyncio.run(main())
 
 
-def test_while_nothing_fits_the_queue_is_gone_through_now_and_then() -> None:
+def test_queue_is_scanned_only_occasionally_while_too_few_drives_are_online() -> None:
     async def main() -> None:
         rig = Rig()
         await rig.ready()
@@ -139,7 +141,7 @@ def test_while_nothing_fits_the_queue_is_gone_through_now_and_then() -> None:
         objects.schemes = Schemes(Scheme(6, 2))
         duty = duty_over(rig, objects)
         assert not await duty.work()
-        objects.schemes = Schemes(Scheme(4, 2))  # an operator gives up on more drives
+        objects.schemes = Schemes(Scheme(4, 2))  # an operator marks more drives out
         rig.clock.seconds += FUTILE_SECONDS / 2
         assert not await duty.work()
         assert objects.asked == 0
@@ -150,7 +152,7 @@ def test_while_nothing_fits_the_queue_is_gone_through_now_and_then() -> None:
     asyncio.run(main())
 
 
-def test_drives_that_come_and_go_while_the_queue_is_gone_through_count_as_when_it_began(
+def test_queue_scan_uses_the_drive_count_from_its_start(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(width_restoration, "PAGE_ENTRIES", 1)
@@ -175,7 +177,7 @@ def test_drives_that_come_and_go_while_the_queue_is_gone_through_count_as_when_i
 
 
 async def put_narrow(service: Service, key: str, body: bytes = BODY) -> None:
-    """While two of the six drives are away."""
+    """Store an object while two of the six drives are offline."""
     async with two_away(service):
         await service.call("PutObject", "PUT", key, body)
 
@@ -204,7 +206,7 @@ async def width_of(service: Service, key: str) -> int:
     return record.data.k
 
 
-def test_what_is_queued_after_the_last_one_was_given_up_has_its_turn(run: Run) -> None:
+def test_object_queued_after_the_last_entry_was_dropped_is_processed(run: Run) -> None:
     async def scenario(service: Service) -> None:
         await put_narrow(service, "gone")
         await service.call("DeleteObject", "DELETE", "gone")
@@ -221,8 +223,8 @@ def test_what_is_queued_after_the_last_one_was_given_up_has_its_turn(run: Run) -
     run(scenario)
 
 
-def test_a_delete_marker_is_not_stored_again(run: Run) -> None:
-    """A request that its object left behind may have come to a marker."""
+def test_delete_marker_is_not_reencoded(run: Run) -> None:
+    """A queue entry can outlive its object and then point to a delete marker."""
 
     async def scenario(service: Service) -> None:
         def versioned(record: BucketRecord) -> BucketRecord:
@@ -242,7 +244,7 @@ def test_a_delete_marker_is_not_stored_again(run: Run) -> None:
     run(scenario)
 
 
-def test_a_copy_of_what_is_narrow_waits_too(run: Run) -> None:
+def test_copy_of_a_reduced_width_object_is_restored_too(run: Run) -> None:
     async def scenario(service: Service) -> None:
         await put_narrow(service, "key")
         await service.call("CopyObject", "PUT", "copy", x_amz_copy_source="/bucket/key")
@@ -256,8 +258,8 @@ def test_a_copy_of_what_is_narrow_waits_too(run: Run) -> None:
     run(scenario)
 
 
-def test_a_drive_that_is_there_but_out_by_the_map_makes_no_object_wider(run: Run) -> None:
-    """What counted on it would be written, found as narrow as before and thrown away, for ever."""
+def test_online_drive_that_is_marked_out_does_not_count_toward_width(run: Run) -> None:
+    """Counting that drive would re-encode the object at the same width forever."""
 
     async def scenario(service: Service) -> None:
         await put_narrow(service, "key")

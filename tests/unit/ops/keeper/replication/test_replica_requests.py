@@ -25,8 +25,8 @@ RECORD = ObjectRecord(
 
 
 @pytest.mark.parametrize("kind", ["COMPOSITE", "FULL_OBJECT"])
-def test_a_completion_tells_the_checksums_of_the_parts(kind: str) -> None:
-    """MinIO takes none without them."""
+def test_completion_includes_the_part_checksums(kind: str) -> None:
+    """MinIO rejects a completion without them."""
     checksum = Checksum(algorithm="CRC32", type=kind, value=b"1234")
     record = msgspec.structs.replace(RECORD, checksum=checksum)
     headers, element = part_checksum(record, b"1234")
@@ -36,8 +36,8 @@ def test_a_completion_tells_the_checksums_of_the_parts(kind: str) -> None:
     )
 
 
-def test_of_what_is_locked_every_part_has_a_checksum() -> None:
-    """S3 asks for it. Source: S3 API Reference, UploadPart, "Content-MD5"."""
+def test_every_part_of_a_locked_object_has_a_checksum() -> None:
+    """S3 requires this. Source: S3 API Reference, UploadPart, "Content-MD5"."""
     checksum = Checksum(algorithm="CRC64NVME", type="FULL_OBJECT", value=b"12345678")
     free = msgspec.structs.replace(RECORD, checksum=checksum)
     assert (headers_of_upload(free), part_checksum(free, b"x")) == ({}, ({}, ""))
@@ -46,13 +46,13 @@ def test_of_what_is_locked_every_part_has_a_checksum() -> None:
     assert part_checksum(locked, b"x")[0] == {"x-amz-checksum-crc64nvme": "eA=="}
 
 
-def test_documents_have_a_proof() -> None:
-    """MinIO refuses retentions and legal holds without one."""
+def test_request_documents_have_a_content_md5_header() -> None:
+    """MinIO rejects retention and legal hold requests without Content-MD5."""
     assert content_md5_header(b"") == {}
     assert content_md5_header(b"x") == {"content-md5": "ndTkYSaMgDT1yFZOFVxnpg=="}
 
 
-def test_a_null_version_has_one_id_and_its_place() -> None:
+def test_null_version_has_a_stable_replica_id_that_keeps_its_order() -> None:
     version_id = replica_version_id(RECORD)
     assert order_of(version_id) == RECORD.modified_ms * 10**6
     assert (

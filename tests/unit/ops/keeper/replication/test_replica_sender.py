@@ -35,7 +35,7 @@ RULE = ReplicationRule(id="r", is_enabled=True, arn="")
 
 
 class FarStore:
-    """Takes each part and says that it is another."""
+    """A destination that accepts each part but returns a different ETag."""
 
     def __init__(self) -> None:
         self.asked: list[str] = []
@@ -53,8 +53,7 @@ class FarStore:
         self.asked.append(method + "".join(f"?{name}" for name, _ in query))
         return RemoteResponse(200, {"etag": '"00"'}, BEGUN if method == "POST" else b"")
 
-    def close(self) -> None:
-        """Nothing to end."""
+    def close(self) -> None: ...
 
 
 def sender(far: FarStore) -> tuple[ReplicaSender, ObjectEntry]:
@@ -62,8 +61,8 @@ def sender(far: FarStore) -> tuple[ReplicaSender, ObjectEntry]:
     return ReplicaSender(context, far, "b"), ObjectEntry(b"o/12345678key", RECORD, 1)
 
 
-def test_parts_that_are_others_there_are_not_completed() -> None:
-    """Else there would be one more version for each time that it is tried."""
+def test_upload_is_not_completed_if_part_etags_differ() -> None:
+    """Otherwise every retry would create another version at the destination."""
 
     async def scene() -> None:
         far = FarStore()
@@ -78,7 +77,7 @@ def test_parts_that_are_others_there_are_not_completed() -> None:
 
 
 class BusyStore(FarStore):
-    """Takes a part only when it comes again."""
+    """A destination that accepts a part only on the second attempt."""
 
     async def request(
         self,
@@ -99,7 +98,8 @@ def test_a_part_that_fails_is_sent_again_without_the_others() -> None:
     async def scene() -> None:
         far = BusyStore()
         it, version = sender(far)
-        with pytest.raises(ReplicaRejected):  # its parts have other ETags there
+        # the destination returns different ETags for the parts
+        with pytest.raises(ReplicaRejected):
             await it.send(version, RULE, lambda _: asyncio.sleep(0))
         part = "PUT?partNumber?uploadId"
         assert far.asked == ["POST?uploads", part, part, "DELETE?uploadId"]
@@ -108,7 +108,7 @@ def test_a_part_that_fails_is_sent_again_without_the_others() -> None:
 
 
 class LockedStore(FarStore):
-    """Takes parts only with a checksum, as AWS does where what comes is locked."""
+    """A destination that requires part checksums, as AWS does with default retention."""
 
     async def request(
         self,
@@ -131,7 +131,7 @@ class LockedStore(FarStore):
         return RemoteResponse(200, {"etag": f'"{b"p".hex()}"'}, b"")
 
 
-def test_a_bucket_that_locks_what_comes_is_sent_checksums_of_parts() -> None:
+def test_destination_with_default_retention_is_sent_part_checksums() -> None:
     async def scene() -> None:
         far = LockedStore()
         it, version = sender(far)
@@ -142,7 +142,7 @@ def test_a_bucket_that_locks_what_comes_is_sent_checksums_of_parts() -> None:
             parts=(PartRef(number=1, data=EMPTY, checksum=b"c" * 8),),
         )
         version = msgspec.structs.replace(version, record=record)
-        for _ in range(2):  # of the second one it is known from the beginning
+        for _ in range(2):  # the second upload sends checksums from the start
             await it.send(version, RULE, lambda _: asyncio.sleep(0))
         whole = ["POST?uploads", "PUT?partNumber?uploadId", "POST?uploadId"]
         assert far.asked == [*whole[:2], "DELETE?uploadId", *whole, *whole]
@@ -150,7 +150,7 @@ def test_a_bucket_that_locks_what_comes_is_sent_checksums_of_parts() -> None:
     asyncio.run(scene())
 
 
-def test_who_breaks_it_off_does_not_wait_for_the_other_store() -> None:
+def test_cancellation_does_not_wait_for_the_destination() -> None:
     async def scene() -> None:
         far, begun = FarStore(), asyncio.Event()
         it, version = sender(far)

@@ -26,7 +26,7 @@ from tests.support.doubles.metadata_doubles import OWNER
 from tests.support.doubles.replicated_bucket import RULE, ReplicatedBucket, play
 
 
-def test_versions_of_a_key_go_in_order_and_only_once() -> None:
+def test_versions_of_a_key_are_sent_in_order_and_only_once() -> None:
     async def scene(it: ReplicatedBucket) -> None:
         made = [await it.put(key) for _ in range(40) for key in ("a", "b")]
         await it.delete("a")
@@ -45,7 +45,7 @@ def test_versions_of_a_key_go_in_order_and_only_once() -> None:
     play(scene)
 
 
-def test_a_store_that_is_down_gets_all_later() -> None:
+def test_offline_destination_catches_up_later() -> None:
     async def scene(it: ReplicatedBucket) -> None:
         it.far.is_down = True
         await it.put("a")
@@ -55,7 +55,7 @@ def test_a_store_that_is_down_gets_all_later() -> None:
         assert it.progress().failed == 5
         it.far.is_down = False
         await it.later(1)
-        assert it.far.taken == []  # not before its pause is over
+        assert it.far.taken == []  # no retry before the backoff ends
         await it.later(PAUSE_SECONDS[1])
         assert it.far.methods_and_keys() == [("PUT", "a")]
         assert await it.status("a") == "COMPLETED"
@@ -63,7 +63,7 @@ def test_a_store_that_is_down_gets_all_later() -> None:
     play(scene)
 
 
-def test_what_is_refused_is_marked_and_tried_again_behind_the_others() -> None:
+def test_rejected_version_is_marked_failed_and_retried_after_the_others() -> None:
     async def scene(it: ReplicatedBucket) -> None:
         it.far.refused.add("a")
         for key in "abc":
@@ -86,7 +86,7 @@ def test_what_is_refused_is_marked_and_tried_again_behind_the_others() -> None:
     play(scene)
 
 
-def test_the_event_of_a_refused_version_tells_the_destination_and_the_reason() -> None:
+def test_event_for_a_rejected_version_includes_destination_and_reason() -> None:
     async def scene(it: ReplicatedBucket) -> None:
         rule = NotificationRule(
             id="r", kind="Queue", arn=destination_arn("hook"), events=("s3:Replication:*",)
@@ -111,7 +111,7 @@ def test_the_event_of_a_refused_version_tells_the_destination_and_the_reason() -
 
 
 @pytest.mark.parametrize("server", ["Ostraka", "MinIO"])
-def test_what_was_refused_does_not_come_in_front_of_what_is_newer(server: str) -> None:
+def test_retried_version_does_not_supersede_a_newer_one(server: str) -> None:
     async def scene(it: ReplicatedBucket) -> None:
         it.far.server = server
         it.far.refused.add("a")
@@ -129,7 +129,7 @@ def test_what_was_refused_does_not_come_in_front_of_what_is_newer(server: str) -
     play(scene)
 
 
-def test_a_change_while_the_version_is_sent_follows_it() -> None:
+def test_change_during_a_transfer_is_sent_afterward() -> None:
     async def scene(it: ReplicatedBucket) -> None:
         await it.put("a")
         it.far.before = lambda: it.tag("a")
@@ -142,7 +142,7 @@ def test_a_change_while_the_version_is_sent_follows_it() -> None:
     play(scene)
 
 
-def test_what_is_amended_before_the_version_is_sent_follows_it() -> None:
+def test_change_before_a_transfer_is_sent_afterward() -> None:
     async def scene(it: ReplicatedBucket) -> None:
         it.far.is_down = True
         names = [f"{number}" for number in range(10)]
@@ -161,7 +161,7 @@ def test_what_is_amended_before_the_version_is_sent_follows_it() -> None:
     play(scene)
 
 
-def test_what_is_amended_of_a_refused_version_goes_with_it() -> None:
+def test_change_to_a_rejected_version_is_sent_with_its_retry() -> None:
     async def scene(it: ReplicatedBucket) -> None:
         it.far.refused.add("a")
         await it.put("a")
@@ -183,8 +183,8 @@ def test_what_is_amended_of_a_refused_version_goes_with_it() -> None:
     play(scene)
 
 
-def test_a_bucket_whose_rules_are_gone_is_not_told_of_any_more() -> None:
-    """Alerts would go on."""
+def test_bucket_without_rules_disappears_from_the_status() -> None:
+    """Otherwise its alerts would keep firing."""
 
     async def scene(it: ReplicatedBucket) -> None:
         it.far.is_down = True
@@ -198,7 +198,7 @@ def test_a_bucket_whose_rules_are_gone_is_not_told_of_any_more() -> None:
     play(scene)
 
 
-def test_a_bucket_whose_rules_are_gone_sends_nothing_more() -> None:
+def test_bucket_without_rules_sends_nothing_more() -> None:
     async def scene(it: ReplicatedBucket) -> None:
         await it.put("a")
         await it.configure(None)
@@ -210,7 +210,7 @@ def test_a_bucket_whose_rules_are_gone_sends_nothing_more() -> None:
     play(scene)
 
 
-def test_what_changes_its_place_is_sent_where_a_rule_is_for_what_was_there() -> None:
+def test_backfill_sends_versions_whose_records_move_during_the_scan() -> None:
     async def scene(it: ReplicatedBucket) -> None:
         await it.configure(None)
         made = {name: [await it.put(name) for _ in range(2)] for name in "abcd"}
@@ -228,7 +228,9 @@ def test_what_changes_its_place_is_sent_where_a_rule_is_for_what_was_there() -> 
 
 
 @pytest.mark.parametrize("rule", [None, msgspec.structs.replace(RULE, prefix="other")])
-def test_what_no_rule_asks_for_any_more_does_not_stay_pending(rule: ReplicationRule | None) -> None:
+def test_version_that_no_longer_matches_a_rule_does_not_stay_pending(
+    rule: ReplicationRule | None,
+) -> None:
     async def scene(it: ReplicatedBucket) -> None:
         await it.put("a")
         await it.configure(rule)
@@ -239,7 +241,7 @@ def test_what_no_rule_asks_for_any_more_does_not_stay_pending(rule: ReplicationR
     play(scene)
 
 
-def test_what_was_refused_is_tried_again_however_much_is_new() -> None:
+def test_rejected_version_is_retried_despite_many_new_versions() -> None:
     async def scene(it: ReplicatedBucket) -> None:
         it.far.refused.add("a")
         await it.put("a")
@@ -270,7 +272,7 @@ def test_a_bucket_may_be_deleted_while_it_is_replicated() -> None:
     play(scene)
 
 
-def test_a_bucket_that_was_made_again_is_told_of() -> None:
+def test_recreated_bucket_appears_in_the_status() -> None:
     async def scene(it: ReplicatedBucket) -> None:
         it.far.is_down = True
         old, entry = await it.put("a"), await it.rig.metadata.bucket("bucket", OWNER)
@@ -291,7 +293,7 @@ def test_a_bucket_that_was_made_again_is_told_of() -> None:
     play(scene)
 
 
-def test_what_cannot_be_read_or_taken_now_holds_up_no_other() -> None:
+def test_unreadable_or_temporarily_rejected_version_does_not_block_others() -> None:
     async def scene(it: ReplicatedBucket) -> None:
         names = [f"{number:02}" for number in range(40)]
         it.far.failing = set(names[30:])
@@ -308,7 +310,7 @@ def test_what_cannot_be_read_or_taken_now_holds_up_no_other() -> None:
     play(scene)
 
 
-def test_however_many_never_go_the_others_do() -> None:
+def test_many_stuck_versions_do_not_block_others() -> None:
     async def scene(it: ReplicatedBucket) -> None:
         names = [f"{number:03}" for number in range(3 * replication.ROUND_VERSIONS)]
         stuck, others = names[: -replication.ROUND_VERSIONS], names[-replication.ROUND_VERSIONS :]
@@ -339,7 +341,9 @@ def test_however_many_never_go_the_others_do() -> None:
         (400, "AuthorizationHeaderMalformed", "PENDING"),
     ],
 )
-def test_what_is_wrong_with_every_version_refuses_none(status: int, code: str, told: str) -> None:
+def test_destination_wide_error_does_not_mark_the_version_failed(
+    status: int, code: str, told: str
+) -> None:
     async def scene(it: ReplicatedBucket) -> None:
         it.far.response = RemoteResponse(status, {}, f"<Error><Code>{code}</Code></Error>".encode())
         await it.put("a")
@@ -356,10 +360,8 @@ def test_what_is_wrong_with_every_version_refuses_none(status: int, code: str, t
         *((404, "PENDING"), (400, "FAILED"), (413, "FAILED")),
     ],
 )
-def test_what_answers_in_place_of_the_store_takes_and_refuses_nothing(
-    status: int, told: str
-) -> None:
-    """A proxy's page: it says something of the version only where it says that it is too large."""
+def test_proxy_error_page_leaves_versions_queued(status: int, told: str) -> None:
+    """A proxy's error page fails the version only with status 400 or 413."""
 
     async def scene(it: ReplicatedBucket) -> None:
         await it.put("a")
@@ -384,10 +386,10 @@ def test_what_answers_in_place_of_the_store_takes_and_refuses_nothing(
         ("proxy", 404, "", "PENDING"),
     ],
 )
-def test_a_change_of_what_cannot_be_looked_at_is_told_all_the_same(
+def test_change_is_sent_even_if_the_replica_cannot_be_read(
     server: str, status: int, code: str, told: str
 ) -> None:
-    """Only that answer says whether it was deleted there, or may not be seen."""
+    """Only the response to the update shows whether the replica was deleted or access is denied."""
 
     async def scene(it: ReplicatedBucket) -> None:
         await it.put("a")
@@ -403,8 +405,8 @@ def test_a_change_of_what_cannot_be_looked_at_is_told_all_the_same(
     play(scene)
 
 
-def test_what_was_there_after_all_is_told_what_changed_since() -> None:
-    """The answer to the first try was lost, the second one was refused."""
+def test_replica_from_a_lost_response_receives_later_changes() -> None:
+    """The response to the first attempt is lost, and the second attempt is rejected."""
 
     async def scene(it: ReplicatedBucket) -> None:
         it.far.is_down = True
@@ -424,7 +426,7 @@ def test_what_was_there_after_all_is_told_what_changed_since() -> None:
     play(scene)
 
 
-def test_an_upload_that_a_keeper_left_behind_is_ended() -> None:
+def test_upload_abandoned_by_a_keeper_is_aborted() -> None:
     async def scene(it: ReplicatedBucket) -> None:
         await it.put("a")
         every = Range(keys.REPLICATIONS, prefix_end(keys.REPLICATIONS))
@@ -437,7 +439,7 @@ def test_an_upload_that_a_keeper_left_behind_is_ended() -> None:
     play(scene)
 
 
-def test_a_damaged_version_is_refused_unless_it_was_stored_anew_or_deleted() -> None:
+def test_damaged_version_fails_unless_it_was_rewritten_or_deleted() -> None:
     async def scene(it: ReplicatedBucket) -> None:
         def failing(meanwhile: Callable[[], Awaitable[Any]]) -> Callable[[], Awaitable[None]]:
             async def fail() -> None:
@@ -468,7 +470,7 @@ def test_a_damaged_version_is_refused_unless_it_was_stored_anew_or_deleted() -> 
     play(scene)
 
 
-def test_only_what_a_rule_asks_for_is_queued() -> None:
+def test_only_versions_that_match_a_rule_are_queued() -> None:
     async def scene(it: ReplicatedBucket) -> None:
         await it.configure(msgspec.structs.replace(RULE, prefix="p/", replicates_markers=False))
         await it.put("a")
@@ -484,7 +486,9 @@ def test_only_what_a_rule_asks_for_is_queued() -> None:
     play(scene)
 
 
-def test_too_many_are_put_off_and_found_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_versions_beyond_the_queue_limit_are_deferred_and_found_again(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(replication, "WAITING_MAX", 150)
 
     async def scene(it: ReplicatedBucket) -> None:
@@ -502,7 +506,7 @@ def test_too_many_are_put_off_and_found_again(monkeypatch: pytest.MonkeyPatch) -
     play(scene)
 
 
-def test_what_was_there_before_is_sent_where_a_rule_is_for_it() -> None:
+def test_existing_versions_are_sent_if_a_rule_includes_them() -> None:
     async def scene(it: ReplicatedBucket) -> None:
         await it.configure(None)
         for _ in range(3):
@@ -521,7 +525,7 @@ def test_what_was_there_before_is_sent_where_a_rule_is_for_it() -> None:
 
 
 @pytest.mark.parametrize("has_lock", [True, False])
-def test_a_retention_that_the_other_bucket_gave_stays(has_lock: bool) -> None:
+def test_retention_set_by_the_destination_bucket_is_kept(has_lock: bool) -> None:
     def change(record: BucketRecord) -> BucketRecord:
         return msgspec.structs.replace(record, object_lock=has_lock)
 
@@ -533,7 +537,7 @@ def test_a_retention_that_the_other_bucket_gave_stays(has_lock: bool) -> None:
         await it.configure(msgspec.structs.replace(RULE, existing=True))
         await it.start_backfill()
         await it.later()
-        if not has_lock:  # else it might have been given here, and ended since
+        if not has_lock:  # otherwise the source may have had a retention that was since removed
             await it.tag("a")
             await it.later()
         assert ("PUT", "a") in it.far.methods_and_keys()
@@ -542,7 +546,7 @@ def test_a_retention_that_the_other_bucket_gave_stays(has_lock: bool) -> None:
     play(scene)
 
 
-def test_what_was_put_under_a_master_key_before_it_left_is_not_sent() -> None:
+def test_version_encrypted_with_kms_while_queued_is_not_sent() -> None:
     async def scene(it: ReplicatedBucket) -> None:
         it.far.is_down = True
         await it.put("a")
@@ -559,8 +563,8 @@ def test_what_was_put_under_a_master_key_before_it_left_is_not_sent() -> None:
     play(scene)
 
 
-def test_what_was_deleted_before_does_not_come_behind_its_marker() -> None:
-    """Alone a marker may be ended there, and the object would be there again."""
+def test_backfill_sends_a_deleted_object_before_its_delete_marker() -> None:
+    """The destination may expire a lone delete marker, and the object would then reappear."""
 
     async def scene(it: ReplicatedBucket) -> None:
         await it.configure(None)
@@ -575,7 +579,7 @@ def test_what_was_deleted_before_does_not_come_behind_its_marker() -> None:
     play(scene)
 
 
-def test_a_store_behind_a_proxy_that_hides_its_name_gets_every_version() -> None:
+def test_destination_behind_a_proxy_that_hides_its_name_gets_every_version() -> None:
     async def scene(it: ReplicatedBucket) -> None:
         it.far.server, it.far.kept = "nginx", {REPLICA_HEADER: "known"}
         await it.configure(None)
@@ -589,7 +593,7 @@ def test_a_store_behind_a_proxy_that_hides_its_name_gets_every_version() -> None
     play(scene)
 
 
-def test_what_was_amended_while_no_rule_asked_for_it_is_sent_where_one_is_for_it() -> None:
+def test_backfill_sends_changes_made_while_no_rule_matched() -> None:
     async def scene(it: ReplicatedBucket) -> None:
         await it.put("a")
         await it.later()
@@ -605,7 +609,7 @@ def test_what_was_amended_while_no_rule_asked_for_it_is_sent_where_one_is_for_it
     play(scene)
 
 
-def test_a_store_that_is_another_accounts_now_gets_nothing_more() -> None:
+def test_remote_that_now_belongs_to_another_account_gets_nothing_more() -> None:
     async def scene(it: ReplicatedBucket) -> None:
         await it.put("a")
         await it.rig.metadata.remotes.create(

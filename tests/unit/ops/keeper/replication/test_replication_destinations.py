@@ -18,7 +18,7 @@ OTHER = msgspec.structs.replace(RULE, id="other", arn="arn:aws:s3:::other/copies
 EXISTING = msgspec.structs.replace(OTHER, existing=True)
 
 
-def test_a_destination_that_is_away_holds_up_no_other() -> None:
+def test_offline_destination_does_not_block_others() -> None:
     async def scene(it: ReplicatedBucket) -> None:
         await it.configure(RULE, OTHER)
         it.other.is_down = True
@@ -38,7 +38,7 @@ def test_a_destination_that_is_away_holds_up_no_other() -> None:
     play(scene)
 
 
-def test_what_one_destination_refuses_has_failed_until_it_takes_it() -> None:
+def test_version_is_failed_until_every_destination_accepts_it() -> None:
     async def scene(it: ReplicatedBucket) -> None:
         await it.configure(RULE, OTHER)
         it.other.refused.add("a")
@@ -55,7 +55,7 @@ def test_what_one_destination_refuses_has_failed_until_it_takes_it() -> None:
     play(scene)
 
 
-def test_changes_go_to_each_destination_in_its_order() -> None:
+def test_changes_reach_each_destination_in_order() -> None:
     async def scene(it: ReplicatedBucket) -> None:
         await it.configure(RULE, OTHER)
         it.other.is_down = True
@@ -73,7 +73,7 @@ def test_changes_go_to_each_destination_in_its_order() -> None:
     play(scene)
 
 
-def test_only_the_destinations_whose_rules_ask_for_it_get_a_version() -> None:
+def test_only_destinations_with_a_matching_rule_get_a_version() -> None:
     async def scene(it: ReplicatedBucket) -> None:
         await it.configure(RULE, msgspec.structs.replace(OTHER, prefix="p/"))
         await it.put("a")
@@ -85,7 +85,7 @@ def test_only_the_destinations_whose_rules_ask_for_it_get_a_version() -> None:
     play(scene)
 
 
-def test_a_destination_that_is_added_gets_what_was_there_and_the_first_nothing_again() -> None:
+def test_added_destination_is_backfilled_without_resending_to_the_first() -> None:
     async def scene(it: ReplicatedBucket) -> None:
         for _ in range(3):
             await it.put("a")
@@ -100,15 +100,15 @@ def test_a_destination_that_is_added_gets_what_was_there_and_the_first_nothing_a
     play(scene)
 
 
-def test_what_is_amended_while_it_is_sent_late_is_sent_again() -> None:
-    """The record did not say yet that it is for that destination, so the change was not queued for it."""
+def test_version_changed_during_its_backfill_is_sent_again() -> None:
+    """The record did not list the destination yet, so the change was not queued for it."""
 
     async def scene(it: ReplicatedBucket) -> None:
         await it.put("a")
         await it.later()
         await it.configure(RULE, EXISTING)
         await it.start_backfill(OTHER)
-        it.other.server = "MinIO"  # of which the bucket is looked through once only
+        it.other.server = "MinIO"  # the backfill scans the bucket only once
         while not await it.waiting():
             await it.duty.work()
         it.other.before = lambda: it.tag("a")
@@ -125,7 +125,7 @@ def test_what_is_amended_while_it_is_sent_late_is_sent_again() -> None:
 
 
 @pytest.mark.parametrize("is_refused", [False, True])
-def test_a_destination_that_is_taken_out_is_waited_for_no_more(is_refused: bool) -> None:
+def test_removed_destination_is_no_longer_waited_for(is_refused: bool) -> None:
     async def scene(it: ReplicatedBucket) -> None:
         await it.configure(RULE, OTHER)
         it.other.is_down = not is_refused
@@ -142,7 +142,7 @@ def test_a_destination_that_is_taken_out_is_waited_for_no_more(is_refused: bool)
 
 
 async def make_earlier(it: ReplicatedBucket) -> None:
-    """What is stored as it was when buckets had one destination: neither records nor keys name it."""
+    """Convert records and keys to the older format, which names no destination."""
     queues = await it.rig.memory.range(Range(keys.REPLICATIONS, prefix_end(keys.REPLICATIONS)))
     objects = await it.rig.memory.range(Range(keys.OBJECTS, prefix_end(keys.OBJECTS)))
     for kv in queues.kvs:
@@ -155,7 +155,7 @@ async def make_earlier(it: ReplicatedBucket) -> None:
         await it.rig.memory.txn(Txn((), (Put(kv.key, encode(record)),)))
 
 
-def test_what_was_queued_for_the_only_destination_goes_there_in_order() -> None:
+def test_legacy_queue_entries_are_sent_in_order() -> None:
     async def scene(it: ReplicatedBucket) -> None:
         it.far.refused.add("refused")
         await it.put("refused")
@@ -176,7 +176,7 @@ def test_what_was_queued_for_the_only_destination_goes_there_in_order() -> None:
     play(scene)
 
 
-def test_nothing_else_of_a_bucket_is_sent_before_what_is_in_no_queue() -> None:
+def test_legacy_queue_entries_are_handled_before_the_other_queues_of_a_bucket() -> None:
     async def scene(it: ReplicatedBucket) -> None:
         it.far.refused.add("a")
         await it.put("a")
@@ -191,7 +191,7 @@ def test_nothing_else_of_a_bucket_is_sent_before_what_is_in_no_queue() -> None:
     play(scene)
 
 
-def test_what_was_sent_to_the_only_destination_is_known_to_be_there() -> None:
+def test_legacy_completed_version_counts_as_replicated() -> None:
     async def scene(it: ReplicatedBucket) -> None:
         await it.put("a")
         await it.later()
@@ -210,7 +210,7 @@ def test_what_was_sent_to_the_only_destination_is_known_to_be_there() -> None:
     play(scene)
 
 
-def test_what_was_queued_for_a_destination_that_was_replaced_goes_to_the_new_one() -> None:
+def test_legacy_entry_for_a_replaced_destination_is_sent_to_the_new_one() -> None:
     async def scene(it: ReplicatedBucket) -> None:
         await it.put("a")
         await make_earlier(it)
@@ -222,7 +222,7 @@ def test_what_was_queued_for_a_destination_that_was_replaced_goes_to_the_new_one
     play(scene)
 
 
-def test_what_was_queued_and_is_not_asked_for_any_more_is_forgotten() -> None:
+def test_legacy_entry_that_matches_no_rule_is_dropped() -> None:
     async def scene(it: ReplicatedBucket) -> None:
         await it.put("a")
         await make_earlier(it)
@@ -233,7 +233,7 @@ def test_what_was_queued_and_is_not_asked_for_any_more_is_forgotten() -> None:
     play(scene)
 
 
-def test_a_search_for_what_was_there_goes_on_where_it_was() -> None:
+def test_legacy_backfill_resumes_at_its_position() -> None:
     async def scene(it: ReplicatedBucket) -> None:
         await it.configure(None)
         for name in "abc":

@@ -1,4 +1,4 @@
-"""Replication: what is damaged, or answered wrongly, holds up no other version and no other bucket."""
+"""A damaged record or a bad response blocks no other version or bucket from replicating."""
 
 import asyncio
 from typing import Any
@@ -20,14 +20,14 @@ DAMAGED = b"\xff"
 
 
 async def queued(it: ReplicatedBucket) -> list[bytes]:
-    """The keys of what waits."""
+    """Return the keys of the queue entries."""
     every = Range(keys.REPLICATIONS, prefix_end(keys.REPLICATIONS))
     return [kv.key for kv in (await it.rig.memory.range(every)).kvs]
 
 
 @pytest.mark.parametrize("damaged", [[0], [1], [0, 1, 2]])
-def test_what_waits_and_cannot_be_read_is_looked_for_in_the_bucket(damaged: list[int]) -> None:
-    """One such record ended each round of its queue, for good."""
+def test_unreadable_queue_entry_is_recovered_by_scanning_the_bucket(damaged: list[int]) -> None:
+    """A damaged entry must not end every round of its queue."""
 
     async def scene(it: ReplicatedBucket) -> None:
         for key in "abc":
@@ -43,7 +43,7 @@ def test_what_waits_and_cannot_be_read_is_looked_for_in_the_bucket(damaged: list
     play(scene)
 
 
-def test_what_was_there_before_is_looked_for_anew_when_nobody_can_read_how_far_that_was() -> None:
+def test_backfill_restarts_if_its_position_is_unreadable() -> None:
     async def scene(it: ReplicatedBucket) -> None:
         await it.configure(None)
         await it.put("a")
@@ -57,7 +57,7 @@ def test_what_was_there_before_is_looked_for_anew_when_nobody_can_read_how_far_t
     play(scene)
 
 
-def test_what_cannot_be_read_of_a_deleted_bucket_goes() -> None:
+def test_unreadable_entries_of_a_deleted_bucket_are_removed() -> None:
     async def scene(it: ReplicatedBucket) -> None:
         it.far.is_down = True
         await it.put("a")
@@ -77,8 +77,8 @@ def test_what_cannot_be_read_of_a_deleted_bucket_goes() -> None:
     play(scene)
 
 
-def test_a_version_that_never_goes_does_not_hold_up_what_was_there_before() -> None:
-    """Its drives are away, say: nothing older was queued any more."""
+def test_stuck_version_does_not_block_the_backfill() -> None:
+    """The version may be stuck because its drives are offline, for example."""
 
     async def scene(it: ReplicatedBucket) -> None:
         await it.configure(None)
@@ -94,8 +94,8 @@ def test_a_version_that_never_goes_does_not_hold_up_what_was_there_before() -> N
     play(scene)
 
 
-def test_a_condition_that_nobody_made_and_fails_refuses_the_version() -> None:
-    """A proxy may answer so. It ended the round of every destination."""
+def test_unexpected_precondition_failure_marks_the_version_failed() -> None:
+    """A proxy may respond with 412. That must not end the round for all destinations."""
 
     async def scene(it: ReplicatedBucket) -> None:
         await it.put("a")
@@ -108,7 +108,7 @@ def test_a_condition_that_nobody_made_and_fails_refuses_the_version() -> None:
     play(scene)
 
 
-def test_however_many_never_went_they_are_forgotten_when_nobody_asks_for_them() -> None:
+def test_many_stuck_versions_are_dropped_when_no_rule_matches_them() -> None:
     async def scene(it: ReplicatedBucket) -> None:
         names = [f"{number:03}" for number in range(3 * replication.ROUND_VERSIONS)]
         it.far.failing = set(names)
@@ -123,7 +123,7 @@ def test_however_many_never_went_they_are_forgotten_when_nobody_asks_for_them() 
     play(scene)
 
 
-def test_what_was_refused_by_a_clock_that_was_ahead_is_tried_again() -> None:
+def test_rejection_with_a_timestamp_in_the_future_is_retried() -> None:
     async def scene(it: ReplicatedBucket) -> None:
         it.far.refused.add("a")
         await it.put("a")
@@ -138,10 +138,9 @@ def test_what_was_refused_by_a_clock_that_was_ahead_is_tried_again() -> None:
 
 
 @pytest.mark.parametrize("fails", [False, True])
-def test_a_version_that_takes_long_holds_up_no_later_one(
+def test_slow_version_does_not_block_later_ones(
     monkeypatch: pytest.MonkeyPatch, fails: bool
 ) -> None:
-    """A huge object did, until all of it was there."""
     monkeypatch.setattr(replication, "SLOW_ROUND_SECONDS", 0.01)
 
     async def scene(it: ReplicatedBucket) -> None:
@@ -151,7 +150,7 @@ def test_a_version_that_takes_long_holds_up_no_later_one(
             begun.set()
             await is_there.wait()
             if fails:
-                raise RemoteRequestError("broken off")
+                raise RemoteRequestError("cancelled")
 
         it.far.before = take_long
         made = [await it.put("huge")]
@@ -175,8 +174,8 @@ def test_a_version_that_takes_long_holds_up_no_later_one(
     play(scene)
 
 
-def test_not_all_buckets_are_replicated_to_a_store_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    """After an outage of it thousands had as many connections, and bodies in memory."""
+def test_concurrent_buckets_per_destination_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+    """After an outage, thousands of buckets would each hold a connection and a body in memory."""
     monkeypatch.setattr(replication, "ROUNDS_PER_STORE", 3)
 
     async def scene(it: ReplicatedBucket) -> None:
@@ -214,10 +213,10 @@ def test_not_all_buckets_are_replicated_to_a_store_at_once(monkeypatch: pytest.M
     play(scene)
 
 
-def test_what_is_queued_beyond_the_most_is_put_off_however_much_came_in_a_pause(
+def test_queue_limit_holds_however_much_arrives_during_a_backoff(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Else the metadata grows until it takes no more writes."""
+    """Otherwise the metadata grows until it accepts no more writes."""
     monkeypatch.setattr(replication, "WAITING_MAX", 10)
     monkeypatch.setattr(replication, "_DEFERRED_AT_ONCE", 5)
 

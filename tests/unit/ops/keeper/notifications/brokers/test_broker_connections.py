@@ -42,7 +42,7 @@ ADDRESSES = {
 
 @pytest.fixture(autouse=True)
 def _loggers() -> Iterator[None]:
-    """Clients are silenced when they are first used; other tests see none of it."""
+    """Restore the loggers that broker clients silence on first use."""
     levels = {
         name: logging.getLogger(name).level
         for name in ("aiokafka", "nats", "aiormq", "redis", "paho")
@@ -53,7 +53,7 @@ def _loggers() -> Iterator[None]:
 
 
 class Listener:
-    """A server on loopback that serves each connection as `serve` does."""
+    """A loopback server that handles each connection with `serve`."""
 
     def __init__(
         self, serve: Serve, tls: ssl.SSLContext | None = None, host: str = "127.0.0.1"
@@ -92,7 +92,7 @@ async def hangs_up(reader: asyncio.StreamReader, _: asyncio.StreamWriter) -> Non
 
 
 @pytest.mark.parametrize("system", ADDRESSES)
-def test_a_server_that_never_answers_has_not_taken_the_event(
+def test_delivery_fails_if_the_server_never_responds(
     system: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(connections, "TIMEOUT_SECONDS", 0.3)
@@ -112,7 +112,7 @@ def test_a_server_that_never_answers_has_not_taken_the_event(
 
 
 @pytest.mark.parametrize("system", ADDRESSES)
-def test_a_server_that_is_away_has_not_taken_the_event(system: str) -> None:
+def test_delivery_fails_if_the_server_is_offline(system: str) -> None:
     async def scene() -> None:
         brokers = BrokerConnections(TestClock())
         async with Listener(silent) as place:
@@ -150,14 +150,14 @@ def test_a_server_is_reached_at_an_ipv6_address(system):
 
 @pytest.mark.filterwarnings("ignore:unclosed <ssl.SSLSocket:ResourceWarning")  # paho-mqtt's
 @pytest.mark.parametrize("system", [name for name in ADDRESSES if name != "jetstream"])
-def test_only_servers_with_a_trusted_certificate_are_spoken_to(
+def test_server_with_an_untrusted_certificate_is_rejected(
     system: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     certificate, key = certificate_for_loopback(tmp_path)
     tls = server_context(str(certificate), str(key))
 
     async def upgrades(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """As NATS does, after its first line."""
+        """Start TLS after the first line, as NATS does."""
         writer.write(b'INFO {"server_id":"a","tls_required":true,"max_payload":1048576}\r\n')
         await writer.start_tls(tls)
         spoken.append(b"")
@@ -225,7 +225,7 @@ def test_redis_appends_to_a_list() -> None:
     assert not any(b"SETNAME" in words for words in commands), "an ACL may deny CLIENT SETNAME"
 
 
-def test_nats_has_received_what_counts_as_taken() -> None:
+def test_nats_event_counts_as_delivered_only_after_the_server_received_it() -> None:
     published: list[bytes] = []
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -274,7 +274,7 @@ def test_kafka_orders_by_object_and_waits_for_all_replicas(monkeypatch: pytest.M
     assert issubclass(aiokafka.errors.KafkaError, kafka.CLIENT.failures)
 
 
-def test_amqp_publishes_with_confirms_to_whom_there_is_a_queue(
+def test_amqp_publishes_mandatory_messages_with_confirms(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     sent: list[tuple[Any, ...]] = []
@@ -358,7 +358,7 @@ def test_a_connection_is_shared_and_kept_until_it_is_idle_or_breaks() -> None:
         assert await publish_many(target) == [None] * 5
         assert double.opened == ["one"]
 
-        double.broken = True  # cut by the other side: the events go over a new one at once
+        double.broken = True  # closed by the broker: the events use a new connection at once
         assert await publish_many(target) == [None] * 5
         assert (double.opened, double.closed) == (["one"] * 2, 1)
 
@@ -380,8 +380,10 @@ def test_a_connection_is_shared_and_kept_until_it_is_idle_or_breaks() -> None:
     asyncio.run(scene())
 
 
-def test_what_a_client_cancels_by_itself_is_not_taken() -> None:
-    """As that for AMQP does when a connection is stuck. Whoever let it pass would end without a word."""
+def test_publish_cancelled_by_the_client_library_fails_the_delivery() -> None:
+    """The AMQP client cancels calls on a stuck connection. That must not silently end the
+    caller.
+    """
 
     class Cancels(Double):
         async def publish(self, key: str, message: bytes) -> None:
@@ -400,7 +402,7 @@ def test_what_a_client_cancels_by_itself_is_not_taken() -> None:
     asyncio.run(scene())
 
 
-def test_a_client_that_is_not_installed_is_named_with_the_command(
+def test_missing_client_library_error_includes_the_install_command(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setitem(clients._LIBRARIES, "redis", "not_there_at_all")
