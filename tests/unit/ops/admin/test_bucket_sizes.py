@@ -1,4 +1,4 @@
-"""Sizes of buckets for operators and how they grow."""
+"""Bucket sizes and growth as reported to operators."""
 
 import asyncio
 from typing import Any
@@ -30,7 +30,7 @@ class Drives:
 
 
 async def hold(rig: Rig, bucket_id: bytes, name: str, size_bytes: int) -> None:
-    """As the keeper publishes what it counted."""
+    """Publish a bucket's usage as the keeper does."""
     usage = UsageRecord(
         bucket=name, owner="o", revision=1, counted_ms=1, objects=1, size_bytes=size_bytes
     )
@@ -42,7 +42,7 @@ async def told(rig: Rig, *names: str) -> Any:
     return await bucket_sizes(rig.metadata, rig.clock.now_ns() / 1e9, names)
 
 
-def test_the_largest_or_the_named_buckets_are_told() -> None:
+def test_largest_or_named_buckets_are_reported() -> None:
     async def run() -> None:
         rig = Rig()
         await rig.ready("b1")
@@ -62,7 +62,7 @@ def test_the_largest_or_the_named_buckets_are_told() -> None:
     asyncio.run(run())
 
 
-def test_growth_is_told_once_it_is_known() -> None:
+def test_growth_is_reported_once_it_is_known() -> None:
     async def run() -> None:
         rig = Rig()
         await rig.ready("old")
@@ -74,7 +74,7 @@ def test_growth_is_told_once_it_is_known() -> None:
             while await duty.work():
                 pass
 
-        await pass_days(50)  # nobody counted it
+        await pass_days(50)  # this bucket was never counted
         await hold(rig, old, "old", 100)
         await rig.metadata.create_bucket("new", OWNER, "us-east-1")
         new = (await rig.metadata.bucket("new", OWNER)).bucket_id
@@ -97,7 +97,7 @@ def test_growth_is_told_once_it_is_known() -> None:
     asyncio.run(run())
 
 
-def test_drives_are_noted_while_all_are_there() -> None:
+def test_drive_usage_is_sampled_only_while_all_drives_are_online() -> None:
     async def run() -> None:
         rig = Rig()
         await rig.ready()

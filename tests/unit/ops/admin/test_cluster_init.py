@@ -20,7 +20,7 @@ from placement.runtime.clock import SystemClock
 from tests.support.doubles.membership import drive, node
 
 
-def test_who_waits_in_vain_is_told_what_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_init_timeout_reports_the_missing_drives(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scene() -> None:
         metastore = MemoryMetastore(SystemClock())
 
@@ -41,16 +41,16 @@ def test_who_waits_in_vain_is_told_what_is_missing(monkeypatch: pytest.MonkeyPat
     asyncio.run(scene())
 
 
-def test_credentials_that_cannot_be_written_are_refused_before_the_cluster_is_made(
+def test_unwritable_credentials_file_is_rejected_before_the_cluster_is_created(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """They are shown once: whoever loses them has lost the new cluster."""
+    """The credentials are shown only once, and the new cluster is inaccessible without them."""
     key, used = tmp_path / "cluster.key", tmp_path / "used.json"
     assert CliRunner().invoke(admin, ["key", str(key)]).exit_code == 0
     used.write_text("of another cluster")
 
     async def made(*_: Any, **__: Any) -> None:
-        raise AssertionError("too late to refuse")
+        raise AssertionError("the cluster was created before the check")
 
     monkeypatch.setattr(cluster_admin, "init", made)
     for file in (tmp_path / "none" / "root.json", tmp_path, used):
@@ -64,10 +64,12 @@ def test_credentials_that_cannot_be_written_are_refused_before_the_cluster_is_ma
     assert "No such file" in refused.stderr
 
 
-def test_drives_that_hold_data_get_no_new_map_unless_it_may_go(
+def test_drives_with_data_get_a_new_map_only_with_discard_data(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Their map was lost with an etcd: the sweep would remove all that they hold."""
+    """The drives' map was lost with etcd. Under a new map, the sweep would delete all their
+    data.
+    """
 
     async def scene() -> None:
         metastore = MemoryMetastore(SystemClock())

@@ -1,4 +1,4 @@
-"""What `ostraka admin doctor` finds, and that each finding names a page that is there."""
+"""The findings of `ostraka admin doctor`, and the pages that they link to."""
 
 import ast
 import re
@@ -32,7 +32,7 @@ def disk(path: str, device: int, filesystem: str = "xfs", free_share: float = 0.
     return Disk(path=path, device=device, filesystem=filesystem, free_share=free_share)
 
 
-def test_a_store_that_is_well_has_no_findings() -> None:
+def test_healthy_store_has_no_findings() -> None:
     disks = tuple(disk(f"/mnt/d{number}", number) for number in range(1, 7))
     assert run_checks(DoctorInputs(status=drives(), disks=disks)) == []
 
@@ -65,14 +65,16 @@ def test_a_store_that_is_well_has_no_findings() -> None:
         ({"status": drives("u", scheme=(1, 0))}, "settings", "no parity"),
     ],
 )
-def test_each_trouble_is_found_alone(facts: dict[str, Any], check: str, said: str) -> None:
+def test_each_problem_produces_only_its_own_finding(
+    facts: dict[str, Any], check: str, said: str
+) -> None:
     (finding,) = run_checks(DoctorInputs(**{"status": drives(), **facts}))
     assert finding.check == check
     assert said in finding.sentence
     assert Path(runbook_path(finding.runbook)).is_file()
 
 
-def test_every_page_that_a_check_names_is_there() -> None:
+def test_every_page_that_a_check_links_to_exists() -> None:
     source = Path(doctor.__file__).read_text()
     texts = [node.value for node in ast.walk(ast.parse(source)) if isinstance(node, ast.Constant)]
     named = {t for t in texts if isinstance(t, str) and re.fullmatch(r"Ostraka\w+|[\w-]+\.md", t)}
@@ -81,7 +83,7 @@ def test_every_page_that_a_check_names_is_there() -> None:
     assert len(CHECKS) == 10
 
 
-def test_certificates_are_read_where_they_are(tmp_path: Path) -> None:
+def test_certificates_are_read_from_their_files(tmp_path: Path) -> None:
     certificate, _ = certificate_for_loopback(tmp_path)
     settings = ProcessSettings(role="keeper", cluster_key=b"", tls_cert=str(certificate))
     (days,) = certificate_days(settings, 0.0).values()

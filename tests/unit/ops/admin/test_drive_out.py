@@ -1,4 +1,4 @@
-"""`ostraka admin drive out`: refusals and warnings."""
+"""Errors and warnings of `ostraka admin drive out`."""
 
 import dataclasses
 
@@ -38,13 +38,15 @@ def seven() -> ClusterMap:
 
 
 @pytest.mark.parametrize("condition", ["up", "full", "recovering"])
-def test_a_drive_that_is_there_is_not_given_up(condition: str) -> None:
+def test_online_drive_cannot_be_marked_out(condition: str) -> None:
     with raises_code(MapChangeError, "drive_online"):
         plan_out(seven(), views(seven(), {3: condition}), ["3"])
 
 
 @pytest.mark.parametrize("condition", ["away", "missing", "failed"])
-def test_one_of_seven_goes_without_a_word_and_while_others_move(condition: str) -> None:
+def test_one_of_seven_drives_is_marked_out_without_warnings_even_during_a_move(
+    condition: str,
+) -> None:
     now = drain(eight(), ids(7))
     plan = plan_out(now, views(now, {3: condition}), ["3"])
     assert [d.slot for d in plan.new.drives if d.state is DriveState.OUT] == [3]
@@ -56,7 +58,7 @@ def eight() -> ClusterMap:
     return first_map([record(n) for n in range(8)], Scheme(4, 2), 16)
 
 
-def test_what_cannot_be_rebuilt_or_read_is_said_before() -> None:
+def test_warnings_name_data_that_cannot_be_rebuilt_or_read() -> None:
     now = seven()
     (silent, *_) = plan_out(now, views(now, {3: "silent"}), ["3"]).warnings
     assert silent.code == "node_still_registered"
@@ -70,7 +72,7 @@ def test_what_cannot_be_rebuilt_or_read_is_said_before() -> None:
     assert [w for w in many if w.code == "too_many_lost" and w.values["lost"] == 3]
 
 
-def test_giving_up_what_is_out_already_changes_no_map() -> None:
+def test_marking_a_drive_out_twice_does_not_change_the_map() -> None:
     now = mark_out(seven(), ids(3))
     assert plan_out(now, views(now, {3: "away"}), ["3"]).new == now
 
@@ -87,11 +89,11 @@ def test_giving_up_what_is_out_already_changes_no_map() -> None:
         ("draining", "away", 0, "drive_offline"),
         ("out", "away", 0, None),
         ("out", "failed", 0, None),
-        ("out", "up", 3, "drive_holds_shards"),  # it turned up again
+        ("out", "up", 3, "drive_holds_shards"),  # the drive has returned
         ("out", "recovering", 0, "drive_recovering"),
     ],
 )
-def test_a_drive_is_forgotten_when_it_is_known_to_hold_nothing(
+def test_drive_is_removed_only_when_known_to_be_empty(
     state: str, condition: str, shards: int, why: str | None
 ) -> None:
     (drive, *_) = views(seven(), {0: condition})

@@ -1,4 +1,4 @@
-"""What machines and drives hold, and what another one or a lost one would change."""
+"""The share of data on each machine and drive, and the effect of adding or losing one."""
 
 import pytest
 
@@ -19,7 +19,7 @@ from tests.support.doubles.cluster_maps import TIB, ids, record
 
 
 def hosts(count: int, drives: int = 3) -> ClusterMap:
-    """So many machines, each with so many drives."""
+    """Return a map of `count` machines with `drives` drives each."""
     records = [
         record(host * drives + drive, f"h{host}", capacity=TIB * (1 + drive))
         for host in range(count)
@@ -28,7 +28,7 @@ def hosts(count: int, drives: int = 3) -> ClusterMap:
     return first_map(records, Scheme(4, 2), 4096)
 
 
-def test_shares_follow_the_size_of_drives_and_are_everything() -> None:
+def test_shares_follow_drive_sizes_and_add_up_to_one() -> None:
     now = hosts(4)
     shares = shares_of(preferred_drives(Placement(now)))
     assert sum(shares.values()) == pytest.approx(1)
@@ -39,7 +39,7 @@ def test_shares_follow_the_size_of_drives_and_are_everything() -> None:
     } == {6}
 
 
-def test_another_machine_takes_its_share_and_nothing_else_moves() -> None:
+def test_adding_a_machine_moves_only_its_share() -> None:
     now = hosts(4)
     plan = plan_change(now, with_another_machine(now), [])
     known = {drive.drive_id for drive in now.drives}
@@ -50,14 +50,14 @@ def test_another_machine_takes_its_share_and_nothing_else_moves() -> None:
     assert len(with_another_machine(moving).drives) == 18, "also while something moves"
 
 
-def test_another_drive_joins_the_only_machine() -> None:
+def test_added_drive_joins_the_only_machine() -> None:
     now = first_map([record(n, "local") for n in range(6)], Scheme(4, 2), 4096)
     plan = plan_change(now, with_another_drive(now), [])
     assert plan.moved_share == pytest.approx(1 / 7, abs=0.01)
     assert {drive.host for drive in plan.new.drives} == {"local"}
 
 
-def test_what_could_not_be_read_without_some_drives() -> None:
+def test_unreadable_share_after_losing_drives() -> None:
     now = hosts(4)
     homes = preferred_drives(Placement(now))
     one, two = ids(0, 1, 2), ids(0, 1, 2, 3, 4, 5)

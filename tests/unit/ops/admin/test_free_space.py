@@ -1,4 +1,4 @@
-"""A change of the map is refused if the shards that it moves do not fit, and drives are weighted by size."""
+"""A map change is rejected if the moved shards do not fit. Drives are weighted by size."""
 
 import dataclasses
 
@@ -46,7 +46,7 @@ SEVEN = first_map([record(number) for number in range(7)], Scheme(4, 2), 256)
 DRAINED = drain(SEVEN, [drive_id(6)])
 
 
-def test_one_full_drive_refuses_a_drain_although_the_sum_would_fit():
+def test_one_full_drive_prevents_a_drain_although_the_total_would_fit():
     roomy = [view(number, 40) for number in range(7)]
     assert not check(SEVEN, DRAINED, roomy, 420).shortfalls
     with pytest.raises(
@@ -74,7 +74,7 @@ def test_drives_on_one_filesystem_share_its_free_space():
         check(SEVEN, DRAINED, separate, 420)
 
 
-def test_a_dead_drive_can_be_put_out_or_replaced_without_room():
+def test_dead_drive_can_be_marked_out_or_replaced_without_free_space():
     full = [view(number, 1) for number in range(6)]
     dead = [*full, view(6, 0, condition="away")]
     assert any(

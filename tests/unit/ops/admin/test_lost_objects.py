@@ -28,7 +28,7 @@ GONE = DRIVES[:3]
 
 
 class Store:
-    """The cluster, and the little of a process's clients that is asked for."""
+    """The cluster, with the subset of a process's clients that the search uses."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
@@ -44,7 +44,7 @@ class Store:
         self.lost = LostObjectFinder(self.clients, self.reports)  # type: ignore[arg-type]
 
     async def read_bytes(self, ref: BlobRef) -> bytes:
-        """Of manifests."""
+        """Return the content of a manifest."""
         if ref.blob not in self.blobs:
             raise BlobUnavailable("away")
         return self.blobs[ref.blob]
@@ -60,7 +60,7 @@ class Store:
         ]  # fmt: skip
 
     async def all(self, bucket: str = "", prefix: str = "") -> tuple[list[LostObject], int]:
-        """Every page, put together."""
+        """Fetch all pages and combine their results."""
         found: list[LostObject] = []
         examined, after, pages = 0, "", 0
         while after or not pages:
@@ -73,11 +73,11 @@ class Store:
 
 
 def run(scenario: Callable[[Store], Awaitable[None]]) -> None:
-    """With forty objects of the bucket `jars`, one of them with versions, and empty buckets."""
+    """Run a scenario on empty buckets and `jars`, which has forty objects, one with versions."""
 
     async def main() -> None:
         cluster = Cluster()
-        # What Topology has and the repair's view does not.
+        # Add the parts of Topology that the repair view lacks.
         cluster.map = cluster.placement.map  # type: ignore[attr-defined]
         for number in range(40):
             await cluster.store(number, 1 if number % 2 else 4, 1000)
@@ -100,7 +100,7 @@ def run(scenario: Callable[[Store], Awaitable[None]]) -> None:
     asyncio.run(main())
 
 
-def test_pages_of_any_size_tell_the_same(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_result_is_the_same_for_every_page_size(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(store: Store) -> None:
         assert await store.all() == ([], 45)
         store.cluster.wipe(*GONE)
@@ -130,7 +130,7 @@ def test_pages_of_any_size_tell_the_same(monkeypatch: pytest.MonkeyPatch) -> Non
     run(scenario)
 
 
-def test_what_is_replaced_deleted_or_moved_meanwhile_is_not_lost() -> None:
+def test_object_replaced_deleted_or_moved_during_the_search_is_not_lost() -> None:
     async def scenario(store: Store) -> None:
         node, metastore = store.cluster.node, store.cluster.metastore
         locate, kept = node.locate, {d: dict(node.drives[d].shards) for d in GONE}
@@ -161,7 +161,7 @@ def test_what_is_replaced_deleted_or_moved_meanwhile_is_not_lost() -> None:
     run(scenario)
 
 
-def test_of_a_multipart_object_every_part_is_looked_at_and_the_worst_is_told() -> None:
+def test_multipart_object_is_reported_by_its_worst_part() -> None:
     async def scenario(store: Store) -> None:
         coded = [ref for ref in store.cluster.refs if ref.k == 4]
         manifest = next(
@@ -195,14 +195,14 @@ def test_of_a_multipart_object_every_part_is_looked_at_and_the_worst_is_told() -
         store.cluster.wipe(GONE[2])
         (lost,) = (await store.all("none"))[0]
         assert (lost.shards_left, lost.shards_needed, lost.blobs_lost) == (3, 4, 3)
-        store.blobs.clear()  # its list of parts decayed: nobody knows them
+        store.blobs.clear()  # the manifest is corrupt, so the parts are unknown
         (lost,) = (await store.all("none"))[0]
         assert lost.blobs_lost == 1
 
     run(scenario)
 
 
-def test_what_is_empty_can_always_be_read() -> None:
+def test_empty_object_is_never_lost() -> None:
     async def scenario(store: Store) -> None:
         empty = BlobRef(blob=b"0" * 16, k=1, m=2, stripe_size_bytes=4096, size_bytes=0)
         record = ObjectRecord(
@@ -216,7 +216,7 @@ def test_what_is_empty_can_always_be_read() -> None:
     run(scenario)
 
 
-def test_a_node_that_does_not_answer_is_told_and_its_drives_are_taken_for_away() -> None:
+def test_unresponsive_node_is_reported_and_its_drives_count_as_offline() -> None:
     async def scenario(store: Store) -> None:
         async def fails(_: object) -> Any:
             raise PeerUnavailable("down")
@@ -230,7 +230,7 @@ def test_a_node_that_does_not_answer_is_told_and_its_drives_are_taken_for_away()
     run(scenario)
 
 
-def test_drives_that_the_map_has_given_up_are_named_by_the_maps_before_it() -> None:
+def test_drives_removed_from_the_map_are_identified_from_earlier_maps() -> None:
     async def scenario(store: Store) -> None:
         cluster = store.cluster
         before = cluster.placement.map

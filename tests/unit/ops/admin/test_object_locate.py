@@ -24,7 +24,7 @@ PARTS = keys.object_(BUCKET, b"parts")
 
 
 class Store:
-    """An object of twelve parts that a manifest lists, and its shards."""
+    """An object with twelve parts in a manifest, and its shards."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
@@ -47,14 +47,14 @@ class Store:
         return []
 
     async def read_bytes(self, ref: BlobRef) -> bytes:
-        """Of the manifest."""
+        """Return the content of the manifest."""
         if not self.is_readable:
             raise BlobUnavailable("away")
         assert ref == self.manifest
         return encode_parts([PartRef(number=n, data=part) for n, part in enumerate(self.parts, 1)])
 
     async def write(self, commit_id: bytes) -> None:
-        """The object anew, of the same parts."""
+        """Write the object again from the same parts."""
         record = ObjectRecord(
             owner="1", group=b"", size_bytes=1, etag=b"", modified_ms=0, commit_id=commit_id,
             manifest=self.manifest,
@@ -62,7 +62,7 @@ class Store:
         await self.cluster.metastore.txn(Txn((), (Put(PARTS, encode(record)),)))
 
     async def all(self) -> tuple[list[LocatedBlob], int]:
-        """Every page, put together, and how many they were."""
+        """Return the blobs of all pages, and the number of pages."""
         found: list[LocatedBlob] = []
         after, pages = "", 0
         while after or not pages:
@@ -84,7 +84,7 @@ def run(scenario: Callable[[Store], Awaitable[None]]) -> None:
     asyncio.run(main())
 
 
-def test_pages_of_any_length_tell_the_same(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_result_is_the_same_for_every_page_size(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(store: Store) -> None:
         whole, pages = await store.all()
         assert pages == 1
@@ -99,7 +99,7 @@ def test_pages_of_any_length_tell_the_same(monkeypatch: pytest.MonkeyPatch) -> N
     run(scenario)
 
 
-def test_an_object_that_is_replaced_between_pages_is_not_told_as_one(
+def test_object_replaced_between_pages_is_an_error(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def scenario(store: Store) -> None:

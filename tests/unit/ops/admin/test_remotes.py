@@ -31,7 +31,7 @@ def made(*said: str) -> RemoteRecord:
         ("http://[::1]:80", "http://[::1]:80"),
     ],
 )
-def test_a_store_is_named_by_its_address(url: str, stored: str) -> None:
+def test_remote_url_is_normalized(url: str, stored: str) -> None:
     assert made("other", url, "AKIA", "secret").url == stored
 
 
@@ -42,7 +42,7 @@ def test_a_store_is_named_by_its_address(url: str, stored: str) -> None:
         *(f"{URL}/path", f"{URL}/?a", f"{URL}/#a", f"{URL}0000", "http://ann:hidden@store.example"),
     ],
 )
-def test_other_addresses_are_refused_and_no_password_is_shown(url: str) -> None:
+def test_invalid_url_is_rejected_without_revealing_its_password(url: str) -> None:
     with pytest.raises(RemoteInvalid) as raised:
         made("other", url, "AKIA", "secret")
     assert "hidden" not in str(raised.value)
@@ -60,7 +60,7 @@ def test_other_addresses_are_refused_and_no_password_is_shown(url: str) -> None:
         ("other", URL, "AKIA", "hidden", "a/b"),
     ],
 )
-def test_what_could_not_sign_is_refused(said: tuple[str, ...]) -> None:
+def test_credentials_that_cannot_sign_are_rejected(said: tuple[str, ...]) -> None:
     with pytest.raises(RemoteInvalid) as raised:
         made(*said)
     assert "hidden" not in str(raised.value)
@@ -89,7 +89,7 @@ def test_a_remote_lasts_until_it_is_replaced_or_deleted() -> None:
     asyncio.run(run())
 
 
-def test_there_is_a_bound() -> None:
+def test_number_of_remotes_is_limited() -> None:
     async def run() -> None:
         remotes = Rig().metadata.remotes
         for number in range(REMOTES_MAX):
@@ -101,7 +101,7 @@ def test_there_is_a_bound() -> None:
     asyncio.run(run())
 
 
-def test_the_arn_that_operators_are_told_names_a_bucket_of_the_remote() -> None:
+def test_reported_arn_names_a_bucket_of_the_remote() -> None:
     async def run() -> None:
         remotes = RemoteService(Rig().metadata)
         view = await remotes.create("other", URL, "AKIA", "secret", "us-east-1", replace=False)

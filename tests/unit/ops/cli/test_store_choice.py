@@ -1,4 +1,4 @@
-"""Tests which store `ostraka admin rebuild` acts on when no option names one."""
+"""The store that `ostraka admin rebuild` acts on when no option names one."""
 
 from ops.cli.admin import rebuild as rebuild_cli
 from ops.cli.cluster_options import ClusterOptions

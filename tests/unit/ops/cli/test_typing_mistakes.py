@@ -1,4 +1,4 @@
-"""Mistakes of typing are answered by one sentence that names the way out, and change nothing."""
+"""A mistyped command changes nothing and prints one sentence with the remedy."""
 
 import socket
 from collections.abc import Iterator
@@ -11,7 +11,7 @@ from ops.cli import main as cli
 
 @pytest.fixture
 def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
-    """A folder with a store, a cluster key, two drives, one of them in use, and a file; `PORT` is taken."""
+    """Create a store, a cluster key, two drives (one in use) and a file, and occupy `PORT`."""
     monkeypatch.chdir(tmp_path)
     for name in ("OSTRAKA_ROOT_ACCESS_KEY", "OSTRAKA_ROOT_SECRET_KEY", "OSTRAKA_ETCD"):
         monkeypatch.delenv(name, raising=False)
@@ -92,7 +92,7 @@ def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
         ("up --dir new --alone", "--alone needs a machine"),
     ],
 )
-def test_a_mistake_is_answered_by_one_sentence(
+def test_mistake_prints_a_single_sentence(
     typed: str, way_out: str, place: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     import os
@@ -106,13 +106,13 @@ def test_a_mistake_is_answered_by_one_sentence(
     assert said.err.count("\n") == 1, said.err
     assert said.out == ""
     marked = [path for path in place.rglob("ostraka.*") if path.parent.name != "store"]
-    assert not marked, "nothing is written down of what was refused"
+    assert not marked, "a rejected command writes nothing"
     after = sorted(str(path) for path in place.rglob("*"))
     if typed.startswith("serve"):
         assert after == before
     assert [path for path in after if "new" not in path] == [p for p in before if "new" not in p]
 
 
-def test_the_version_is_told(capfd: pytest.CaptureFixture[str]) -> None:
+def test_version_is_printed(capfd: pytest.CaptureFixture[str]) -> None:
     assert cli.run(["--version"]) == 0
     assert capfd.readouterr().out.startswith("ostraka 0.")

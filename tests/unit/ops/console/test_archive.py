@@ -1,4 +1,4 @@
-"""Folders that are downloaded as one file."""
+"""Downloading a folder as a ZIP archive."""
 
 import asyncio
 import io
@@ -13,7 +13,7 @@ from ops.console.store import StoreClient
 
 
 class Folder(StoreClient):
-    """A store with a folder that somebody made, and a file in it."""
+    """A store with an explicit folder marker and one file in that folder."""
 
     def __init__(self) -> None:
         pass
@@ -31,7 +31,7 @@ class Folder(StoreClient):
         return SimpleNamespace(body=f"<ListBucketResult>{listed}</ListBucketResult>".encode())
 
 
-def test_who_unpacks_a_folder_can_open_it() -> None:
+def test_archive_entries_have_usable_permissions() -> None:
     async def download() -> bytes:
         return b"".join(
             [piece async for piece in stream_zip(Folder(), BulkJob("download", "b", (), ("a/",)))]

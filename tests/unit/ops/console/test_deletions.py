@@ -1,4 +1,6 @@
-"""What the console deletes of users, groups and policies: all that hangs on them, and nothing in vain."""
+"""Deleting users, groups and policies removes their dependents, but only if the deletion
+succeeds.
+"""
 
 from collections.abc import Awaitable, Callable
 from typing import Any
@@ -15,7 +17,7 @@ DENY = '{"Version":"2012-10-17","Statement":{"Effect":"Deny","Action":"*","Resou
 
 
 async def send(store: Any, address: str, **form: str) -> int:
-    """A form; the status of the answer."""
+    """Post a form and return the response status."""
 
     async def receive() -> dict[str, Any]:
         return {"type": "http.request", "body": urlencode(form).encode()}
@@ -34,7 +36,7 @@ async def delete(store: Any, kind: str, name: str) -> None:
     await send(store, "/identity/delete", kind=kind, name=name)
 
 
-def test_who_keeps_a_key_keeps_what_is_forbidden() -> None:
+def test_user_keeps_deny_policies_if_deleting_a_key_fails() -> None:
     async def scenario(store: Iam) -> None:
         await store.iam("CreateUser", UserName="u")
         await store.iam("CreateAccessKey", UserName="u")
@@ -49,7 +51,7 @@ def test_who_keeps_a_key_keeps_what_is_forbidden() -> None:
     run(scenario, "DeleteAccessKey")
 
 
-def test_a_group_goes_with_all_its_members() -> None:
+def test_group_with_many_members_can_be_deleted() -> None:
     async def scenario(store: Iam) -> None:
         await store.iam("CreateGroup", GroupName="g")
         for number in range(101):
@@ -62,7 +64,7 @@ def test_a_group_goes_with_all_its_members() -> None:
 
 
 async def with_versions(store: Iam) -> tuple[str, Callable[[], Awaitable[list[str]]]]:
-    """The ARN of a policy that has as many versions as it can, and how to look which ones."""
+    """Create a policy with the maximum number of versions. Return its ARN and a version lister."""
     made = await store.iam("CreatePolicy", PolicyName="p", PolicyDocument=DENY)
     arn = made["Policy"]["Arn"]
     for _ in range(4):
@@ -75,7 +77,7 @@ async def with_versions(store: Iam) -> tuple[str, Callable[[], Awaitable[list[st
     return arn, versions
 
 
-def test_a_policy_that_is_refused_takes_the_place_of_no_version() -> None:
+def test_invalid_policy_does_not_evict_a_version() -> None:
     async def scenario(store: Iam) -> None:
         arn, versions = await with_versions(store)
         assert await send(store, "/identity/policy", arn=arn, text="{") == 400
@@ -86,7 +88,7 @@ def test_a_policy_that_is_refused_takes_the_place_of_no_version() -> None:
     run(scenario)
 
 
-def test_a_policy_that_somebody_has_keeps_its_versions() -> None:
+def test_attached_policy_keeps_its_versions_when_deletion_fails() -> None:
     async def scenario(store: Iam) -> None:
         arn, versions = await with_versions(store)
         await store.iam("CreateUser", UserName="u")

@@ -1,4 +1,4 @@
-"""The pages about drives, as the console makes them of what the store tells."""
+"""The drive pages that the console renders from the store's responses."""
 
 import asyncio
 import re
@@ -35,7 +35,7 @@ def inputs_of(drives, *, moving):
 
 
 def page(address: str, language: str = "en", *drives: dict[str, Any], **told: Any) -> str:
-    """What root sees, as text with its links."""
+    """Render a page as root, and return its text and links."""
     status = {"state": "ok", "tolerance": 2, "scheme": "4+2", "epoch": 0, "duties": {}, "moving": False,
               "repairs_pending": 0, "drives": drives, **told}  # fmt: skip
     status["health"] = document(inputs_of(drives, moving=status["moving"]))["health"]
@@ -79,7 +79,7 @@ def page(address: str, language: str = "en", *drives: dict[str, Any], **told: An
     return re.sub(r"\s+", " ", re.sub(r"<(?!a )[^>]*>", "", text))
 
 
-def test_folders_of_one_disk_are_told_of_where_safety_is() -> None:
+def test_shared_disk_warning_appears_on_the_store_and_drives_pages() -> None:
     drives = [drive(number, disk=":8") for number in range(7)]
     for address in ("/store", "/drives"):
         shown = page(address, "en", *drives)
@@ -87,7 +87,7 @@ def test_folders_of_one_disk_are_told_of_where_safety_is() -> None:
     assert "70 GB free of 1 TB" in page("/store", "en", *drives)
 
 
-def test_an_emptied_drive_can_be_taken_out_by_click() -> None:
+def test_drained_drive_has_a_remove_link() -> None:
     drives = [*map(drive, range(6)), drive(6, map_state="draining", shards=0)]
     leads = f'href="/drives/plan?change=remove&amp;drive={6:032x}">Remove drive'
     shown = page("/drives", "en", *drives)
@@ -96,7 +96,7 @@ def test_an_emptied_drive_can_be_taken_out_by_click() -> None:
     assert leads in page("/store", "en", *drives)
 
 
-def test_a_dead_drive_is_replaced_by_click() -> None:
+def test_dead_drive_has_a_replace_link() -> None:
     drives = [*map(drive, range(6)), drive(6, state="missing", last_seen_seconds=1.0)]
     for address in ("/store", "/drives"):
         shown = page(address, "en", *drives, state="degraded", tolerance=1)
@@ -104,7 +104,7 @@ def test_a_dead_drive_is_replaced_by_click() -> None:
         assert "ostraka admin" not in shown.partition("What to do")[0]
 
 
-def test_moving_shards_are_no_fault_and_told_of_once() -> None:
+def test_moving_shards_are_reported_once_and_not_as_a_fault() -> None:
     moving = {"state": "degraded", "moving": True, "repairs_pending": 1}
     drives = [*map(drive, range(7))]
     assert page("/drives", "en", *drives, **moving).count("Shards are moving") == 1
@@ -113,7 +113,7 @@ def test_moving_shards_are_no_fault_and_told_of_once() -> None:
     assert "Es darf weniger ausfallen" not in home
 
 
-def test_a_plan_speaks_the_readers_language() -> None:
+def test_drive_plan_is_translated() -> None:
     shown = page(f"/drives/plan?change=lose&drive={0:032x}", "de", *map(drive, range(7)))
     assert "14,5 % aller Teile" in shown
     assert "Fällt danach noch ein Laufwerk aus, bleiben 5." in shown
@@ -121,7 +121,7 @@ def test_a_plan_speaks_the_readers_language() -> None:
 
 
 class _OldSession(msgspec.Struct, array_like=True):
-    """What version 0.1.0 sealed."""
+    """The session format of version 0.1.0."""
 
     access_key: str
     secret_key: str
@@ -129,7 +129,9 @@ class _OldSession(msgspec.Struct, array_like=True):
     token: str = ""
 
 
-def test_a_session_of_version_0_1_0_gets_its_menus(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_session_from_version_0_1_0_is_renewed_with_its_permissions(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     async def answered(self: StoreClient, *_: object, **__: object) -> dict[str, Any]:
         return {"Arn": "arn:aws:iam::000000000000:root"}
 

@@ -1,4 +1,4 @@
-"""Machines, drives and their ring, as the console shows them."""
+"""The console's views of machines, drives and the drive ring."""
 
 import dataclasses
 import re
@@ -31,7 +31,7 @@ TAG = "<img src=x onerror=…>"
 
 
 def told(*drives: dict[str, Any], is_cluster: bool = True) -> DriveList:
-    """As the admin port answers."""
+    """Return a drive list like the one from the admin port."""
     usual = {"slot": 0, "node": "n:1", "host": "a", "zone": "z", "path": "/d", "state": "up", "reason": "",
              "condition": "up", "capacity_bytes": 9, "free_bytes": 4, "shards": 3}  # fmt: skip
     document = {
@@ -68,14 +68,12 @@ def last_known(number: int, path: str = "/d", **values: Any) -> DriveStatus:
         ({"state": "new"}, ["add"]),
     ],
 )
-def test_what_can_be_done_with_a_drive_of_a_cluster(
-    drive: dict[str, Any], changes: list[str]
-) -> None:
+def test_available_actions_for_a_cluster_drive(drive: dict[str, Any], changes: list[str]) -> None:
     (machine,) = group_by_machine(told(drive))
     assert [action.change for action in machine.drives[0].actions] == changes
 
 
-def test_a_new_drive_may_replace_one_that_is_gone() -> None:
+def test_new_drive_can_replace_an_offline_one() -> None:
     _, new = group_by_machine(told({"condition": "away"}, {"host": "b", "state": "new"}))
     taken, replacing = new.drives[0].actions
     assert (taken.change, replacing.change) == ("add", "replace")
@@ -83,7 +81,7 @@ def test_a_new_drive_may_replace_one_that_is_gone() -> None:
     assert replacing.name == "a /d"
 
 
-def test_on_one_machine_a_lost_drive_is_replaced_in_its_place() -> None:
+def test_lost_drive_on_a_single_machine_is_replaced_in_place() -> None:
     gone = {"condition": "missing", "host": "", "zone": ""}
     (machine,) = group_by_machine(told(gone, {**gone, "condition": "up"}, is_cluster=False))
     changes = [[action.change for action in drive.actions] for drive in machine.drives]
@@ -91,18 +89,20 @@ def test_on_one_machine_a_lost_drive_is_replaced_in_its_place() -> None:
     assert machine.actions == ()
     made_here = [last_known(0, made_here=True)]
     (machine,) = group_by_machine(told(gone, is_cluster=False), made_here)
-    assert machine.drives[0].actions == (), "it is filled again by itself"
+    assert machine.drives[0].actions == (), "it is refilled automatically"
 
 
-def test_drives_that_are_away_have_the_path_that_is_remembered() -> None:
+def test_offline_drives_show_their_last_known_path() -> None:
     remembered = [last_known(0, "m:9100:/mnt/d1")]
     machines = group_by_machine(told({"path": "", "condition": "away"}, {"host": "b"}), remembered)
     assert drive_names(machines, ["0" * 32]) == "a"
     assert machines[0].drives[0].path == "/mnt/d1"
 
 
-def test_states_say_what_is_so_now() -> None:
-    """Not what was, nor what lies on another disk where a drive was."""
+def test_drive_states_reflect_the_current_condition() -> None:
+    """Past repairs do not affect the state, and a missing drive does not show another disk's
+    data.
+    """
     mended = [{"code": "index_rebuilt", "message": ""}]
     drives = told(
         {"state": "draining", "shards": 0},
@@ -134,7 +134,7 @@ def test_states_say_what_is_so_now() -> None:
     assert machine.drives[0].state == "draining", "shards may still come back"
 
 
-def test_what_the_store_says_of_drives_is_notice_text(tmp_path: Path) -> None:
+def test_every_drive_notice_has_a_translation(tmp_path: Path) -> None:
     lone = ClusterMap(
         Epoch(1),
         tuple(MapDrive(Slot(n), DriveId(bytes([n]) * 16), "", "", "") for n in range(6)),
@@ -184,4 +184,4 @@ def test_the_ring_is_closed_and_shows_files() -> None:
     assert ring.files[0].count("M0 0L") == 2
     (alone,) = draw_ring(group_by_machine(told({})), ()).arcs
     begin, end = re.findall(r"(-?[\d.]+ -?[\d.]+)(?:A|$)", alone.path)
-    assert begin != end, "else it would not be seen"
+    assert begin != end, "an arc with equal ends would be invisible"

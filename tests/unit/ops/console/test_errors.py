@@ -1,4 +1,4 @@
-"""What the console says of errors of the store."""
+"""The console's messages for store errors."""
 
 import pytest
 
@@ -21,10 +21,10 @@ NOT_MET = {
     *("InvalidPartNumber", "InvalidPartOrder", "InvalidAction", "MissingAuthenticationToken"),
     *("ExpiredTokenException", "InvalidIdentityToken"),
 }
-"""Codes of requests that the console does not send, or that it answers for itself."""
+"""Error codes that the console never triggers, or handles itself."""
 
 
-def test_every_error_that_people_meet_has_a_text() -> None:
+def test_every_error_that_users_can_see_has_a_text() -> None:
     codes = {str(error.value[0]) for error in (*ErrorCode, *IamErrorCode)}
     missing = {code for code in codes if not has_text(f"errors.{code}")}
     is_absence = {code for code in missing if code.startswith("NoSuch") or "NotFound" in code}
@@ -32,7 +32,7 @@ def test_every_error_that_people_meet_has_a_text() -> None:
 
 
 @pytest.mark.parametrize("spoken", sorted(languages()))
-def test_a_name_that_cannot_be_is_explained_without_the_words_of_the_api(spoken: str) -> None:
+def test_invalid_name_is_explained_without_api_jargon(spoken: str) -> None:
     set_language(spoken, "")
     try:
         told = describe_error(

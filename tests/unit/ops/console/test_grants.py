@@ -1,4 +1,4 @@
-"""Policies that the console makes for access to a folder."""
+"""The policies that the console generates to grant access to a folder."""
 
 import json
 import re
@@ -11,7 +11,7 @@ from ops.console.store import ConsoleError
 from tests.support.doubles.metadata_doubles import TestClock
 
 
-def test_a_folder_is_opened_until_a_day() -> None:
+def test_folder_grant_expires_at_the_end_of_its_day() -> None:
     files, listing = json.loads(folder_policy("b", "a*/", "read", "2026-01-31"))["Statement"]
     assert files["Resource"] == "arn:aws:s3:::b/a${*}/*"
     ends = {"aws:CurrentTime": "2026-01-31T23:59:59Z"}
@@ -20,12 +20,12 @@ def test_a_folder_is_opened_until_a_day() -> None:
     assert listing["Condition"]["DateLessThanEquals"] == ends
 
 
-def test_who_may_only_store_cannot_list() -> None:
+def test_upload_only_grant_does_not_allow_listing() -> None:
     (only,) = json.loads(folder_policy("b", "", "store"))["Statement"]
     assert (only["Action"], "Condition" in only) == (["s3:PutObject"], False)
 
 
-def test_folders_are_understood_as_people_write_them() -> None:
+def test_typed_folder_names_are_normalized() -> None:
     for typed in ("a/b", "/a/b/", " a/b/* "):
         assert folder_prefix(typed) == "a/b/"
     for typed in ("", "/", "*", "/*"):
@@ -33,7 +33,7 @@ def test_folders_are_understood_as_people_write_them() -> None:
     assert folder_prefix("a*") == "a*/"
 
 
-def test_each_folder_has_a_policy_of_its_own() -> None:
+def test_each_folder_has_a_distinct_policy_name() -> None:
     folders = ("", "x/a b/", "x/a-b/", "x-a/b/", "x/ä b/", "отчёты/", "фото/", "x" * 500, "x" * 501)
     names = {grant_name("b", folder, may) for folder in folders for may in ("read", "write")}
     assert len(names) == 2 * len(folders)
@@ -41,7 +41,7 @@ def test_each_folder_has_a_policy_of_its_own() -> None:
         assert re.fullmatch(r"[A-Za-z0-9+=,.@_-]{1,128}", name), name
 
 
-def test_a_policy_tells_what_it_was_made_of() -> None:
+def test_grant_round_trips_through_its_policy() -> None:
     for grant in (
         Grant("b", "", "read"),
         Grant("b", "a*$/b/", "write", "2026-01-31"),
@@ -52,7 +52,7 @@ def test_a_policy_tells_what_it_was_made_of() -> None:
         assert parse_grant(other) is None
 
 
-def test_access_until_a_day_needs_that_day() -> None:
+def test_expiry_date_must_be_today_or_later() -> None:
     clock = TestClock()
     pages = PrincipalPages(None, clock)  # type: ignore[arg-type]
     today = pages._date_in_days()

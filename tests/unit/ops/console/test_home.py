@@ -1,4 +1,4 @@
-"""What the console's home page says of a store."""
+"""The content of the console's home page."""
 
 from typing import Any
 
@@ -20,24 +20,24 @@ def status(*states: str, **told: Any) -> dict[str, Any]:
     return {"state": "ok", "tolerance": 2, "drives": drives, "duties": {}, **told}
 
 
-def test_a_graph_stays_within_its_picture() -> None:
+def test_graph_stays_within_its_bounds() -> None:
     graph = draw_graph("Requests", [0.0, 5.0, 2.5], str)
     assert (graph.now, graph.peak) == ("2.5", "5.0")
     assert graph.path == "M-1 100V100L0 100 1 0 2 50H3V100Z"
     assert draw_graph("Nothing", [0.0], str).path == "M-1 100V100L0 100H1V100Z"
 
 
-def test_rates_are_told_in_units_that_people_read() -> None:
+def test_rates_use_readable_units() -> None:
     names = ("requests", "failures", "received_bytes", "sent_bytes", "half_seconds", "most_seconds")
     told = zip(names, (1234.0, 1 / 30, 2e6, 0.0, 0.0042, 0.0), strict=True)
     graphs = traffic_graphs({"rates": {name: [value] for name, value in told}})
     assert [graph.now for graph in graphs] == [
         *("1,234/s", "2/min", "2 MB/s", "0 B/s", "4.2 ms", "–"),
     ]
-    assert traffic_graphs({}) == [], "of an earlier version of the store"
+    assert traffic_graphs({}) == [], "an earlier release sends no rates"
 
 
-def test_folders_of_one_disk_are_no_safety() -> None:
+def test_drives_on_one_disk_get_a_warning_and_count_once_for_capacity() -> None:
     now = status("up", "up", "up", "up", "missing")
     assert (
         shared_disk_warning(StatusResponse.from_json(now)),
@@ -48,7 +48,7 @@ def test_folders_of_one_disk_are_no_safety() -> None:
         "would fail together: /mnt/d0, /mnt/d1."
     )
     assert free_and_total_bytes(StatusResponse.from_json(now)) == (1506, 3000), (
-        "the missing drive has none"
+        "the missing drive has no capacity"
     )
     assert "more drives than the store can lose" in shared_disk_warning(
         StatusResponse.from_json({**now, "tolerance": 1})
@@ -63,7 +63,7 @@ def test_folders_of_one_disk_are_no_safety() -> None:
     assert free_and_total_bytes(StatusResponse.from_json(now)) == (503, 1000)
 
 
-def test_machines_have_disks_of_their_own() -> None:
+def test_same_device_number_on_two_machines_means_different_disks() -> None:
     def on(path: str, device: int) -> str:
         return disk_of(
             DriveReport(DriveId(bytes(16)), path, DriveCondition.UP, 1, 1, 1, 1, 1, device=device)
@@ -71,16 +71,16 @@ def test_machines_have_disks_of_their_own() -> None:
 
     assert on("/mnt/d1", 8) == on("/mnt/d2", 8) != on("/mnt/d3", 9)
     assert on("m1:9100:/mnt/d1", 8) == on("m1:9101:/mnt/d1", 8) != on("m2:9100:/mnt/d1", 8)
-    assert on("m1:9100:/mnt/d1", 0) == "", "a node of an earlier version does not say"
+    assert on("m1:9100:/mnt/d1", 0) == "", "a node of an earlier release reports no device"
 
 
-def test_the_forecast_is_rough() -> None:
+def test_forecast_is_rounded() -> None:
     assert forecast_text(36 * 86_400) == "full in about 5 weeks"
     assert forecast_text(5 * 3600) == "full in about 5 hours"
     assert forecast_text(None) == ""
 
 
-def test_work_that_rests_is_left_out() -> None:
+def test_idle_jobs_are_omitted() -> None:
     repair = {"unit": "objects", "per_second": 2.0, "left": 600, "eta_seconds": 300.0}
     resting = {"unit": "bytes", "per_second": 0.0, "left": 0, "eta_seconds": 0.0}
     (job,) = active_jobs(status("up", duties={"repair": repair, "moves": resting}))
@@ -91,7 +91,7 @@ def test_work_that_rests_is_left_out() -> None:
     )
 
 
-def test_every_runbook_is_shown() -> None:
+def test_every_runbook_renders() -> None:
     for path in RUNBOOK_DIRECTORY.glob("*.md"):
         shown = runbook(path.stem)
         assert "<h3>What to do</h3>" in shown, path

@@ -1,4 +1,4 @@
-"""Access keys as the console shows them."""
+"""The console's table of access keys."""
 
 from ops.console.app import Console
 from ops.console.session import SessionCookies
@@ -12,7 +12,7 @@ def test_the_last_day_of_a_key_is_the_same_in_every_time_zone() -> None:
     console = Console(StoreEndpoints("http://h", "", "us-east-1"), sessions, clock)
     parts = console._templates.get_template("identity_parts.html")
     key = {"AccessKeyId": "AKIA", "Status": "Active", "CreateDate": "2099-01-01T12:00:00Z"}
-    # console.js writes times as the reader's: at noon it is the same day nearly everywhere.
+    # console.js shows local time, and noon UTC is the same day almost everywhere.
     shown = parts.module.key_table(  # type: ignore[attr-defined]
         [{**key, "ExpirationDate": "2099-01-31T23:59:59Z"}], "u", "user", "u"
     )

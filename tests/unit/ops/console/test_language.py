@@ -1,4 +1,4 @@
-"""All texts of the console come from its language files, and these say the same."""
+"""All console texts come from the language files, and those files are consistent."""
 
 import ast
 import re
@@ -25,15 +25,15 @@ SOURCES = [path for kind in ("**/*.py", "*/*.html", "*/*.js") for path in CONSOL
 SOURCES += [
     CONSOLE.parent / name for name in ("health/text.py", "text/units.py", "admin/shared_disks.py")
 ]
-"""The console shows what these say, too."""
+"""The console also shows the texts of these modules."""
 OF_NO_LANGUAGE = {"Ostraka", "ms", "groups", "storage", "https://login.example.com/realms/main"}
-"""Names and examples."""
+"""Names and examples that need no translation."""
 PLACEHOLDER = re.compile(r"\{(\w+)\}")
 SHOWN_ATTRIBUTES = {"title", "placeholder", "aria-label", "alt", "data-confirm"}
 
 
 def shape(text: Text) -> tuple[bool, set[str]]:
-    """Whether it is a pair for one and many, and its placeholders."""
+    """Return whether the text has singular and plural forms, and its placeholders."""
     is_pair = not isinstance(text, str)
     return is_pair, set(PLACEHOLDER.findall("".join(text)))
 
@@ -46,8 +46,8 @@ def test_languages_have_the_same_texts_and_placeholders(code: str) -> None:
     assert differing == []
 
 
-def test_texts_are_there_and_used() -> None:
-    """A key is named in full, or begins as a name says that goes on: "state." ~ name."""
+def test_every_used_key_exists_and_every_key_is_used() -> None:
+    """A key is used either in full or through a prefix, as in "state." ~ name."""
     written = "".join(path.read_text() for path in SOURCES)
     keys = set(languages()[DEFAULT_LANGUAGE])
     assert set(re.findall(r"""\btranslate\(\s*["']([\w.-]+)["']\s*[,)]""", written)) - keys == set()
@@ -65,7 +65,7 @@ def test_every_state_of_a_drive_has_a_text() -> None:
 
 
 class Shown(HTMLParser):
-    """Collects what a page shows."""
+    """A parser that collects the visible text of a page."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -79,7 +79,7 @@ class Shown(HTMLParser):
 
 
 def own_texts(template: str) -> list[str]:
-    """Words of its own, also within expressions."""
+    """Return the untranslated texts of a template, including those in expressions."""
     tokens = [(kind, text) for _, kind, text in Environment().lex(template)]
     page = Shown()
     page.feed("".join(text for kind, text in tokens if kind == "data"))
@@ -89,30 +89,30 @@ def own_texts(template: str) -> list[str]:
         for text in strings
         if re.search(r"[a-z]{2}\W? \w", text) and not re.search("[<=/]", text)
     ]
-    shown = [text.strip() for text in page.texts if '="' not in text]  # else attributes in a macro
+    shown = [text.strip() for text in page.texts if '="' not in text]  # skip macro attributes
     texts = [text for text in shown if re.search(r"[A-Za-z]{2}", text)] + prose
     return [text for text in texts if text.strip(" –") not in OF_NO_LANGUAGE]
 
 
-def test_words_in_templates_are_found() -> None:
+def test_check_finds_untranslated_text_in_templates() -> None:
     found = own_texts(
         '<a title="Go">{{ translate("x") }} on</a>{{ "not yet" if x else ("a" ~ "s") }}'
     )
     assert found == ["Go", "on", "not yet"]
 
 
-def test_templates_have_no_texts_of_their_own() -> None:
+def test_templates_have_no_untranslated_text() -> None:
     found = {path.name: own_texts(path.read_text()) for path in CONSOLE.glob("templates/*")}
     assert {name: texts for name, texts in found.items() if texts} == {}
 
 
-def test_templates_write_numbers_as_the_language_does() -> None:
+def test_templates_use_localized_number_formatting() -> None:
     found = {path.name: "format(" in path.read_text() for path in CONSOLE.glob("templates/*")}
     assert {name for name, formats in found.items() if formats} == set()
 
 
 def own_messages(module: str) -> list[str]:
-    """Sentences in code: texts that begin like one, docstrings and the log's aside."""
+    """Return the string constants that look like sentences, except docstrings and log messages."""
     tree = ast.parse(module)
     aside = set()
     for node in ast.walk(tree):
@@ -130,17 +130,17 @@ def own_messages(module: str) -> list[str]:
     ]
 
 
-def test_sentences_in_code_are_found() -> None:
+def test_check_finds_untranslated_sentences_in_code() -> None:
     found = own_messages('"""A page."""\nlog.info("It is so.")\nf(f"{x} is gone.", "It is not so")')
     assert sorted(found) == [" is gone.", "It is not so"]
 
 
-def test_code_has_no_texts_of_its_own() -> None:
+def test_code_has_no_untranslated_text() -> None:
     found = {str(path): own_messages(path.read_text()) for path in CONSOLE.glob("**/*.py")}
     assert {name: texts for name, texts in found.items() if texts} == {}
 
 
-def test_browsers_get_the_language_they_ask_for() -> None:
+def test_language_is_negotiated_from_accept_language() -> None:
     assert negotiate_language("de-AT,de;q=0.9,en;q=0.8") == "de"
     assert negotiate_language("fr, en;q=0.5, de;q=0.7") == "de"
     assert negotiate_language("de;q=0, fr") == DEFAULT_LANGUAGE
@@ -148,7 +148,9 @@ def test_browsers_get_the_language_they_ask_for() -> None:
         assert negotiate_language(odd) in languages()
 
 
-def test_a_text_has_its_values_and_numbers(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_translation_fills_placeholders_and_localizes_numbers(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     texts = {"files": ["{count} file in {where}", "{count} files in {where}"]}
     signs = {"language.thousands": ".", "language.decimal": ","}
     monkeypatch.setattr(language, "languages", lambda: {"xx": {**texts, **signs}})

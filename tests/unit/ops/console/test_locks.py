@@ -1,4 +1,4 @@
-"""Tags, retention and legal hold, as the page of an object changes them."""
+"""Changing tags, retention and legal hold on an object's page."""
 
 import asyncio
 from types import SimpleNamespace
@@ -15,7 +15,7 @@ from tests.support.doubles.metadata_doubles import TestClock
 
 
 class Locked(StoreClient):
-    """`changes` are the documents that were put, and whether they may end a retention in governance mode."""
+    """A store that records each document put, and whether it bypasses governance retention."""
 
     def __init__(self) -> None:
         self.changes: list[tuple[str, str, bool]] = []
@@ -46,7 +46,7 @@ LOCKED = (
         ({}, {"mode": "COMPLIANCE", "until": "2026-02-01"}, [("retention", LOCKED, False)]),
     ],
 )
-def test_of_a_lock_only_that_changes_which_somebody_changed(
+def test_only_edited_lock_fields_are_sent(
     shown: dict[str, str], typed: dict[str, str], changes: list[tuple[str, str, bool]]
 ) -> None:
     lock = lock_values(shown)
@@ -65,7 +65,7 @@ def test_of_a_lock_only_that_changes_which_somebody_changed(
 @pytest.mark.parametrize(
     ("path", "more"), [("/object/lock", lock_values({})), ("/object/tags", ())]
 )
-def test_what_was_stored_since_the_page_was_opened_is_left_alone(path: str, more: object) -> None:
+def test_object_replaced_since_the_page_was_opened_is_not_changed(path: str, more: object) -> None:
     class Replaced(Locked):
         version = ""
 

@@ -1,4 +1,4 @@
-"""The console looks through the names of a folder, a page at a time."""
+"""Searching the keys of a folder, one page at a time."""
 
 import asyncio
 from typing import Any
@@ -14,10 +14,9 @@ KEYS = [f"f/{number:03}{'-Invoice' if number % 3 == 0 else ''}.txt" for number i
 
 
 class Files:
-    """A folder of a store, which tells four names at a time."""
+    """A folder that lists four keys per page."""
 
     async def list_folder(self, bucket: str, prefix: str, token: str, **asked: Any) -> FolderPage:
-        """As Store.folder does."""
         assert asked["is_flat"] or not token.startswith("/")
         found = [key for key in KEYS if key.startswith(prefix) and key > token]
         some = found[: asked["limit"] if asked["limit"] < 500 else 4]
@@ -36,12 +35,12 @@ def looked(view: FolderView, token: str = "") -> SearchResult:
 
 @pytest.fixture
 def few(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A page shows five files, and has no time for a second look."""
+    """Limit a page to five files and to a single listing request."""
     monkeypatch.setattr(search, "PAGE_KEYS", 5)
     monkeypatch.setattr(search, "SCAN_SECONDS", 0)
 
 
-def test_what_begins_with_the_text_is_found_before_the_rest() -> None:
+def test_prefix_matches_come_before_substring_matches() -> None:
     found = looked(FolderView("b", "f/", "09"))
     keys = [file.key for file in found.folder.objects]
     assert keys == [*(key for key in KEYS if key[2:4] == "09"), "f/009-Invoice.txt"]
@@ -50,7 +49,7 @@ def test_what_begins_with_the_text_is_found_before_the_rest() -> None:
 
 @pytest.mark.usefixtures("few")
 @pytest.mark.parametrize("text", ["invoice", "0", "f", "x"])
-def test_a_search_goes_on_until_every_name_was_seen(text: str) -> None:
+def test_search_continues_until_every_key_was_checked(text: str) -> None:
     view, token, names, found = FolderView("b", "f/", text), "", 0, set()
     while True:
         page = looked(view, token)
@@ -63,7 +62,7 @@ def test_a_search_goes_on_until_every_name_was_seen(text: str) -> None:
 
 
 @pytest.mark.usefixtures("few")
-def test_the_first_ones_of_an_order_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sorted_view_keeps_the_top_entries(monkeypatch: pytest.MonkeyPatch) -> None:
     assert looked(FolderView("b", "f/", order="size")).keys_searched == 4
     monkeypatch.setattr(search, "SCAN_SECONDS", 1)
     view = FolderView("b", "f/", order="size")
@@ -75,7 +74,7 @@ def test_the_first_ones_of_an_order_are_kept(monkeypatch: pytest.MonkeyPatch) ->
     assert {file.modified[-2:] for file in newest} == {"59", "58", "57", "56", "55"}
 
 
-def test_the_address_of_a_view_names_what_is_not_usual() -> None:
+def test_view_url_contains_only_nondefault_parameters() -> None:
     view = FolderView("b", "f/", "a&b")
     assert view.url() == "/objects?bucket=b&prefix=f%2F&find=a%26b"
     assert (

@@ -1,4 +1,4 @@
-"""Objects that the console moves to another bucket."""
+"""Moving objects to another bucket in the console."""
 
 import asyncio
 from types import SimpleNamespace
@@ -33,7 +33,7 @@ class Large(StoreClient):
 
 
 class Objects(StoreClient):
-    """A store with the entity tags of its objects. `later` is stored at the source during a copy."""
+    """A store that maps objects to ETags. `later` overwrites the source during a copy."""
 
     def __init__(self, later: str = "") -> None:
         self.stored = {SOURCE[:2]: '"1"'}
@@ -53,21 +53,21 @@ class Objects(StoreClient):
         return SimpleNamespace(headers=described, body=b"<CopyObjectResult/>")
 
 
-def test_a_moved_object_is_in_one_place() -> None:
+def test_move_deletes_the_source() -> None:
     store = Objects()
     asyncio.run(move_object(store, SOURCE, TARGET))
     assert store.stored == {TARGET[:2]: '"1"'}
 
 
-def test_what_is_stored_during_a_move_stays() -> None:
+def test_source_overwritten_during_a_move_is_kept() -> None:
     store = Objects(later='"2"')
     with pytest.raises(ConsoleError, match="the new one remains"):
         asyncio.run(move_object(store, SOURCE, TARGET))
     assert store.stored == {SOURCE[:2]: '"2"', TARGET[:2]: '"1"'}
 
 
-def test_a_large_file_that_is_replaced_meanwhile_is_not_told_as_taken() -> None:
+def test_multipart_copy_is_aborted_if_the_source_is_replaced() -> None:
     store = Large()
     with pytest.raises(ConsoleError, match="Try again"):
         asyncio.run(copy_object(store, SOURCE, TARGET))
-    assert store.asked[-1] == "DELETE", "of the upload"
+    assert store.asked[-1] == "DELETE", "the upload is aborted"

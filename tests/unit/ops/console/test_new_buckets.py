@@ -1,4 +1,4 @@
-"""New buckets, where not all that was asked for is permitted."""
+"""Creating a bucket when some of the requested settings are not permitted."""
 
 import asyncio
 from types import SimpleNamespace
@@ -13,7 +13,7 @@ from tests.support.doubles.metadata_doubles import TestClock
 
 
 class OnlyNew(StoreClient):
-    """Lets buckets be made, and nothing else."""
+    """A store that permits only creating buckets."""
 
     def __init__(self) -> None:
         self.made: list[str] = []
@@ -25,7 +25,7 @@ class OnlyNew(StoreClient):
         return SimpleNamespace(headers={}, body=b"")
 
 
-def test_a_bucket_that_is_made_is_told_as_made() -> None:
+def test_bucket_is_reported_as_created_even_if_its_settings_fail() -> None:
     async def receive() -> dict[str, Any]:
         return {
             "type": "http.request",

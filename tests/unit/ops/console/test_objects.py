@@ -1,4 +1,4 @@
-"""Names of downloads and inside them, and what browsers can show."""
+"""File names of downloads and archive entries, previews, and deletion of objects."""
 
 import asyncio
 from types import SimpleNamespace
@@ -29,11 +29,11 @@ from tests.support.doubles.metadata_doubles import TestClock
         ("//", "_"),
     ],
 )
-def test_files_stay_where_they_are_unpacked(key: str, name: str) -> None:
+def test_archive_entry_names_cannot_escape_the_target_directory(key: str, name: str) -> None:
     assert entry_name(key) == name
 
 
-def test_a_download_is_called_as_its_folder() -> None:
+def test_download_is_named_after_its_folder() -> None:
     class Listed(StoreClient):
         def __init__(self) -> None:
             pass
@@ -64,7 +64,9 @@ def test_a_download_is_called_as_its_folder() -> None:
         ("a", "", Preview("")),
     ],
 )
-def test_objects_are_shown_as_what_they_are(key: str, content_type: str, preview: Preview) -> None:
+def test_preview_kind_follows_content_type_or_extension(
+    key: str, content_type: str, preview: Preview
+) -> None:
     assert choose_preview(key, content_type) == preview
 
 
@@ -77,7 +79,7 @@ def test_objects_are_shown_as_what_they_are(key: str, content_type: str, preview
         ("f00", {"x-amz-version-id": "f00"}, "Permanently delete this version of a/b"),
     ],
 )
-def test_who_deletes_a_file_is_told_which_and_whether_it_can_come_back(
+def test_delete_prompt_names_the_object_and_whether_it_can_be_restored(
     version: str, headers: dict[str, str], told: str
 ) -> None:
     question = delete_prompt(ObjectRef("bucket", "a/b", version), headers)
@@ -86,7 +88,7 @@ def test_who_deletes_a_file_is_told_which_and_whether_it_can_come_back(
     assert ("restored" in question) == ("restored" in told)
 
 
-def test_a_text_may_be_cut_within_a_character() -> None:
+def test_text_truncated_within_a_character_is_decoded() -> None:
     assert decode_text("añ€".encode()[:-1]) == "añ"
     assert decode_text("é".encode("latin-1") + b"t") == "ét"
     assert decode_text(b"\x00\x01") is None
@@ -94,7 +96,7 @@ def test_a_text_may_be_cut_within_a_character() -> None:
 
 
 @pytest.mark.parametrize(("stored", "is_deleted"), [('"1"', True), ('"2"', False)])
-def test_only_the_file_that_was_shown_is_deleted(stored: str, is_deleted: bool) -> None:
+def test_object_is_deleted_only_if_its_etag_is_unchanged(stored: str, is_deleted: bool) -> None:
     class Replaced(StoreClient):
         def __init__(self) -> None:
             self.stored = stored

@@ -1,4 +1,4 @@
-"""Parsing of store answers for the console, and its sessions."""
+"""Console sessions, addresses, and parsing of store responses."""
 
 import pytest
 
@@ -11,7 +11,7 @@ from ops.console.store import StoreEndpoints
 from tests.support.doubles.metadata_doubles import SeededRandomness, TestClock
 
 
-def test_a_session_ends_and_opens_with_its_key_only() -> None:
+def test_session_expires_and_opens_only_with_its_key() -> None:
     clock, randomness = TestClock(), SeededRandomness(0)
     sessions = SessionCookies(bytes(32), clock, randomness)
     cookie = sessions.begin(Session("AKIA", "secret", 0))
@@ -26,7 +26,7 @@ def test_a_session_ends_and_opens_with_its_key_only() -> None:
     assert sessions.find(cookie) is None
 
 
-def test_after_signing_in_people_stay_with_the_console() -> None:
+def test_redirect_after_sign_in_stays_within_the_console() -> None:
     own = "/objects?bucket=b&prefix=a%20b/#c"
     assert local_path(own) == own
     for elsewhere in ("//h/x", "/\\h/x", "/\t/h/x", "\n//h/x", " / /h/x", "/\r\\\t/h/x"):
@@ -43,11 +43,11 @@ def test_after_signing_in_people_stay_with_the_console() -> None:
         (b"<A/>", ""),
     ],
 )  # fmt: skip
-def test_documents_have_a_line_for_each_part(body: bytes, shown: str) -> None:
+def test_settings_documents_are_pretty_printed(body: bytes, shown: str) -> None:
     assert format_setting(body) == shown
 
 
-def test_keys_are_read_as_they_are_listed() -> None:
+def test_listed_keys_are_url_decoded() -> None:
     body = (
         b"<ListBucketResult><CommonPrefixes><Prefix>a+b%2B%2F</Prefix></CommonPrefixes>"
         b"<Contents><Key>%01</Key><LastModified>now</LastModified><Size>3</Size></Contents>"
@@ -66,7 +66,7 @@ def test_keys_are_read_as_they_are_listed() -> None:
         ("http://gateway:9000", "store.example", "http://gateway:9000"),
     ],
 )
-def test_links_lead_to_where_the_browser_finds_the_store(
+def test_links_use_an_endpoint_that_the_browser_can_reach(
     endpoint: str, host: str, public: str
 ) -> None:
     assert StoreEndpoints(endpoint, "", "us-east-1").public_endpoint(host) == public
@@ -75,7 +75,7 @@ def test_links_lead_to_where_the_browser_finds_the_store(
 
 
 @pytest.mark.parametrize("url", ["", "https://s3.example.com/", "http://[::1]:9000", "http://h"])
-def test_addresses_of_servers_are_taken(url: str) -> None:
+def test_valid_base_url_is_accepted(url: str) -> None:
     check_base_url("--endpoint", url)
 
 
@@ -84,6 +84,6 @@ def test_addresses_of_servers_are_taken(url: str) -> None:
     ["s3.example.com", "ftp://h", "http://", "http://h:99999", "http://h:0", "http://h/s3", "http://h?a",
      "http://a:b@h", "http://[::1", "http://h\n"],
 )  # fmt: skip
-def test_what_is_no_address_of_a_server_is_refused_at_the_start(url: str) -> None:
+def test_invalid_base_url_is_rejected(url: str) -> None:
     with pytest.raises(ConfigError, match="endpoint must be like"):
         check_base_url("--endpoint", url)

@@ -1,4 +1,4 @@
-"""Where the parts of a large file lie, a page at a time."""
+"""The paginated shard locations of a multipart object."""
 
 import asyncio
 import re
@@ -14,7 +14,7 @@ from tests.support.doubles.metadata_doubles import SeededRandomness, TestClock
 
 
 class Parts(StoreClient):
-    """Three parts, of which a page has two."""
+    """A store with three parts, listed two per page."""
 
     def __init__(self) -> None:
         pass

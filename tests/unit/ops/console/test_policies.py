@@ -1,4 +1,4 @@
-"""What the console says of policies, in words."""
+"""The console's plain-language summaries of policies."""
 
 import json
 from typing import Any
@@ -13,7 +13,7 @@ def words(**statement: Any) -> list[str]:
     return describe_policy(json.dumps({"Statement": [statement]}))
 
 
-def test_a_policy_is_told_in_words() -> None:
+def test_policy_is_summarized_in_plain_language() -> None:
     assert describe_policy(folder_policy("b", "f/", "read", "2027-01-31")) == [
         "Allowed on b/f/*: Read object, Read version. Conditions apply.",
         "Allowed on b: List objects. Conditions apply.",
@@ -30,5 +30,5 @@ def test_a_policy_is_told_in_words() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "{}", "[]", "1", '{"Statement": [1]}', '{"Statement": {}}'])
-def test_what_is_no_policy_has_no_words(text: str) -> None:
+def test_invalid_policy_has_no_summary(text: str) -> None:
     assert describe_policy(text) == []

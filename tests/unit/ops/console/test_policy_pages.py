@@ -1,4 +1,4 @@
-"""Policies that two people change in the console at the same time."""
+"""Concurrent edits of a policy in the console."""
 
 import json
 import re
@@ -30,14 +30,14 @@ def trust(name: str) -> str:
 
 
 class Listing(Iam):
-    """With the name of no bucket."""
+    """An IAM store that has no buckets."""
 
     async def list_buckets(self, **_: Any) -> tuple[tuple[()], str]:
         return (), ""
 
 
 class Browser:
-    """Shows pages as the console writes them."""
+    """A fake browser that keeps the last page that the console rendered."""
 
     def __init__(self, store: Listing) -> None:
         clock = TestClock()
@@ -68,7 +68,7 @@ class Browser:
         return answer.status_code
 
     def seen(self, about: dict[str, str]) -> str:
-        """The mark in the form for that document."""
+        """Return the fingerprint in the form that edits the given document."""
         forms = re.findall("<form.*?</form>", self.page, re.DOTALL)
         fields = ['name="text"', *(f'name="{name}" value="{of}"' for name, of in about.items())]
         (form,) = (each for each in forms if all(field in each for field in fields))
@@ -84,7 +84,7 @@ class Browser:
         ("/identity/policy", "/identity/policy", {"arn": "arn:aws:iam::000000000000:policy/m"}, policy),
     ],
 )  # fmt: skip
-def test_who_saves_a_policy_replaces_nothing_unseen(
+def test_saving_a_policy_does_not_overwrite_a_concurrent_change(
     page: str, action: str, about: dict[str, str], written: Callable[[str], str]
 ) -> None:
     async def scenario(iam: Iam) -> None:
@@ -107,7 +107,7 @@ def test_who_saves_a_policy_replaces_nothing_unseen(
     run(scenario)
 
 
-def test_what_was_typed_stays_when_somebody_deleted_the_policy() -> None:
+def test_typed_text_is_kept_if_the_policy_was_deleted_concurrently() -> None:
     async def scenario(iam: Iam) -> None:
         store = Listing(iam.rig)
         await store.iam("CreateUser", UserName="u")

@@ -1,4 +1,4 @@
-"""The page of a text file."""
+"""The preview of a text file."""
 
 import asyncio
 from types import SimpleNamespace
@@ -17,9 +17,7 @@ from tests.support.doubles.metadata_doubles import SeededRandomness, TestClock
 
 
 @pytest.mark.parametrize("size_bytes", [TEXT_SIZE_BYTES_MAX, TEXT_SIZE_BYTES_MAX + 1])
-def test_a_text_that_is_not_all_there_says_so(
-    size_bytes: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_truncated_preview_shows_a_notice(size_bytes: int, monkeypatch: pytest.MonkeyPatch) -> None:
     headers = {
         "content-length": str(size_bytes),
         "content-type": "text/plain",

@@ -1,4 +1,4 @@
-"""Folders whose deleted objects the console restores, and buckets that it empties."""
+"""Restoring the deleted objects of a folder, and emptying a bucket."""
 
 import asyncio
 import re
@@ -13,7 +13,7 @@ from ops.console.store import StoreClient
 
 
 class Versions(StoreClient):
-    """A store with a bucket's versions, each a key, an id and whether it is a delete marker."""
+    """A store whose versions are tuples of key, version ID and a delete marker flag."""
 
     def __init__(self, *versions: tuple[str, str, bool]) -> None:
         self.stored = list(versions)
@@ -49,7 +49,7 @@ class Versions(StoreClient):
         return f"<ListVersionsResult>{listed}</ListVersionsResult>"
 
 
-def test_all_of_a_folder_comes_back_wherever_a_page_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_whole_folder_is_restored_across_page_boundaries(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bulk, "DELETES_PER_STEP", 4)
     store = Versions(
         *(("f/a", "1", False), ("f/b", "2", True), ("f/b", "3", False)),

@@ -1,4 +1,4 @@
-"""The page with the settings of a bucket: what it asks before, and what two people do at the same time."""
+"""Confirmations and concurrent edits on the bucket settings page."""
 
 import asyncio
 from typing import Any
@@ -17,7 +17,7 @@ TAG = "<Tagging><TagSet><Tag><Key>{}</Key><Value></Value></Tag></TagSet></Taggin
 
 
 class Bucket(StoreClient):
-    """Its documents."""
+    """A store that holds the settings documents of one bucket."""
 
     def __init__(self) -> None:
         self.texts = {"tagging": TAG.format("first")}
@@ -40,7 +40,7 @@ LOCKED = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled
 
 
 @pytest.mark.parametrize("lock", ["", LOCKED])
-def test_an_object_lock_is_not_switched_on_unasked(lock: str) -> None:
+def test_enabling_object_lock_requires_confirmation(lock: str) -> None:
     clock = TestClock()
     sessions = SessionCookies(bytes(32), clock, SeededRandomness(0))
     templates = Console(StoreEndpoints("http://h", "", "us-east-1"), sessions, clock)._templates
@@ -60,7 +60,7 @@ def test_an_object_lock_is_not_switched_on_unasked(lock: str) -> None:
     assert ("Enable object lock for b?" in page) == (not lock)
 
 
-def test_who_saves_a_setting_replaces_nothing_unseen() -> None:
+def test_saving_a_setting_does_not_overwrite_a_concurrent_change() -> None:
     shown: dict[str, Any] = {}
 
     def show(_: Request, __: str, status: int = 200, **told: Any) -> Response:

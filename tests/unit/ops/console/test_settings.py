@@ -1,4 +1,4 @@
-"""Documents of settings, and the forms that stand for them."""
+"""Conversion between settings documents and forms."""
 
 import re
 
@@ -34,7 +34,7 @@ DOCUMENTS = {
 
 
 @pytest.mark.parametrize("name", DOCUMENTS)
-def test_a_form_gives_the_document_that_it_was_made_of(name: str) -> None:
+def test_document_round_trips_through_its_form(name: str) -> None:
     shape = FORM_SCHEMAS[name]
     text = f"<{shape.root}>{DOCUMENTS[name]}</{shape.root}>"
     fields = document_to_values(text, shape)
@@ -55,13 +55,13 @@ def test_a_form_gives_the_document_that_it_was_made_of(name: str) -> None:
         ),
     ],
 )
-def test_what_a_form_cannot_show_stays_a_document(name: str, inside: str) -> None:
+def test_unsupported_document_is_not_converted_to_a_form(name: str, inside: str) -> None:
     shape = FORM_SCHEMAS[name]
     assert document_to_values(f"<{shape.root}>{inside}</{shape.root}>", shape) is None
     assert document_to_values("no document", shape) is None
 
 
-def test_empty_rows_and_those_to_remove_are_left_out() -> None:
+def test_empty_and_removed_rows_are_omitted() -> None:
     shape = FORM_SCHEMAS["lifecycle"]
     form = {
         "1:ID": ["gone"], "1:remove": ["on"],
@@ -91,15 +91,15 @@ def test_empty_rows_and_those_to_remove_are_left_out() -> None:
         ),
     ],
 )
-def test_names_keep_the_blanks_at_their_ends(name: str, inside: str) -> None:
-    """Forms leave blanks out that are typed by mistake. Here a rule would then delete more files."""
+def test_values_keep_leading_and_trailing_spaces(name: str, inside: str) -> None:
+    """Forms strip surrounding spaces, which here would make a rule delete more objects."""
     shape = FORM_SCHEMAS[name]
     stored = format_setting(f"<{shape.root}>{inside}</{shape.root}>".encode())
     assert inside in re.sub(r"\n *", "", stored)
     assert document_to_values(stored, shape) is None
 
 
-def test_errors_find_their_field() -> None:
+def test_error_is_matched_to_its_form_field() -> None:
     fields = FORM_SCHEMAS["lifecycle"].rows
     message = "'Days' for Expiration action must be a positive integer"
     assert find_error_field(message, fields, {}) == "Expiration.Days"
@@ -107,8 +107,8 @@ def test_errors_find_their_field() -> None:
     assert find_error_field("Try again.", fields, {"ID": ["x"]}) == ""
 
 
-def test_choices_of_who_may_read_are_policies() -> None:
+def test_audience_round_trips_through_its_policy() -> None:
     for audience in ("nobody", "read", "list"):
         assert policy_audience("b", audience_policy("b", audience)) == audience
-    assert audience_policy("b", "") == "", "what nobody chose lets nobody in"
+    assert audience_policy("b", "") == "", "no choice grants no access"
     assert policy_audience("b", '{"Statement": []}') == "own"

@@ -1,4 +1,4 @@
-"""What the console asks the store when somebody tries who may do what."""
+"""The requests that the console's policy simulator sends."""
 
 import asyncio
 from typing import Any
@@ -10,7 +10,7 @@ from ops.console.store import StoreClient
 
 
 class Iam(StoreClient):
-    """`asked` is the last question."""
+    """A store that records the parameters of the last IAM request."""
 
     def __init__(self) -> None:
         self.asked: dict[str, str] = {}
@@ -24,15 +24,15 @@ class Iam(StoreClient):
 
 
 @pytest.mark.parametrize("folder", ["a", "a/", "/a", "a/*"])
-def test_a_folder_is_tried_however_people_write_it(folder: str) -> None:
-    """Policies for a folder permit to list what begins with its name and a slash."""
+def test_simulation_normalizes_the_folder_name(folder: str) -> None:
+    """A folder policy allows listing prefixes that start with the folder name and a slash."""
     store = Iam()
     asyncio.run(_simulate(store, "user", "u", "s3:ListBucket", "b", folder))
     assert store.asked["ResourceArns.member.1"] == "arn:aws:s3:::b"
     assert store.asked["ContextEntries.member.1.ContextKeyValues.member.1"] == "a/"
 
 
-def test_parts_of_a_file_are_tried_as_the_file() -> None:
+def test_listing_parts_is_simulated_on_the_object_arn() -> None:
     store = Iam()
     asyncio.run(_simulate(store, "user", "u", "s3:ListMultipartUploadParts", "b", "a"))
     assert store.asked["ResourceArns.member.1"] == "arn:aws:s3:::b/a"

@@ -26,7 +26,9 @@ HTML = b"HTTP/1.1 200 OK\r\nContent-Length: 22\r\n\r\n<!doctype html><p>Hi</p"
 
 
 async def visit(answer: bytes | None, look: Callable[[httpx.AsyncClient], Awaitable[None]]) -> None:
-    """`answer` is what the store says to everything; None: nobody listens."""
+    """Run `check` against a console whose store always sends `response`, or is down if it is
+    None.
+    """
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
@@ -54,7 +56,7 @@ async def visit(answer: bytes | None, look: Callable[[httpx.AsyncClient], Awaita
 @pytest.mark.parametrize(
     ("answer", "status"), [(None, 502), (b"", 502), (HTML, 502), (BUSY, 503)]
 )  # fmt: skip
-def test_pages_say_what_is_wrong_with_the_store(answer: bytes | None, status: int) -> None:
+def test_pages_show_an_error_when_the_store_fails(answer: bytes | None, status: int) -> None:
     async def look(client: httpx.AsyncClient) -> None:
         for page in PAGES:
             shown = await client.get(page)
@@ -68,7 +70,7 @@ def test_pages_say_what_is_wrong_with_the_store(answer: bytes | None, status: in
 
 
 @pytest.mark.parametrize("action", ["restore", "move"])
-def test_work_on_files_ends_with_the_credentials(action: str) -> None:
+def test_bulk_action_with_invalid_credentials_requires_signing_in_again(action: str) -> None:
     form = {"bucket": "b", "key": ["a", "c"], "target_bucket": "b", "target": "d"}
 
     async def look(client: httpx.AsyncClient) -> None:
@@ -80,7 +82,7 @@ def test_work_on_files_ends_with_the_credentials(action: str) -> None:
     asyncio.run(visit(OVER, look))
 
 
-def test_what_a_busy_store_tells_is_shown_however_long_it_is() -> None:
+def test_large_request_trace_is_passed_through_completely() -> None:
     told = b'{"requests":["%b"]}' % (b"x" * (4 << 20))
     answer = b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%b" % (len(told), told)
 
@@ -90,7 +92,7 @@ def test_what_a_busy_store_tells_is_shown_however_long_it_is() -> None:
     asyncio.run(visit(answer, look))
 
 
-def test_pages_that_are_none_are_pages_too() -> None:
+def test_unknown_path_renders_a_not_found_page() -> None:
     async def look(client: httpx.AsyncClient) -> None:
         for page in ("/nothing", "/objects/", "/static/../app.py", "/docs", "/openapi.json"):
             shown = await client.get(page)
@@ -106,9 +108,9 @@ def test_pages_that_are_none_are_pages_too() -> None:
     asyncio.run(visit(b"", look))
 
 
-def test_a_page_speaks_the_language_that_was_chosen() -> None:
+def test_page_uses_the_chosen_language() -> None:
     async def look(client: httpx.AsyncClient) -> None:
-        assert 'lang="de"' in (await client.get("/login")).text, "the offer"
+        assert 'lang="de"' in (await client.get("/login")).text, "the language menu offers German"
         german = {"accept-language": "de-AT,en;q=0.5"}
         assert "Geheimer Schlüssel" in (await client.get("/login", headers=german)).text
         chosen = await client.post("/language", data={"language": "en", "back": "//evil/?a=b"})

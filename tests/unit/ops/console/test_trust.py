@@ -1,4 +1,4 @@
-"""Trust policies of roles, and the form that stands for the usual ones."""
+"""Conversion between the trust policies of roles and the trust form."""
 
 import json
 
@@ -21,11 +21,11 @@ PROVIDER = "arn:aws:iam::123456789012:oidc-provider/idp.example.com/realms/main"
         Trust("provider", PROVIDER, "console", "groups", "storage"),
     ],
 )
-def test_a_form_says_what_its_document_does(trust: Trust) -> None:
+def test_trust_round_trips_through_its_policy(trust: Trust) -> None:
     assert parse_trust(trust_policy(trust)) == trust
 
 
-def test_a_provider_is_trusted_for_one_program_only() -> None:
+def test_provider_is_trusted_for_one_audience_only() -> None:
     (statement,) = json.loads(trust_policy(Trust("provider", PROVIDER, "console")))["Statement"]
     assert statement["Condition"] == {
         "StringEquals": {"idp.example.com/realms/main:aud": "console"}
@@ -41,12 +41,12 @@ def test_a_provider_is_trusted_for_one_program_only() -> None:
         trust_policy(Trust("provider", PROVIDER, "a", "b", "c")).replace("ForAnyValue:", ""),
     ],
 )
-def test_other_documents_stay_documents(text: str) -> None:
+def test_unsupported_trust_policy_is_not_converted_to_a_form(text: str) -> None:
     assert parse_trust(text) is None
 
 
 @pytest.mark.parametrize(("claim", "value"), [("groups", ""), ("", "storage")])
-def test_half_a_condition_does_not_let_everybody_in(claim: str, value: str) -> None:
+def test_claim_without_value_or_value_without_claim_is_rejected(claim: str, value: str) -> None:
     form = {
         "trust": ["provider"],
         "program": [f"{PROVIDER} console"],

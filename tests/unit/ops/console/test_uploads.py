@@ -1,4 +1,4 @@
-"""A large upload whose last answer was lost on the way to the browser."""
+"""Retrying a multipart upload whose completion response did not reach the browser."""
 
 import asyncio
 from types import SimpleNamespace
@@ -15,8 +15,9 @@ PARTS = {"1": '"a"', "2": '"b"'}
 
 
 class Done(StoreClient):
-    """A store that has made an object of the parts, and lists them no more. It says so again to who names
-    the same ones."""
+    """A store that has completed the upload. It only accepts another completion with the same
+    parts.
+    """
 
     def __init__(self) -> None:
         pass
@@ -39,7 +40,7 @@ def complete(form: dict[str, str]) -> int:
     return response.status_code
 
 
-def test_an_upload_that_is_asked_for_again_is_done() -> None:
+def test_repeated_completion_succeeds() -> None:
     assert complete(PARTS) == 204
     with pytest.raises(ConsoleError):
         complete({})

@@ -1,4 +1,4 @@
-"""What `ostraka up` refuses, and how it says what to do."""
+"""The errors of `ostraka up`, their remedies, and the systemd service."""
 
 import asyncio
 import os
@@ -49,7 +49,7 @@ def refusal(*words: str) -> str:
     return done.stderr
 
 
-def test_etcd_with_known_faults_is_refused_with_the_lines_that_install_a_good_one(
+def test_etcd_with_known_bugs_is_rejected_with_install_instructions(
     tmp_path: Path,
 ) -> None:
     good = etcd_of(tmp_path, "3.6.17")
@@ -63,7 +63,7 @@ def test_etcd_with_known_faults_is_refused_with_the_lines_that_install_a_good_on
         find_etcd(str(tmp_path / "none"), accept_faulty=False)
 
 
-def test_a_first_start_says_what_it_lacks(tmp_path: Path) -> None:
+def test_first_start_reports_what_is_missing(tmp_path: Path) -> None:
     state = ("--dir", str(tmp_path / "state"))
     assert "--drive /mnt/d1" in refusal("up", *state)
     assert "mount it first" in refusal("up", *state, "--drive", str(tmp_path / "none"))
@@ -73,14 +73,14 @@ def test_a_first_start_says_what_it_lacks(tmp_path: Path) -> None:
     assert not (tmp_path / "state").exists()
 
 
-def test_what_others_know_a_machine_by_stays(tmp_path: Path) -> None:
+def test_machine_identity_cannot_be_changed(tmp_path: Path) -> None:
     folder, _ = first_machine(tmp_path)
     assert "--name cannot be changed" in refusal("up", "--dir", str(folder.path), "--name", "m2")
     folder.mark_left()
     assert "has left its cluster" in refusal("up", "--dir", str(folder.path))
 
 
-def test_a_machine_that_could_not_tell_that_it_left_may_leave_again(
+def test_leave_can_be_repeated_if_it_was_not_recorded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def leave_cluster(folder: MachineDirectory, *_: object) -> None:
@@ -95,7 +95,7 @@ def test_a_machine_that_could_not_tell_that_it_left_may_leave_again(
     assert done.exit_code == 0, done.output
 
 
-def test_a_gateway_that_speaks_tls_is_found_ready(tmp_path: Path) -> None:
+def test_readiness_check_works_with_a_tls_gateway(tmp_path: Path) -> None:
     certificate, key = certificate_for_loopback(tmp_path)
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -128,7 +128,7 @@ def changed(
     return apply_changes(settings, SettingChanges(MachineOptions(**machine), (), given))
 
 
-def test_an_option_that_is_said_later_changes_nothing_else(tmp_path: Path) -> None:
+def test_option_given_on_a_later_start_changes_no_other_setting(tmp_path: Path) -> None:
     folder = MachineDirectory(tmp_path / "state")
     folder.create()
     first = changed(
@@ -150,8 +150,8 @@ def test_an_option_that_is_said_later_changes_nothing_else(tmp_path: Path) -> No
         changed(known, {}, {"tls_cert": tmp_path})
 
 
-def test_a_port_that_another_program_has_is_told_before_anything_is_made(tmp_path: Path) -> None:
-    """Such as 9100, where many machines have Prometheus's exporter."""
+def test_port_in_use_is_reported_before_anything_is_created(tmp_path: Path) -> None:
+    """Port 9100, for example, is often used by the Prometheus node exporter."""
     drive = tmp_path / "drive"
     drive.mkdir()
     with socket.create_server(("127.0.0.1", 0)) as taken:
@@ -164,7 +164,7 @@ def test_a_port_that_another_program_has_is_told_before_anything_is_made(tmp_pat
     assert "drive already belongs to a store. To turn that store" in refusal(*words)
 
 
-def test_a_new_machine_waits_until_the_disk_of_its_folder_is_mounted(
+def test_new_machine_requires_the_disk_of_its_directory_to_be_mounted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     state = tmp_path / "state"
@@ -176,7 +176,7 @@ def test_a_new_machine_waits_until_the_disk_of_its_folder_is_mounted(
     assert not state.exists()
 
 
-def test_the_service_may_write_to_the_machines_folders_alone(tmp_path: Path) -> None:
+def test_service_can_write_only_to_the_machines_directories(tmp_path: Path) -> None:
     settings = MachineSettings(name="m1", address="m1", drives=["/mnt/d1", "/mnt/d2"])
     text = service.render_unit(MachineDirectory(Path("/var/lib/ostraka")), settings, "/bin/true")
     assert "ReadWritePaths=/var/lib/ostraka -/mnt/d1 -/mnt/d2\n" in text
@@ -202,8 +202,8 @@ def test_the_service_may_write_to_the_machines_folders_alone(tmp_path: Path) -> 
         )
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root gives files away")
-def test_the_service_belongs_to_who_had_the_store(tmp_path: Path) -> None:
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can change file owners")
+def test_service_runs_as_the_owner_of_the_store(tmp_path: Path) -> None:
     nobody = pwd.getpwnam("nobody")
     os.chown(tmp_path, nobody.pw_uid, nobody.pw_gid)
     settings = MachineSettings(name="m1", address="m1", drives=["/mnt/d1"])
@@ -214,8 +214,8 @@ def test_the_service_belongs_to_who_had_the_store(tmp_path: Path) -> None:
         service._require_readable(S3Options(tls_key=key), nobody)
 
 
-def test_a_machine_that_has_left_does_not_start_with_the_system(tmp_path: Path) -> None:
-    """`leave` could not tell systemd: it has become the user whose the folder is."""
+def test_machine_that_has_left_does_not_start_at_boot(tmp_path: Path) -> None:
+    """`leave` cannot disable the service, because it runs as the owner of the directory."""
     folder = MachineDirectory(tmp_path)
     settings = MachineSettings(name="m1", address="m1", drives=["/mnt/d1"])
     text = service.render_unit(folder, settings, "/bin/true")

@@ -1,4 +1,4 @@
-"""Which machines of `ostraka up` have a member of etcd."""
+"""Which machines of `ostraka up` run an etcd member."""
 
 import asyncio
 from dataclasses import dataclass, field
@@ -75,7 +75,7 @@ def test_an_even_number_of_members_tolerates_no_more_than_the_odd_one_below() ->
     assert target_member_count(9, 3) == 3
 
 
-def test_machines_become_members_one_after_the_other_and_vote_once_they_have_learned() -> None:
+def test_machines_join_etcd_one_at_a_time_and_vote_after_catching_up() -> None:
     two = Cluster([machine(1), machine(2)], [member(1)])
     assert two.step(2) == NOTHING
     three = Cluster([machine(1), machine(2), machine(3)], [member(1)])
@@ -91,7 +91,7 @@ def test_machines_become_members_one_after_the_other_and_vote_once_they_have_lea
     assert three.step(3, members_max=1) == NOTHING
 
 
-def test_the_place_of_a_lost_machine_is_taken_by_one_without_a_member() -> None:
+def test_machine_without_a_member_replaces_a_lost_one() -> None:
     four = Cluster([machine(n) for n in (1, 2, 3, 4)], [member(n) for n in (1, 2, 3)])
     assert four.step(4) == NOTHING
     four.lost = {"m3"}
@@ -100,17 +100,17 @@ def test_the_place_of_a_lost_machine_is_taken_by_one_without_a_member() -> None:
     assert three.step(1, runs=True) == three.step(2, runs=True) == NOTHING
 
 
-def test_of_four_members_a_lost_one_goes_lest_the_next_loss_costs_the_majority() -> None:
+def test_lost_member_of_four_is_removed_to_protect_the_quorum() -> None:
     machines = [machine(n) for n in (1, 2, 3, 4)]
     four = Cluster(machines, [member(n) for n in (1, 2, 3, 4)])
     assert four.step(1, runs=True, members_max=5) == NOTHING
     four.lost = {"m4"}
     assert four.step(1, runs=True, members_max=5) == MembershipStep(MemberAction.REMOVE, remove=4)
-    four.members.append(member(5, learner=True))  # that will make them five
+    four.members.append(member(5, learner=True))  # this machine will be the fifth member
     assert four.step(1, runs=True, members_max=5) == NOTHING
 
 
-def test_a_machine_that_is_gone_before_it_votes_keeps_no_other_from_it() -> None:
+def test_lost_learner_does_not_block_other_machines_from_joining() -> None:
     machines = [machine(n) for n in (1, 2, 3, 4)]
     four = Cluster(machines, [member(1), member(2), member(3, learner=True)])
     assert four.step(4) == NOTHING
@@ -120,13 +120,14 @@ def test_a_machine_that_is_gone_before_it_votes_keeps_no_other_from_it() -> None
     assert four.step(4) == MembershipStep(MemberAction.ADD, remove=3)
 
 
-def test_a_machine_that_lost_its_data_or_was_removed_begins_anew() -> None:
+def test_machine_that_lost_its_data_or_was_removed_rejoins_as_a_new_member() -> None:
     three = Cluster([machine(n) for n in (1, 2, 3)], [member(n) for n in (1, 2, 3)])
     assert three.step(3) == MembershipStep(MemberAction.ADD, remove=3)
     three.members = three.members[:2]
     assert three.step(3, runs=True) == MembershipStep(MemberAction.FORGET)
     three.members = [member(3), member(2, learner=True)]
-    assert three.step(3) == NOTHING  # etcd answers: it runs on, and nobody else knows all
+    # etcd responds, so it keeps running: no other member has all the data
+    assert three.step(3) == NOTHING
 
 
 def test_a_machine_that_leaves_is_replaced_before_it_is_removed() -> None:
@@ -136,7 +137,7 @@ def test_a_machine_that_leaves_is_replaced_before_it_is_removed() -> None:
     assert four.step(3, runs=True) == NOTHING
 
 
-def test_the_member_of_a_machine_that_leaves_goes_when_others_have_its_place() -> None:
+def test_member_of_a_leaving_machine_is_removed_once_it_is_replaced() -> None:
     machines = [machine(1), machine(2), machine(3, leaving=True), machine(4)]
     four = Cluster(machines, [member(n) for n in (1, 2, 3)])
     assert four.removal(3) == 0
@@ -148,11 +149,11 @@ def test_the_member_of_a_machine_that_leaves_goes_when_others_have_its_place() -
     assert two.removal(2) == 2
 
 
-def test_a_machine_leaves_though_another_one_is_lost_and_takes_the_lost_member_along() -> None:
+def test_machine_can_leave_while_another_is_lost_and_removes_the_lost_member() -> None:
     machines = [machine(1), machine(2), machine(3), machine(4, leaving=True)]
     four = Cluster(machines, [member(n) for n in (1, 2, 4)])
     assert four.removal(4) == 0
-    four.lost = {"m3"}  # it had no member: nobody is left who could take the place
+    four.lost = {"m3"}  # it had no member, and no machine is left to take the place
     assert four.removal(4) == 4
     four.lost, four.members = {"m2"}, [member(n) for n in (1, 2, 3, 4)]
     assert four.removal(4) == 2
@@ -166,14 +167,14 @@ def test_a_machine_that_was_lost_while_it_left_is_replaced_like_any_other() -> N
     assert four.step(4) == MembershipStep(MemberAction.ADD, remove=3)
 
 
-def test_a_new_member_is_told_all_members_by_name() -> None:
+def test_new_member_gets_the_names_of_all_members() -> None:
     members = [member(1), member(2, started=False), member(3, started=False)]
     assert initial_cluster(machine(3), members) == (
         "m1=https://10.0.0.1:9105,member-2=https://10.0.0.2:9105,m3=https://10.0.0.3:9105"
     )
 
 
-def test_who_leaves_tries_on_until_etcd_lets_its_member_go_and_knows_the_others_then(
+def test_leave_retries_until_its_member_is_removed_and_keeps_other_endpoints(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setattr(leaving, "POLL_SECONDS", 0.0)
@@ -195,7 +196,7 @@ def test_who_leaves_tries_on_until_etcd_lets_its_member_go_and_knows_the_others_
     async def scene() -> None:
         store: Any = Store(SystemClock())
         own = machine(2, leaving=True)
-        for one in (machine(1), machine(2)):  # its agent was started again, which takes it back
+        for one in (machine(1), machine(2)):  # its agent restarted, which cancels the leave
             await store.txn(Txn((), (Put(machine_key(one.name), encode(one)),)))
         view = SimpleNamespace(nodes={"m1:9100": SimpleNamespace(host="m1")})
         clients: Any = SimpleNamespace(clock=SystemClock(), member=SimpleNamespace(view=view))

@@ -1,4 +1,4 @@
-"""What `ostraka up` does about the data of this machine's member of etcd: puts them aside, and notices their loss."""
+"""`ostraka up` moves the data of a removed etcd member aside and detects lost data."""
 
 import asyncio
 import shutil
@@ -23,17 +23,17 @@ from tests.support.doubles.machine_directories import first_machine
 
 
 def put_etcd_data(folder: MachineDirectory, content: str) -> None:
-    """As etcd does."""
+    """Create the data directory as etcd does."""
     (folder.etcd_data / "member" / "wal").mkdir(parents=True)
     (folder.etcd_data / "member" / "wal" / "0-0.wal").touch()
     (folder.etcd_data / "member" / "db").write_text(content)
 
 
-def test_of_the_data_of_removed_members_the_last_is_kept(tmp_path: Path) -> None:
+def test_only_the_data_of_the_last_removed_member_is_kept(tmp_path: Path) -> None:
     folder, settings = first_machine(tmp_path)
     metastore: Any = MemoryMetastore(SystemClock())
     keeping = agent.Agent(folder, settings, metastore, b"")
-    (folder.path / "etcd.removed-1").mkdir()  # where the first versions put them
+    (folder.path / "etcd.removed-1").mkdir()  # the location used by early releases
     for number in (1, 2):
         put_etcd_data(folder, str(number))
         keeping._archive_etcd_data()
@@ -42,8 +42,8 @@ def test_of_the_data_of_removed_members_the_last_is_kept(tmp_path: Path) -> None
         assert (removed / "db").read_text() == str(number)
 
 
-def test_a_cluster_begins_with_nothing_of_an_attempt_that_was_broken_off(tmp_path: Path) -> None:
-    """Such as `up --restore` that was killed when all keys were written: etcd would not take them again."""
+def test_new_cluster_discards_the_data_of_an_interrupted_attempt(tmp_path: Path) -> None:
+    """A killed `up --restore` may have written all keys, and a retry needs an empty etcd."""
     folder, settings = first_machine(tmp_path)
     put_etcd_data(folder, "all keys")
     bootstrap_etcd(folder, settings)
@@ -52,15 +52,15 @@ def test_a_cluster_begins_with_nothing_of_an_attempt_that_was_broken_off(tmp_pat
     assert (removed / "db").read_text() == "all keys"
 
 
-def test_a_member_of_etcd_whose_data_are_gone_does_not_begin_an_empty_cluster(
+def test_member_with_missing_data_does_not_start_an_empty_cluster(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Since its disk is not mounted, or as somebody deleted what was damaged."""
+    """The disk may be unmounted, or an operator may have deleted damaged data."""
     folder, settings = first_machine(tmp_path)
     metastore: Any = MemoryMetastore(SystemClock())
     here = agent.Agent(folder, settings, metastore, b"")
     machine = Machine(folder, settings)
-    assert here._has_member()  # that has not run yet
+    assert here._has_member()  # a member that has not run yet
     assert "etcd" in machine._wanted_programs()
     put_etcd_data(folder, "all keys")
     assert here._has_member()
@@ -76,7 +76,7 @@ def test_a_member_of_etcd_whose_data_are_gone_does_not_begin_an_empty_cluster(
     assert "etcd" in machine._wanted_programs()
 
 
-def test_etcd_runs_on_without_its_data_while_others_may_need_it(
+def test_etcd_keeps_running_without_its_data_while_others_may_need_it(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     folder, settings = first_machine(tmp_path)
@@ -94,10 +94,10 @@ def test_etcd_runs_on_without_its_data_while_others_may_need_it(
     assert "`ostraka up --restore FILE" in capsys.readouterr().err
 
 
-def test_a_machine_waits_for_the_disk_of_etcds_data(
+def test_machine_waits_for_the_etcd_disk_to_be_mounted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Its member is not replaced meanwhile: it would come back as one that nobody knows."""
+    """The member is not replaced during the wait, or it would return as an unknown member."""
     changes: list[str] = []
     own = MachineRecord(
         name="m1", address="127.0.0.1", drives=1, etcd_peer_url="https://127.0.0.1:9105"
@@ -142,4 +142,4 @@ def test_a_machine_waits_for_the_disk_of_etcds_data(
     monkeypatch.setattr(machine_folder, "find_missing_mount", lambda _: None)
     assert asyncio.run(here._reconcile_member(own, {"m1": own}))
     assert changes == ["remove 1", "add https://127.0.0.1:9105"]
-    assert here._has_member()  # the new one, that has not run yet
+    assert here._has_member()  # the new member, which has not run yet

@@ -1,4 +1,4 @@
-"""Tests that damage to the small files of a machine's directory is repaired, or refused with a remedy."""
+"""Damage to the small files in a machine's directory is repaired, or reported with a remedy."""
 
 import hashlib
 import json
@@ -51,7 +51,7 @@ def meaning_of(name, content):
 
 
 @pytest.mark.parametrize("name", [*RESTORED, "credentials.json"])
-def test_a_damaged_file_gets_its_content_back(folder, name):
+def test_damaged_file_is_restored(folder, name):
     path = folder.path / name
     content = path.read_bytes()
     for damaged in (b"", bytes(len(content)), content[:-9], *flips(content)):
@@ -74,7 +74,7 @@ def test_a_damaged_certificate_or_key_is_issued_again(folder, name):
 
 
 @pytest.mark.parametrize("name", ["machine.json", "cluster.key", "tls/ca.crt", "tls/ca.key"])
-def test_without_a_spare_copy_the_refusal_names_the_file_and_the_remedy(folder, name):
+def test_error_without_a_spare_copy_names_the_file_and_the_remedy(folder, name):
     path = folder.path / name
     content = path.read_bytes()
     path.write_bytes(bytes(len(content)))
@@ -128,7 +128,7 @@ def test_a_running_machine_reports_lasting_damage_once(folder):
 
 
 @pytest.mark.parametrize(("ending", "crashes"), [("exit 0", 1), ("kill -TERM $$", 0)])
-def test_etcd_that_stops_by_itself_counts_as_crashed(folder, ending, crashes):
+def test_etcd_that_exits_unprompted_counts_as_crashed(folder, ending, crashes):
     """etcd exits with status 0 if its log is that of a removed member. Only crashes lead to a replacement."""
     (folder.etcd_data / "member" / "wal").mkdir(parents=True)
     (folder.etcd_data / "member" / "wal" / "0.wal").touch()

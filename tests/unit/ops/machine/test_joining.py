@@ -1,4 +1,4 @@
-"""How a machine joins a cluster: tokens, certificates, and the exchange in which both sides prove themselves."""
+"""Joining a cluster: tokens, certificates and mutual authentication."""
 
 import asyncio
 import shutil
@@ -43,7 +43,7 @@ async def anybody(ask: JoinRequest) -> None:
 def asked(
     folder: MachineDirectory, settings: MachineSettings, token: JoinToken, name: str
 ) -> JoinResponse:
-    """The answer of a door that is open for one question."""
+    """Start a join server, send it one request and return the response."""
 
     async def exchange() -> JoinResponse:
         door = JoinServer(folder, SystemClock(), anybody)
@@ -58,7 +58,7 @@ def asked(
     return asyncio.run(exchange())
 
 
-def test_a_token_lets_one_machine_in_and_that_again(tmp_path: Path) -> None:
+def test_token_admits_only_one_machine_which_may_reuse_it(tmp_path: Path) -> None:
     folder, settings = first_machine(tmp_path)
     token = JoinToken.parse(str(new_token(folder, settings)))
     with pytest.raises(JoinDeferred, match="etcd does not answer"):
@@ -72,7 +72,7 @@ def test_a_token_lets_one_machine_in_and_that_again(tmp_path: Path) -> None:
         asked(folder, settings, token, "m3")
 
 
-def test_a_machine_that_missed_all_changes_of_etcds_members_learns_them_from_a_token(
+def test_machine_with_an_outdated_member_list_updates_it_from_a_token(
     tmp_path: Path,
 ) -> None:
     folder, settings = first_machine(tmp_path)
@@ -99,7 +99,7 @@ def test_a_machine_that_missed_all_changes_of_etcds_members_learns_them_from_a_t
     assert asyncio.run(exchange(str(new_token(folder, settings)))) == [settings.etcd_url()]
 
 
-def test_a_machine_that_was_not_let_in_leaves_the_token_to_another(tmp_path: Path) -> None:
+def test_rejected_join_does_not_use_up_the_token(tmp_path: Path) -> None:
     folder, settings = first_machine(tmp_path)
     token = new_token(folder, settings)
     with pytest.raises(TokenRejected, match="choose another --name"):
@@ -111,7 +111,7 @@ def test_a_machine_that_was_not_let_in_leaves_the_token_to_another(tmp_path: Pat
         asked(folder, settings, token, "taken")
 
 
-def test_nothing_is_told_to_a_stranger_nor_believed_of_one(tmp_path: Path) -> None:
+def test_join_authenticates_both_sides(tmp_path: Path) -> None:
     folder, settings = first_machine(tmp_path / "ours")
     other, _ = first_machine(tmp_path / "other")
     token = new_token(folder, settings)
@@ -137,7 +137,7 @@ def test_joining_with_a_wrong_clock_names_the_clock(tmp_path, monkeypatch, hours
     assert asked(folder, settings, token, "m2").cluster_key
 
 
-def test_a_token_ends_after_an_hour(tmp_path: Path) -> None:
+def test_token_expires_after_an_hour(tmp_path: Path) -> None:
     token = tokens.issue_token(tmp_path, "m1", 9101, bytes(32), 0, SystemRandomness())
     tokens.redeem_token(tmp_path, token.secret, "m2", HOUR_NS)
     with pytest.raises(TokenRejected, match="older than an hour"):
@@ -147,12 +147,12 @@ def test_a_token_ends_after_an_hour(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "m1:9101", "AAAA", "%%%"])
-def test_what_is_no_token_is_told_so(text: str) -> None:
+def test_malformed_token_is_rejected(text: str) -> None:
     with pytest.raises(TokenRejected, match="incomplete or malformed"):
         JoinToken.parse(text)
 
 
-def test_a_token_shows_no_secret_where_it_is_printed_by_chance() -> None:
+def test_token_repr_hides_the_secret() -> None:
     assert repr(JoinToken(1, "m1", 9101, bytes(32), b"secret")) == "Token(m1:9101)"
 
 
@@ -192,7 +192,7 @@ def test_a_certificate_is_renewed_after_a_third_of_its_life() -> None:
     ]
 
 
-def test_the_authority_is_good_whatever_the_clock_of_the_first_machine_said(
+def test_ca_is_valid_even_if_the_first_machine_had_a_wrong_clock(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(SystemClock, "now_ns", lambda _: 100 * 365 * 24 * HOUR_NS)
@@ -212,7 +212,7 @@ def test_a_certificate_that_was_made_while_the_clock_was_ahead_is_renewed() -> N
     assert not certificates.needs_renewal(made, 7 * HOUR_NS)
 
 
-def test_a_certificate_is_renewed_while_etcd_is_waited_for(
+def test_certificate_is_renewed_while_waiting_for_etcd(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     folder, settings = first_machine(tmp_path)
@@ -231,7 +231,7 @@ def test_a_certificate_is_renewed_while_etcd_is_waited_for(
     assert asyncio.run(agent._connect_to_cluster(folder, settings, SystemClock()))
 
 
-def test_a_machine_that_was_to_leave_may_join_anew(tmp_path: Path) -> None:
+def test_machine_marked_as_leaving_can_join_again(tmp_path: Path) -> None:
     folder, settings = first_machine(tmp_path)
 
     async def scene() -> None:
@@ -249,7 +249,7 @@ def test_a_machine_that_was_to_leave_may_join_anew(tmp_path: Path) -> None:
     asyncio.run(scene())
 
 
-def test_a_start_takes_back_a_machine_whose_leave_was_broken_off(
+def test_restart_cancels_an_interrupted_leave(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     folder, settings = first_machine(tmp_path)
@@ -272,14 +272,14 @@ def test_a_start_takes_back_a_machine_whose_leave_was_broken_off(
 
         here = agent.Agent(folder, settings, metastore, b"")
         assert not await is_leaving(here)
-        assert await is_leaving(here)  # `leave` has begun since
+        assert await is_leaving(here)  # `leave` started in the meantime
         folder.mark_left()
         assert await is_leaving(agent.Agent(folder, settings, metastore, b""))
 
     asyncio.run(scene())
 
 
-def test_drives_are_placed_while_etcd_refuses_a_member(
+def test_drives_are_placed_while_etcd_rejects_a_member(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     folder, settings = first_machine(tmp_path)
@@ -307,6 +307,6 @@ def test_drives_are_placed_while_etcd_refuses_a_member(
         assert folder.state().mapped
         monkeypatch.setattr(here, "_reconcile_member", fine)
         monkeypatch.setattr(agent, "find_ready_url", ready)
-        assert not await here._reconcile()  # though a drive is missing: it may be so for days
+        assert not await here._reconcile()  # although a drive is missing, which can last for days
 
     asyncio.run(scene())

@@ -1,4 +1,4 @@
-"""Tests for the rules of an address change, and for the messages of `leave` and `backup create`."""
+"""The rules for an address change, and the messages of `leave` and `backup create`."""
 
 import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer

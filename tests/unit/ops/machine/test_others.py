@@ -1,4 +1,4 @@
-"""Whether the other machines of a cluster live, which is asked before one goes on without them."""
+"""Checking that the other machines are down before a machine continues without them."""
 
 import socket
 from collections.abc import Iterator
@@ -19,7 +19,7 @@ def listening() -> Iterator[int]:
         yield server.getsockname()[1]
 
 
-def test_the_others_are_known_by_the_first_of_their_ports() -> None:
+def test_peers_are_identified_by_their_first_port() -> None:
     def machine(name: str, url: str) -> MachineRecord:
         return MachineRecord(name=name, address="any", drives=1, etcd_peer_url=url)
 
@@ -32,7 +32,7 @@ def test_the_others_are_known_by_the_first_of_their_ports() -> None:
     assert known == {"m2": "m2.example:9100", "m3": "[fd00::3]:9200"}
 
 
-def test_a_machine_is_lost_when_nobody_has_seen_it_for_the_grace_time() -> None:
+def test_machine_is_lost_after_the_grace_period() -> None:
     now = 100.0
     clock = SystemClock()
     clock.monotonic = lambda: now
@@ -43,7 +43,7 @@ def test_a_machine_is_lost_when_nobody_has_seen_it_for_the_grace_time() -> None:
     assert absences.find_lost(["m1", "m2", "m3"], ["m2"]) == {"m1"}
 
 
-def test_no_machine_is_lost_for_the_time_in_which_nobody_could_look() -> None:
+def test_unobserved_time_does_not_count_toward_the_grace_period() -> None:
     now = 100.0
     clock = SystemClock()
     clock.monotonic = lambda: now
@@ -55,7 +55,7 @@ def test_no_machine_is_lost_for_the_time_in_which_nobody_could_look() -> None:
     assert absences.find_lost(["m1", "m2"], ["m1"]) == {"m2"}
 
 
-def test_a_machine_lives_while_any_of_its_ports_answers(listening: int) -> None:
+def test_machine_is_running_while_any_of_its_ports_responds(listening: int) -> None:
     (free,) = free_ports(1)
     for place in (0, len(PORTS) - 1):
         machines = {"m2": f"127.0.0.2:{free}", "m3": f"127.0.0.1:{listening - place}"}
@@ -65,7 +65,7 @@ def test_a_machine_lives_while_any_of_its_ports_answers(listening: int) -> None:
     require_stopped({"m2": f"127.0.0.2:{free}"}, "")
 
 
-def test_many_that_live_are_told_in_one_line(listening: int) -> None:
+def test_many_running_machines_are_reported_in_one_line(listening: int) -> None:
     address = f"127.0.0.1:{listening}"
     with pytest.raises(OperationFailed, match=r"m5 \(\S+\) and 2 more still run: stop them"):
         require_stopped({f"m{number}": address for number in range(1, 8)}, "stop them")

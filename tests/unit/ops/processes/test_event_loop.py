@@ -1,4 +1,4 @@
-"""How processes end their event loops, each in a program of its own."""
+"""Event loop shutdown. Each test runs in a separate interpreter."""
 
 import subprocess
 import sys
@@ -21,7 +21,7 @@ def run(program: str, *options: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_connections_that_are_left_open_hold_nothing_up_where_warnings_are_errors() -> None:
+def test_open_sockets_do_not_block_shutdown_when_warnings_are_errors() -> None:
     done = run(
         """
 async def main():
@@ -43,7 +43,7 @@ print("ended")
         "threading.Thread(target=waits).start()",
     ],
 )
-def test_a_thread_that_waits_for_ever_is_told_of_and_left(stuck: str) -> None:
+def test_stuck_thread_is_reported_and_abandoned(stuck: str) -> None:
     done = run(f"""
 def waits():
     threading.Event().wait()

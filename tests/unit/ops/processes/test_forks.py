@@ -1,4 +1,4 @@
-"""Processes started by fork(2), each in a program of its own."""
+"""Processes started with fork(2). Each test runs in a separate interpreter."""
 
 import os
 import subprocess
@@ -23,7 +23,7 @@ def run(program: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_a_child_tells_how_it_ended() -> None:
+def test_child_exit_status_is_reported() -> None:
     done = run("""
 def fails():
     raise ValueError("that went wrong")
@@ -42,7 +42,7 @@ for program in (lambda: 0, lambda: 7, fails, leaves, lambda: os.kill(os.getpid()
     assert "start me again\n" in done.stderr
 
 
-def test_nothing_of_the_parent_is_cleaned_up_by_a_child() -> None:
+def test_child_does_not_run_the_cleanup_of_its_parent() -> None:
     done = run("""
 print("once")
 try:
@@ -53,7 +53,7 @@ finally:
     assert done.stdout.split("\n") == ["once", "cleaned up", ""]
 
 
-def test_a_child_whose_last_words_nobody_takes_ends_all_the_same(tmp_path: Path) -> None:
+def test_child_exits_even_if_its_output_cannot_be_flushed(tmp_path: Path) -> None:
     program = """
 def program():
     print("said")
@@ -83,7 +83,7 @@ with open(sys.argv[1], "a", buffering=1) as told:
     assert told.read_text() == "0\n"
 
 
-def test_a_child_has_neither_the_parents_handlers_nor_what_is_closed_for_it() -> None:
+def test_child_inherits_neither_signal_handlers_nor_excluded_descriptors() -> None:
     done = run("""
 def program():
     try:
@@ -127,7 +127,7 @@ def test_children_have_names_and_die_with_their_parent() -> None:
         eventually(lambda: has_ended(child), 10)
 
 
-def test_who_looks_for_memory_takes_a_child_before_its_parent() -> None:
+def test_oom_killer_prefers_a_child_to_its_parent() -> None:
     done = run("""
 from pathlib import Path
 score = Path("/proc/self/oom_score_adj")
@@ -139,7 +139,7 @@ print(score.read_text())
     assert child > parent or parent == 1000
 
 
-def test_a_child_runs_also_where_it_cannot_be_named() -> None:
+def test_child_runs_even_if_its_process_name_cannot_be_set() -> None:
     done = run("""
 from pathlib import Path
 whole = Path("/proc/self/stat").read_text()
@@ -152,7 +152,7 @@ print(child.returncode)
 
 
 def has_ended(process: Path) -> bool:
-    """Whoever takes in orphans here may not have looked at it yet."""
+    """Return whether the process has exited, even if it has not been reaped yet."""
     try:
         return "(zombie)" in (process / "status").read_text()
     except OSError:

@@ -1,4 +1,4 @@
-"""Tests that heartbeats reveal a hung process."""
+"""Heartbeats reveal a hung process."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""Workers share a port among themselves only."""
+"""Workers share a port with each other, but not with another store."""
 
 import select
 import socket

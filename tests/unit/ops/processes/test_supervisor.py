@@ -1,4 +1,4 @@
-"""Tests the supervisor's list of children, its stop order, and failing system calls."""
+"""The supervisor's list of children, its stop order, and failing system calls."""
 
 import errno
 import os
@@ -19,7 +19,7 @@ SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGCHLD)
 
 
 class EnoughSeen(Exception):
-    """Ends the supervisor's loop."""
+    """An exception that ends the supervisor's loop."""
 
 
 def test_a_process_that_cannot_be_started_now_is_started_later(
@@ -37,7 +37,7 @@ def test_a_process_that_cannot_be_started_now_is_started_later(
     assert said == ["worker 0 cannot be started: Resource temporarily unavailable; trying again"]
 
 
-def test_a_store_whose_processes_cannot_be_made_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fork_failure_at_startup_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     def fork(*_: Any, **__: Any) -> None:
         raise OSError(errno.EAGAIN, os.strerror(errno.EAGAIN))
 
@@ -52,7 +52,7 @@ def test_a_store_whose_processes_cannot_be_made_says_so(monkeypatch: pytest.Monk
             signal.signal(number, handler)
 
 
-def test_a_supervisor_that_was_left_many_open_files_works() -> None:
+def test_supervisor_works_with_many_inherited_file_descriptors() -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, 2048), hard))
     left = [os.open(os.devnull, os.O_RDONLY) for _ in range(1100)]
@@ -64,7 +64,7 @@ def test_a_supervisor_that_was_left_many_open_files_works() -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
-def test_a_child_that_cannot_be_forked_does_not_hold_up_the_others(
+def test_child_that_cannot_be_forked_does_not_block_the_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     started: list[str] = []

@@ -1,4 +1,4 @@
-"""The admin API's schema, its error bodies, and the order of authentication and body."""
+"""The admin API's schema and error bodies, and authentication before body parsing."""
 
 import asyncio
 import hashlib
@@ -70,7 +70,7 @@ def test_every_route_has_a_response_schema():
     assert references <= schema["components"]["schemas"].keys()
 
 
-def test_the_schema_is_served_to_root_without_a_page():
+def test_schema_is_served_to_root_without_a_docs_page():
     assert "/api/v1/status" in send("GET", "/api/v1/openapi.json").json()["paths"]
     assert [send("GET", path).status_code for path in ("/docs", "/redoc", "/openapi.json")] == [
         404

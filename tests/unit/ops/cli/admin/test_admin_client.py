@@ -1,4 +1,4 @@
-"""How commands ask the admin port."""
+"""How commands connect to the admin port."""
 
 import http.server
 import ssl
@@ -14,7 +14,7 @@ from tests.helm.certificate import make_certificate
 
 
 class Admin(http.server.BaseHTTPRequestHandler):
-    """Answers whatever is asked."""
+    """A handler that gives the same response to every request."""
 
     def do_GET(self) -> None:
         body = b"<!doctype html>" if self.path == "/page" else b'{"state": "ok"}'
@@ -24,7 +24,7 @@ class Admin(http.server.BaseHTTPRequestHandler):
         self.wfile.write(body)
 
     def log_message(self, *_: object) -> None:
-        """Silence."""
+        """Suppress request logging."""
 
 
 def url_of(server: http.server.ThreadingHTTPServer) -> str:
@@ -33,7 +33,7 @@ def url_of(server: http.server.ThreadingHTTPServer) -> str:
 
 @pytest.fixture
 def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[http.server.ThreadingHTTPServer]:
-    """On the usual port, with root's keys in the environment, as in a pod."""
+    """Run a server on the default port, with root's keys in the environment, as in a pod."""
     monkeypatch.setenv(ROOT_ACCESS_KEY, "ROOT")
     monkeypatch.setenv(ROOT_SECRET_KEY, "root-secret")
     made = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Admin)
@@ -44,7 +44,7 @@ def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[http.server.ThreadingHTT
     made.server_close()
 
 
-def test_the_port_of_this_machine_is_asked_with_and_without_tls(
+def test_local_admin_port_is_tried_with_and_without_tls(
     server: http.server.ThreadingHTTPServer, tmp_path: Path
 ) -> None:
     assert client.call(url_of(server), None, "GET", "/api/v1/status") == {"state": "ok"}
@@ -59,7 +59,7 @@ def test_the_port_of_this_machine_is_asked_with_and_without_tls(
         client.call(other, None, "GET", "/api/v1/status")
 
 
-def test_a_port_that_serves_pages_is_no_admin_port(
+def test_port_that_serves_html_is_not_mistaken_for_the_admin_port(
     server: http.server.ThreadingHTTPServer,
 ) -> None:
     with pytest.raises(client.AdminRequestError, match="--url names another port"):

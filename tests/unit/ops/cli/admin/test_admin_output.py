@@ -10,15 +10,15 @@ from ops.cli.admin.requests import TopSample, show_top
 
 
 @pytest.mark.parametrize("length", [10, 254])
-def test_a_table_shows_every_value_whole(length: int, capsys: pytest.CaptureFixture[str]) -> None:
+def test_table_never_truncates_values(length: int, capsys: pytest.CaptureFixture[str]) -> None:
     made = {"email": "e" * length, "secret_key": "s" * 40, "url": "https://[fd00::1]:9000"}
     print_items([made], {name: name for name in made}, as_json=False)
     shown = capsys.readouterr().out
     assert [value for value in made.values() if value not in shown] == []
-    assert max(map(len, shown.splitlines())) < length + 90, "no wider than what it holds"
+    assert max(map(len, shown.splitlines())) < length + 90, "the table is no wider than its content"
 
 
-def test_top_tells_buckets_apart_in_a_narrow_terminal(
+def test_top_keeps_bucket_names_distinct_in_a_narrow_terminal(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("COLUMNS", "80")
@@ -31,7 +31,7 @@ def test_top_tells_buckets_apart_in_a_narrow_terminal(
     assert [name for name in names if name not in shown] == []
 
 
-def test_texts_of_users_do_not_steer_the_terminal(capsys: pytest.CaptureFixture[str]) -> None:
+def test_user_text_cannot_inject_terminal_control_codes(capsys: pytest.CaptureFixture[str]) -> None:
     odd = "a\x1b[2J\nb"
     IamOptions().print_entity({"Description": odd})
     found = {"created_ms": 0, "bucket": "b", "key": odd, "size_bytes": 1, "readable": True}

@@ -1,4 +1,4 @@
-"""`ostraka admin drive adopt`: refusals, and the identity of the new drive."""
+"""Errors of `ostraka admin drive adopt`, and the identity of the new drive."""
 
 import os
 import socket
@@ -17,11 +17,11 @@ from storage_node.formats.identity import IDENTITY_NAME
 
 
 def gone(path: Path) -> DeadDrive:
-    """A drive of the one who owns that folder."""
+    """Return a dead drive that belongs to the owner of `path`."""
     return DeadDrive(DriveId(bytes(16)), Slot(0), "missing", b"c" * 16, owner_of(path))
 
 
-def test_a_link_is_a_mount_where_it_leads_to_one(tmp_path, monkeypatch):
+def test_symlink_to_a_mount_point_counts_as_mounted(tmp_path, monkeypatch):
     mount, below, link = tmp_path / "mount", tmp_path / "below", tmp_path / "link"
     mount.mkdir()
     below.mkdir()
@@ -36,10 +36,10 @@ def test_a_link_is_a_mount_where_it_leads_to_one(tmp_path, monkeypatch):
     require_adoptable(link, gone(tmp_path), no_mount=False)
 
 
-def test_an_identity_that_root_writes_belongs_to_the_stores_user_at_once(
+def test_identity_written_by_root_belongs_to_the_store_user_from_the_start(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A command that is killed must leave none that the store cannot read."""
+    """A killed command must not leave an identity file that the store cannot read."""
     owner = tmp_path.stat()
     given: list[tuple[int, int]] = []
 
@@ -53,19 +53,19 @@ def test_an_identity_that_root_writes_belongs_to_the_stores_user_at_once(
     assert given == [(owner.st_uid, owner.st_gid)]
 
 
-def test_a_volume_of_root_that_the_store_may_write_to_is_taken(
+def test_writable_volume_owned_by_root_is_accepted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As Kubernetes hands it out; nobody is root in the pod, who could give it to the store's user."""
+    """Kubernetes provides such volumes, and nothing in the pod can change their owner."""
     user = tmp_path.stat().st_uid + 1
     monkeypatch.setattr(os, "geteuid", lambda: user)
     dead = gone(tmp_path)._replace(owner=Owner(user, tmp_path.stat().st_gid))
     identity = adoption.prepare_successor(tmp_path, dead, no_mount=True)
-    assert (tmp_path / IDENTITY_NAME).stat().st_uid == user - 1, "nothing was given away"
+    assert (tmp_path / IDENTITY_NAME).stat().st_uid == user - 1, "no owner was changed"
     assert identity != dead.drive
 
 
-def test_a_store_on_a_volume_of_root_belongs_to_who_runs_it(
+def test_store_on_a_root_owned_volume_belongs_to_the_user_who_runs_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "ostraka.json").touch()
@@ -75,8 +75,8 @@ def test_a_store_on_a_volume_of_root_belongs_to_who_runs_it(
     assert adoption.owner_of_store(tmp_path) == (mine.st_uid, mine.st_gid)
 
 
-def test_only_the_node_of_the_same_machine_is_meant(monkeypatch: pytest.MonkeyPatch) -> None:
-    """On Kubernetes all nodes have drives at the same paths, and none tells its machine's boot."""
+def test_only_the_node_on_the_same_machine_matches(monkeypatch: pytest.MonkeyPatch) -> None:
+    """On Kubernetes, all nodes use the same drive paths and none reports a boot ID."""
     monkeypatch.setattr(socket, "gethostname", lambda: "node-1")
     monkeypatch.setattr("ops.cli.admin.adopt.read_boot_id", lambda: "now")
     nodes = {
@@ -90,5 +90,5 @@ def test_only_the_node_of_the_same_machine_is_meant(monkeypatch: pytest.MonkeyPa
     assert local_nodes(nodes) == {"pod-1", "m1"}
 
 
-def test_it_is_waited_for_as_long_as_a_failing_drive_is_left_alone() -> None:
+def test_adopt_timeout_covers_the_backoff_of_a_failing_drive() -> None:
     assert adoption.ADOPTION_TIMEOUT_SECONDS > REOPEN_SECONDS_MAX

@@ -1,4 +1,4 @@
-"""How `ostraka admin drive …` asks an admin port for a change."""
+"""The requests that `ostraka admin drive` sends to the admin port."""
 
 import json
 import os
@@ -13,7 +13,7 @@ from ops.cli.cluster_options import ClusterOptions
 
 
 def test_only_directories_are_made_absolute(monkeypatch: pytest.MonkeyPatch, capsys) -> None:
-    """NODE:PATH is not a directory of this machine. The response is one of an earlier release."""
+    """NODE:PATH is not a local directory. The response has the format of an earlier release."""
     sent: list[str] = []
     response = {
         "moved_share": 0.0,

@@ -1,4 +1,4 @@
-"""`ostraka admin speedtest` that somebody breaks off."""
+"""Interrupting `ostraka admin speedtest`."""
 
 import os
 import signal
@@ -10,7 +10,7 @@ from ops.cli.admin.speedtest import S3Client, speedtest
 
 
 class Client(S3Client):
-    """All store in the same place. Ctrl-C comes with the second object."""
+    """A client that stores into a shared set and sends Ctrl-C at the second object."""
 
     def __init__(self, stored: set[str]) -> None:
         self.stored = stored
@@ -29,7 +29,7 @@ class Client(S3Client):
         pass
 
 
-def test_nothing_is_left_of_a_test_that_is_broken_off() -> None:
+def test_interrupted_speedtest_leaves_no_objects() -> None:
     stored: set[str] = set()
     before = signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job ignores it
     try:

@@ -1,4 +1,4 @@
-"""What the status command relies on: safe terminal output, and the record of when drives were last seen."""
+"""Safe terminal output and last-seen times of drives, which the status command needs."""
 
 import asyncio
 import dataclasses
@@ -17,12 +17,12 @@ from placement.runtime.clock import SystemClock
 from storage_node.interface import DriveCondition, DriveReport
 
 
-def test_users_text_steers_no_terminal() -> None:
+def test_user_text_cannot_inject_terminal_control_codes() -> None:
     assert escape_unprintable("a\x1b[2J\nb\u202e€") == "a\\x1b[2J\\nb\\u202e€"
 
 
 class OneNode:
-    """A node with two drives, of which one may go."""
+    """A node with two drives, one of which can go offline."""
 
     def __init__(self) -> None:
         self.reported = tuple(
@@ -34,7 +34,7 @@ class OneNode:
         return self.reported
 
 
-def test_drives_that_went_are_remembered_over_a_restart() -> None:
+def test_offline_drives_are_remembered_across_a_restart() -> None:
     async def scene() -> None:
         node, metastore = OneNode(), MemoryMetastore(SystemClock())
 
@@ -58,7 +58,7 @@ def test_drives_that_went_are_remembered_over_a_restart() -> None:
     asyncio.run(scene())
 
 
-def test_the_command_to_confirm_finds_the_store_of_this_machine(
+def test_suggested_confirm_command_finds_the_local_store(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     nothing = ClusterOptions(

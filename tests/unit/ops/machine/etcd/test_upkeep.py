@@ -57,7 +57,7 @@ def member(number, **changes):
 
 
 class FakeEtcd:
-    """Records the changes that it is asked to make."""
+    """A fake etcd that records the requested changes."""
 
     def __init__(self, members, hashes=None):
         self.members, self.hashes, self.changes = members, hashes or {}, []
@@ -84,7 +84,7 @@ class FakeEtcd:
         self.changes.append(f"disarm {alarm.kind}")
 
 
-def test_only_a_majority_of_all_voters_convicts_a_member():
+def test_member_is_declared_corrupt_only_by_a_majority_of_all_voters():
     lagging, ahead = BAD._replace(compact_revision=40), BAD._replace(compact_revision=60)
     for hashes, voters, majority, outliers, disputed in (
         ((GOOD, GOOD, BAD), 3, {0, 1}, {2}, False),
@@ -190,7 +190,7 @@ def test_the_space_alarm_is_cleared_only_when_there_is_room():
     assert maintain("m1", [replace(full, quota_bytes=9 * GIB)], turns=2) == ["disarm NOSPACE"]
 
 
-def test_a_quota_that_cannot_work_is_refused(tmp_path):
+def test_unusable_quota_is_rejected(tmp_path):
     folder = MachineDirectory(tmp_path)
     folder.create()
     create_cluster(folder, MachineSettings(name="m1", address="127.0.0.1", drives=[]), None)
@@ -206,7 +206,7 @@ def test_a_quota_that_cannot_work_is_refused(tmp_path):
         assert words in refusal("up", "--foreground", "--dir", str(tmp_path), "--etcd-quota", size)
 
 
-def test_etcd_before_3_5_is_refused_even_for_a_trial(tmp_path):
+def test_etcd_before_3_5_is_rejected_even_for_a_trial(tmp_path):
     for version in ("3.3.25", "3.4.42"):
         with pytest.raises(ConfigError, match="too old"):
             find_etcd(etcd_of(tmp_path, version), accept_faulty=True)

@@ -1,4 +1,4 @@
-"""Which drive a node expects in each folder, and how a new one takes the place of a dead one."""
+"""The drive that a node expects in each directory, and the replacement of dead drives."""
 
 import asyncio
 import os
@@ -40,7 +40,7 @@ def test_a_new_drive_takes_over_after_a_restart_until_the_map_names_it(tmp_path:
     assert expected([tmp_path], PreviousDrives({}, {DriveId(b"x" * 16)})) == [new]
 
 
-def test_a_dead_drive_keeps_no_other_back_and_is_waited_for(
+def test_dead_drive_is_waited_for_and_does_not_block_others(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     there, gone, dead = tmp_path / "there", tmp_path / "gone", tmp_path / "dead"
@@ -109,7 +109,7 @@ def test_a_foreign_drive_named_first_does_not_decide_the_cluster(tmp_path):
     assert asyncio.run(node_drives.read_cluster_id(paths)) == b"c" * 16
 
 
-def test_a_copy_of_a_drive_is_refused_before_any_drive_is_opened(tmp_path):
+def test_copy_of_a_drive_is_rejected_before_any_drive_is_opened(tmp_path):
     formatted(tmp_path / "a")
     shutil.copytree(tmp_path / "a", tmp_path / "b")
     with pytest.raises(OperationFailed, match=r"one is a copy.*unmount or move the other"):

@@ -1,4 +1,4 @@
-"""What is done to drives before the metadata is open leaves its log there."""
+"""The metadata log on the drives survives everything that happens before the metadata opens."""
 
 import asyncio
 import os
@@ -48,7 +48,7 @@ CLUSTER, KEY = b"c" * 16, b"k" * 32
 
 
 class Store:
-    """Of some drives, and a folder."""
+    """A store directory and its drives."""
 
     def __init__(self, folder: Path, drives: int = 1) -> None:
         self.roots = [str(folder / f"d{number}") for number in range(drives)]
@@ -65,7 +65,7 @@ class Store:
 
     @asynccontextmanager
     async def served(self) -> AsyncIterator[MetadataLog]:
-        """The drives that are there take the log."""
+        """Open the metadata log on the drives that are present."""
         ids = {path: identity.drive for path, identity in read_drive_identities(self.settings)}
         node = await Node.open(
             NodeConfig(
@@ -89,16 +89,16 @@ class Store:
         await node.close()
 
     def saved(self) -> list[bytes]:
-        """The file, and its own log."""
+        """Return the contents of the database file and its write-ahead log."""
         return [Path(self.path + end).read_bytes() for end in ("", "-wal")]
 
     def put_back(self, *files: bytes) -> None:
-        """As a crash leaves them."""
+        """Restore the saved files, as a crash would leave them."""
         for end, data in zip(("", "-wal"), files, strict=False):
             Path(self.path + end).write_bytes(data)
 
     def revisions(self) -> list[int]:
-        """What the log tells from the beginning."""
+        """Return all revisions in the log."""
         found = read_drives_log(self.settings, LogPosition(0, TermId(1, 0))).follow(0, TermId(1, 0))
         assert not found.has_gap
         return [record.after for record in found.records]
@@ -109,7 +109,7 @@ def store(tmp_path: Path) -> Store:
     return Store(tmp_path)
 
 
-def test_drives_that_are_read_to_write_the_metadata_anew_keep_its_log(store: Store) -> None:
+def test_reading_drives_for_a_metadata_rebuild_preserves_the_log(store: Store) -> None:
     async def scene() -> None:
         async with store.served() as log:
             for number in range(8):
@@ -128,8 +128,8 @@ def test_drives_that_are_read_to_write_the_metadata_anew_keep_its_log(store: Sto
     asyncio.run(scene())
 
 
-def test_a_place_that_cannot_be_read_keeps_no_store_from_its_last_batch(store: Store) -> None:
-    """To see whether the batch is whole, more is read than to find it. No start went beyond that."""
+def test_unreadable_region_does_not_hide_the_last_batch(store: Store) -> None:
+    """Verifying a batch reads more than finding it, so it can hit an unreadable region."""
     blob = os.urandom(16)
 
     async def scene() -> None:
@@ -156,8 +156,8 @@ def test_a_place_that_cannot_be_read_keeps_no_store_from_its_last_batch(store: S
     assert [record.after for record in found.follow(9, TermId(1, 5)).records] == [10]
 
 
-def test_a_place_that_cannot_be_read_hides_no_other_records(store: Store) -> None:
-    """A power cut may leave such a place beside what was flushed last. The only drive then seemed to have no log."""
+def test_unreadable_region_does_not_hide_other_records(store: Store) -> None:
+    """A power failure can leave an unreadable region next to the last flushed record."""
 
     async def scene() -> None:
         async with store.served() as log:
@@ -178,7 +178,7 @@ def test_a_place_that_cannot_be_read_hides_no_other_records(store: Store) -> Non
     assert not found.drives_needed
 
 
-def test_what_a_place_hides_that_cannot_be_read_may_be_on_drives_that_are_away() -> None:
+def test_records_in_an_unreadable_region_may_be_on_offline_drives() -> None:
     since = LogPosition(0, TermId(1, 0))
     last = LogRecord(1, 5, 0, 1, copies=2, drives=3)
 
@@ -189,7 +189,7 @@ def test_what_a_place_hides_that_cannot_be_read_may_be_on_drives_that_are_away()
     assert [lacks("ab", "a"), lacks("abc", "abc")] == [1, 0]
 
 
-def test_metadata_that_a_full_disk_keeps_from_its_log_is_not_served(
+def test_metadata_is_not_served_if_a_full_disk_prevents_log_replay(
     store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     reserve = SpaceReserve(store.path)
@@ -224,7 +224,7 @@ def test_metadata_that_a_full_disk_keeps_from_its_log_is_not_served(
     asyncio.run(scene())
 
 
-def test_an_older_file_is_not_moved_to_a_cluster(store: Store) -> None:
+def test_outdated_database_is_not_migrated_to_a_cluster(store: Store) -> None:
     async def scene() -> None:
         async with store.served() as log:
             owner = SqliteOwner(store.path, SystemClock(), cluster_id=CLUSTER)
@@ -243,7 +243,7 @@ def test_an_older_file_is_not_moved_to_a_cluster(store: Store) -> None:
     asyncio.run(scene())
 
 
-def test_a_file_whose_checkpoint_was_interrupted_is_whole(store: Store) -> None:
+def test_database_is_intact_after_an_interrupted_checkpoint(store: Store) -> None:
     async def scene() -> None:
         async with store.served() as log:
             owner = SqliteOwner(store.path, SystemClock(), cluster_id=CLUSTER)
@@ -261,7 +261,7 @@ def test_a_file_whose_checkpoint_was_interrupted_is_whole(store: Store) -> None:
     asyncio.run(scene())
 
 
-def test_one_of_two_drives_may_be_away_at_several_starts(tmp_path: Path) -> None:
+def test_one_of_two_drives_may_be_offline_across_several_starts(tmp_path: Path) -> None:
     store = Store(tmp_path, drives=2)
 
     async def scene() -> None:
@@ -280,10 +280,10 @@ def test_one_of_two_drives_may_be_away_at_several_starts(tmp_path: Path) -> None
     asyncio.run(scene())
 
 
-def test_a_start_on_a_full_disk_writes_what_it_must(
+def test_start_on_a_full_disk_can_write_required_records(
     store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Such as which blobs a crash may have left without some of their shards."""
+    """For example, startup records which blobs may have lost shards in a crash."""
     clock, randomness = SystemClock(), SystemRandomness()
     now = next_map(None, {Slot(0): DriveId(b"d" * 16)})
     assert now is not None
@@ -304,8 +304,10 @@ def test_a_start_on_a_full_disk_writes_what_it_must(
     asyncio.run(scene())
 
 
-def test_drives_may_go_one_after_the_other_with_each_start(tmp_path: Path) -> None:
-    """Of three copies two may be lost, also where the second drive goes while the log waits for the first."""
+def test_one_more_drive_may_be_lost_at_each_start(tmp_path: Path) -> None:
+    """Two of three copies may be lost, even if the second fails while the log waits for the
+    first.
+    """
     store = Store(tmp_path, drives=3)
 
     async def scene() -> None:
@@ -322,7 +324,7 @@ def test_drives_may_go_one_after_the_other_with_each_start(tmp_path: Path) -> No
     asyncio.run(scene())
 
 
-def test_what_a_copy_has_is_not_kept_for_drives_that_are_away(tmp_path: Path) -> None:
+def test_log_covered_by_a_snapshot_is_not_kept_for_offline_drives(tmp_path: Path) -> None:
     store = Store(tmp_path, drives=2)
 
     async def scene() -> None:
@@ -355,13 +357,13 @@ def test_what_a_copy_has_is_not_kept_for_drives_that_are_away(tmp_path: Path) ->
     asyncio.run(scene())
 
 
-def test_nobody_waits_for_a_commit_while_it_is_looked_what_a_copy_has(
+def test_commits_are_not_blocked_while_the_log_backlog_is_trimmed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = Store(tmp_path, drives=2)
 
     def slowly(connection: sqlite3.Connection) -> None:
-        """As where the disk of DIR takes long."""
+        """Simulate a slow disk under DIR."""
         connection.create_function("rest", 0, lambda: time.sleep(0.5))
         connection.execute("SELECT rest()").fetchone()
         connection.commit()

@@ -1,4 +1,4 @@
-"""The list of a store's drives, and the cluster map of one machine that follows it."""
+"""A store's drive list, and the single-machine cluster map derived from it."""
 
 import asyncio
 import dataclasses
@@ -41,7 +41,7 @@ def map_of(*slots: int) -> ClusterMap:
     return made
 
 
-def test_a_drive_that_was_removed_from_the_list_is_forgotten_once_it_was_emptied() -> None:
+def test_drive_removed_from_the_list_leaves_the_map_once_it_is_drained() -> None:
     now = map_of(*range(7))
     gone, left = Slot(3), ids(0, 1, 2, 4, 5, 6)
     assert next_map(now, left, removed=[gone]) is None, "it is in use"
@@ -51,23 +51,23 @@ def test_a_drive_that_was_removed_from_the_list_is_forgotten_once_it_was_emptied
     assert [drive.slot for drive in new.drives] == list(left)
     assert not new.open_epochs
     assert next_map(new, left, removed=[gone]) is None
-    assert next_map(new, ids(*range(7)), removed=[gone]) is None, "it is not taken in again"
+    assert next_map(new, ids(*range(7)), removed=[gone]) is None, "it is not added again"
 
 
-def test_a_map_of_version_0_1_0_gets_the_newest_form_and_nothing_moves() -> None:
+def test_map_from_version_0_1_0_is_upgraded_without_moving_shards() -> None:
     now = map_of(*range(6))
     new = next_map(dataclasses.replace(now, binds_fragments=False), ids(*range(6)))
     assert new == dataclasses.replace(now, epoch=Epoch(now.epoch + 1))
 
 
-def test_a_drive_that_is_added_opens_the_epoch_before() -> None:
+def test_adding_a_drive_keeps_the_previous_epoch_open() -> None:
     now = map_of(*range(6))
     new = next_map(now, ids(*range(7)))
     assert new is not None
     assert (len(new.drives), new.open_epochs) == (7, (now.epoch,))
 
 
-def test_too_few_drives_are_left_to_drain_one_and_the_way_out_is_named() -> None:
+def test_drain_with_too_few_drives_is_rejected_with_a_remedy() -> None:
     now = map_of(*range(6))
     with pytest.raises(
         MapChangeError, match=r"5 drives would be left.*add drives first.*drive adopt"
@@ -75,17 +75,17 @@ def test_too_few_drives_are_left_to_drain_one_and_the_way_out_is_named() -> None
         drain(now, [DriveId(b"\x01" * 16)])
 
 
-def test_a_new_drive_in_the_place_of_one_that_was_being_emptied_is_in_use() -> None:
+def test_replacement_of_a_draining_drive_is_in_use() -> None:
     now, new = map_of(*range(7)), DriveId(b"\xff" * 16)
     same = replace_in_slot(now, Slot(0), new)
     assert (same.drives[0].drive_id, same.open_epochs) == (new, ())
     emptied = close_epochs(drain(now, [DriveId(b"\x01" * 16)]))
     back = replace_in_slot(emptied, Slot(0), new)
     assert back.drives[0].state is DriveState.UP
-    assert back.open_epochs == (emptied.epoch,), "shards lie where they were moved to"
+    assert back.open_epochs == (emptied.epoch,), "the shards stay where they were moved"
 
 
-def test_no_drive_is_made_in_the_place_of_a_removed_one_that_a_lost_folder_forgot(
+def test_removed_drive_is_not_recreated_after_the_store_directory_is_lost(
     tmp_path: Path,
 ) -> None:
     entries = [DriveEntry(str(tmp_path / str(slot)), False, slot) for slot in range(5)]
@@ -94,13 +94,13 @@ def test_no_drive_is_made_in_the_place_of_a_removed_one_that_a_lost_folder_forgo
     assert exclude_removed_drives(settings, None) == entries
 
 
-def test_the_log_does_without_a_drive_from_the_moment_it_is_to_be_emptied() -> None:
+def test_log_stops_using_a_drive_as_soon_as_it_starts_draining() -> None:
     async def scene() -> None:
         metastore = MemoryMetastore(CLOCK)
         maps = MapStore(metastore)
         assert await maps.replace(map_of(*range(7)), 0)
         done = await metastore.txn(Txn((), (Put(b"k", b""),)))
-        await metastore.compact(done.revision)  # as it is after a start
+        await metastore.compact(done.revision)  # the state after a start
         node = cast("Node", SimpleNamespace(leaving=None))
         drives = StoreDrives(
             ProcessSettings(role="storage", cluster_key=b""), metastore, node, CLOCK
@@ -125,7 +125,7 @@ def test_the_log_does_without_a_drive_from_the_moment_it_is_to_be_emptied() -> N
     asyncio.run(scene())
 
 
-def test_where_the_folder_is_lost_drives_keep_their_slots(tmp_path: Path) -> None:
+def test_drives_keep_their_slots_after_the_store_directory_is_lost(tmp_path: Path) -> None:
     mounts = [tmp_path / f"d{number}" for number in range(5)]
     for slot, mount in enumerate(mounts):
         mount.mkdir()
@@ -145,7 +145,7 @@ def test_where_the_folder_is_lost_drives_keep_their_slots(tmp_path: Path) -> Non
         assert [(drive.slot, drive.path) for drive in opened.removed] == [(1, ""), (3, "")]
 
 
-def test_the_list_of_drives_keeps_the_slots_of_those_that_were_removed(tmp_path: Path) -> None:
+def test_drive_list_reserves_the_slots_of_removed_drives(tmp_path: Path) -> None:
     mounts = [tmp_path / f"d{number}" for number in range(1, 5)]
     for mount in mounts:
         mount.mkdir()
@@ -167,11 +167,11 @@ def test_the_list_of_drives_keeps_the_slots_of_those_that_were_removed(tmp_path:
     os.close(first.lock)
     write_marker(without_drives(load_directory(path), [Slot(1)]))
     left = {0: str(mounts[0]), 2: str(mounts[2])}
-    # Whether its --drive is still there or not; and nothing is made in its folder.
+    # This holds with or without its --drive option, and nothing is created in its directory.
     assert reopened(*mounts[:3]) == reopened(mounts[0], mounts[2]) == reopened() == left
     assert found == [(str(mounts[1]),), (), ()]
     assert reopened(*mounts) == {**left, 3: str(mounts[3])}
-    # A new drive in that folder, by an operator's word, which no option has to repeat.
+    # An operator adds a new drive in that directory. No --drive option is needed for it.
     write_marker(with_drive(load_directory(path), mounts[1]))
     assert reopened(mounts[0], mounts[2]) == {**left, 3: str(mounts[1])}
     assert reopened(*mounts[:3]) == {**left, 3: str(mounts[1])}
