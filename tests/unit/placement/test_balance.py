@@ -34,7 +34,7 @@ from tests.unit.placement.test_hashing import topologies
 
 TIB = 1 << 40
 placement_of = functools.lru_cache(maxsize=8)(Placement)
-"""Most of what these tests cost is to place each partition of a map."""
+"""Placing every partition of a map takes most of the time in these tests."""
 
 
 @pytest.fixture(autouse=True)
@@ -60,7 +60,7 @@ def record(number: int, host: str = "", zone: str = "z", tib: float = 1) -> Driv
 def cluster_of(
     count: int, hosts: int, zones: int, scheme: Scheme, partitions: int = 1 << 12
 ) -> ClusterMap:
-    """Drives of one and of two TiB."""
+    """Return a map with a mix of 1 TiB and 2 TiB drives."""
     records = [
         record(i, f"h{i % hosts}", f"z{i % hosts % zones}", 1 + i // hosts % 2)
         for i in range(count)
@@ -118,7 +118,7 @@ def test_after_changes_they_still_are_and_changes_move_little(
         fair = fair_shares(now.drives, scheme.width)[now.drives.index(gone)] / scheme.width
         drained = drain(now, [gone.drive_id])
         assert max(measure_imbalance(drained)) <= 0.05
-        # What it held goes; where hosts and zones must stay even, others of them give something too.
+        # The drive's shards move. Keeping hosts and zones even can move some other shards too.
         assert moved_share(now, drained) <= 1.1 * fair + 0.02
         now = close_epochs(drained)
         now = replace(now, drives=tuple(d for d in now.drives if d.drive_id != gone.drive_id))
@@ -255,7 +255,7 @@ def test_many_partitions_at_once_are_ordered_as_one_alone(
 
 
 def alone(drives: Sequence[MapDrive], partition: Partition) -> tuple[Slot, ...]:
-    """By the rule itself."""
+    """Return the partition's drive order, computed by the reference rule."""
     field = DriveRanking(drives)
     return tuple(field.drives[place].slot for place in field._spread(field._rank(partition)))
 
@@ -298,7 +298,7 @@ def test_what_is_taken_over_from_an_earlier_map_changes_no_order(changes: list[s
 
 
 def test_after_more_changes_than_a_lineage_names_all_processes_agree() -> None:
-    """One has seen every map, another has begun just now."""
+    """One process has seen every map, and the other has just started."""
     maps = [first_map([record(i) for i in range(9)], Scheme(4, 2), 1 << 12)]
     known: Placement | None = None
     for number in range(2 * LINEAGE_MAX):

@@ -96,7 +96,7 @@ def test_direct_calls_and_pyeclib_agree_byte_for_byte(
 
 
 def test_the_bundled_library_is_called_directly() -> None:
-    """Else every figure for the codec is off by an order of magnitude, silently."""
+    """A silent fallback would make the codec an order of magnitude slower."""
     assert codec_for(4, 2).is_direct
 
 
@@ -241,14 +241,14 @@ def test_threads_may_share_a_codec() -> None:
 
 
 def test_the_checksum_is_xxh3_64_little_endian() -> None:
-    """Known answer: xxh3-64 of nothing, seed 0."""
+    """The expected value is the xxh3-64 of empty input with seed 0."""
     assert checksum(b"") == 0x2D06800538D394C2
     assert checksum_bytes(b"") == bytes.fromhex("c294d3380580062d")
     assert checksum(memoryview(b"-abc-")[1:4]) == checksum(bytearray(b"abc"))
 
 
 def test_tuning_the_allocator_ends_the_page_faults_of_coding() -> None:
-    """In a process of its own: it changes the process for good."""
+    """Run in a subprocess, because tuning the allocator cannot be undone."""
     script = """
 import resource, sys
 from placement.runtime.malloc import tune_allocator

@@ -27,7 +27,7 @@ def cluster(*drives: MapDrive, partitions: int = 1 << 12) -> ClusterMap:
 
 @st.composite
 def topologies(draw: st.DrawFn) -> tuple[MapDrive, ...]:
-    """Up to 30 drives on uneven hosts and zones, with uneven weights."""
+    """Generate up to 30 drives on uneven hosts and zones, with uneven weights."""
     places = draw(
         st.lists(st.tuples(st.integers(0, 4), st.integers(0, 3)), min_size=1, max_size=30)
     )
@@ -39,7 +39,7 @@ def topologies(draw: st.DrawFn) -> tuple[MapDrive, ...]:
 
 
 def orders(drives: Sequence[MapDrive], count: int) -> list[tuple[Slot, ...]]:
-    """As `order_of` says, of so many partitions."""
+    """Return the result of `order_of` for each of `count` partitions."""
     field = DriveRanking(drives)
     return [tuple(d.slot for d in field.order(Partition(each))) for each in range(count)]
 
@@ -139,7 +139,7 @@ def test_a_further_drive_moves_only_what_goes_to_it(domains: str, width: int) ->
 def test_in_any_topology_a_drive_that_goes_brings_little_else(
     drives: tuple[MapDrive, ...], partition: int, width: int
 ) -> None:
-    """Where zones, hosts and drives are all uneven, spreading may cost one exchange more."""
+    """When zones, hosts and drives are all uneven, spreading may move one additional shard."""
     *before, added = drives
     old = set(order_of(cluster(*before), Partition(partition))[:width])
     new = set(order_of(cluster(*drives), Partition(partition))[:width])
@@ -150,7 +150,7 @@ def test_in_any_topology_a_drive_that_goes_brings_little_else(
 
 @pytest.mark.parametrize("width", [1, 3, 6])
 def test_equal_drives_get_equal_shares(width: int) -> None:
-    """4,096 partitions are a sample: four standard deviations are allowed."""
+    """The 4,096 partitions are a random sample, so the tolerance is four standard deviations."""
     count = 24
     shares = Counter(slot for order in orders(flat(count), 1 << 12) for slot in order[:width])
     fair = (1 << 12) * width / count
@@ -159,7 +159,7 @@ def test_equal_drives_get_equal_shares(width: int) -> None:
 
 
 def test_shares_follow_the_weights() -> None:
-    """Rank by rank the draw is exact; over a whole order no drive can hold more than one shard."""
+    """Shares are exact for a single rank. Over a whole order, a drive holds at most one shard."""
     drives = [drive(slot, weight=1.0 + slot % 3) for slot in range(12)]
     first = Counter(order[0] for order in orders(drives, 1 << 12))
     total = sum(drive.weight for drive in drives)

@@ -1,4 +1,4 @@
-"""Changes of the cluster map, and their refusals."""
+"""Valid and invalid changes to the cluster map."""
 
 import dataclasses
 import itertools
@@ -84,7 +84,7 @@ def test_adding_opens_the_epoch_before_and_one_move_runs_at_a_time() -> None:
     assert (quiet.epoch, quiet.open_epochs) == (3, ())
     with pytest.raises(MapChangeError, match="in use already"):
         add_drives(quiet, [record(7)])
-    # What is lost is put out at once.
+    # A lost drive is marked out even while a move is in progress.
     assert mark_out(grown, ids(1)).open_epochs == (2, 1)
 
 
@@ -101,7 +101,7 @@ def test_draining_keeps_what_writes_need() -> None:
     assert len(gone.drives) == 6
     with pytest.raises(MapChangeError, match="drain it first"):
         remove(cluster(7), ids(3))
-    # A slot is not given twice.
+    # A slot is never reused.
     assert max(d.slot for d in add_drives(gone, [record(9)]).drives) == 7
 
 

@@ -1,4 +1,4 @@
-"""When the checksums of stored fragments say where these belong."""
+"""The cluster map decides whether a fragment's checksum also covers its position."""
 
 import dataclasses
 

@@ -1,4 +1,4 @@
-"""Schemes: text form and narrower schemes."""
+"""Schemes: parsing, formatting and reduced width."""
 
 import pytest
 from hypothesis import given

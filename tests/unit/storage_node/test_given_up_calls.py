@@ -1,4 +1,4 @@
-"""Who gives up a call to a node leaves its drives in good order."""
+"""Canceling a call to a node leaves its drives consistent."""
 
 import asyncio
 import threading
@@ -20,7 +20,7 @@ from tests.support.storage.nodes import body_of, until
 def test_a_listing_that_is_given_up_takes_no_shard_from_the_index(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The shards that were being written to the index were forgotten, or the index was taken for damaged."""
+    """Cancellation must neither drop pending index entries nor mark the index as damaged."""
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         drive = node._supervisor.drives[drives[0]]
@@ -47,7 +47,9 @@ def test_a_listing_that_is_given_up_takes_no_shard_from_the_index(
 
 
 def test_a_term_begins_only_after_deletes_that_their_sender_gave_up(tmp_path: Path) -> None:
-    """A keeper that ends leaves them behind. The next one then counted on a shard that was about to go."""
+    """Otherwise a new keeper could rely on a shard that its predecessor's delete is about to
+    remove.
+    """
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         blob, _ = await put(node, drives[:1])
@@ -70,7 +72,7 @@ def test_a_term_begins_only_after_deletes_that_their_sender_gave_up(tmp_path: Pa
 def test_a_drive_that_was_released_is_kept_busy_by_nobody(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Who was reading from it kept files open, and its disk could not be unmounted."""
+    """A file that a reader keeps open would prevent unmounting the disk."""
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         blob, _ = await put(node, drives)

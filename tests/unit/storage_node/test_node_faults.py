@@ -123,7 +123,7 @@ def test_a_log_that_cannot_make_room_fails_its_drive(tmp_path: Path) -> None:
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         node._committer._room_seconds = 0.3
         stalled = threading.Event()
-        files.folder(tmp_path / "drive1").stalled = stalled  # its first segment is still to be made
+        files.folder(tmp_path / "drive1").stalled = stalled  # its first segment does not exist yet
         _, outcomes = await put(node, drives)
         assert outcomes == (FAILED, STORED, STORED)
         stalled.set()
@@ -174,7 +174,7 @@ def test_a_large_commit_on_a_full_drive_fails_only_there(tmp_path: Path) -> None
 
 
 def test_a_full_drive_tells_of_no_large_shard_that_it_refused_last(tmp_path: Path) -> None:
-    """It would count as stored, and nobody would rebuild it."""
+    """A listed shard counts as stored and would never be rebuilt."""
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         files.folder(tmp_path / "drive1").errors["rename"] = errno.ENOSPC
@@ -187,7 +187,7 @@ def test_a_full_drive_tells_of_no_large_shard_that_it_refused_last(tmp_path: Pat
 
 
 def test_a_full_drive_keeps_a_large_shard_that_it_cannot_replace(tmp_path: Path) -> None:
-    """The older file is there, and was acknowledged."""
+    """The existing file was acknowledged, so it must survive."""
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         blob, _ = await commit_files(node, drives)
@@ -205,7 +205,7 @@ def test_a_full_drive_keeps_a_large_shard_that_it_cannot_replace(tmp_path: Path)
 def test_an_index_without_room_is_not_written_back_all_the_time(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """After many deletes each try is much work, and other drives of the node wait for it."""
+    """After many deletes each attempt is expensive and delays the node's other drives."""
 
     def without_room(*_: object) -> None:
         raise IndexFull(errno.ENOSPC, os.strerror(errno.ENOSPC))
@@ -246,7 +246,9 @@ def test_a_damaged_shard_that_a_full_drive_cannot_store_anew_is_still_to_be_rebu
 def test_a_full_drive_that_was_killed_tells_of_no_large_shard_that_it_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its index told of the shard before the file got no name, and has had no room to forget it since."""
+    """The shard was indexed before its rename failed, and the full index cannot remove the
+    entry.
+    """
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         drive, written = node._supervisor.drives[drives[0]], threading.Event()
@@ -283,7 +285,7 @@ def test_a_full_drive_that_was_killed_tells_of_no_large_shard_that_it_refused(
     play(tmp_path, scene)
 
 
-# Errors of the medium
+# Media errors
 
 
 @pytest.mark.parametrize("call", ["pwritev", "fdatasync"])
@@ -301,7 +303,7 @@ def test_a_write_error_drops_the_drive_with_all_its_part_of_the_group(
         assert segment is not None
         assert segment.log.active is not None
         before = segment.log.active.id
-        await node.run_maintenance()  # closes it
+        await node.run_maintenance()  # this closes the drive
         files.folder(tmp_path / "drive1").errors.clear()
 
         async def returned() -> bool:
@@ -433,7 +435,7 @@ def test_flushes_that_aio_does_not_take_are_done_by_threads(tmp_path: Path) -> N
         submit = flusher._context.submit
 
         class Reluctant:
-            """Takes one operation, then is full."""
+            """An AIO context that accepts a limited number of operations and is then full."""
 
             def __init__(self, accepts: int) -> None:
                 self.accepts = accepts
@@ -539,7 +541,7 @@ def test_an_index_that_cannot_be_written_for_want_of_space_is_not_damaged(
 
 
 def test_a_drive_that_another_node_uses_is_left_alone(tmp_path: Path) -> None:
-    """Two that write to a drive destroy what the other has acknowledged."""
+    """Two nodes that write to one drive destroy each other's acknowledged data."""
 
     async def open_node() -> Node:
         return await Node.open(

@@ -1,4 +1,4 @@
-"""Folders that a new drive must not use."""
+"""Directories that are bound to a known drive and must not be used for a new drive."""
 
 import asyncio
 from collections.abc import Coroutine
@@ -48,7 +48,10 @@ MAP = first_map([record(n) for n in range(1, 8)], Scheme(4, 2), 16)
 
 
 async def served() -> MemoryMetastore:
-    """Node n1 served drive 1 from /a and drive 2 from /b; both leases ended."""
+    """Return a metastore in which node n1 served drive 1 from /a and drive 2 from /b.
+
+    Both leases have expired.
+    """
     store = MemoryMetastore(SystemClock())
     await record_drive_path(store, "n1", "/a", ServedDrive(drive(1), Slot(4)))
     await record_drive_path(store, "n1", "/b", ServedDrive(drive(2), Slot(5)))
@@ -76,7 +79,7 @@ def test_a_folder_is_bound_to_the_drive_that_its_node_served_from_it() -> None:
 
 
 def test_a_drive_that_is_out_binds_its_folder_until_an_operator_gives_it_up() -> None:
-    """That it was away for long says nothing about why its folder is empty."""
+    """A long time offline does not explain why the drive's directory is empty."""
 
     async def scene() -> None:
         store = await served()
@@ -96,7 +99,7 @@ def test_a_drive_that_was_carried_away_has_left_its_folder_free() -> None:
     async def scene() -> None:
         store = await served()
         for at, free in (
-            (record(1, "n1", "/a"), False),  # the run before, killed a moment ago
+            (record(1, "n1", "/a"), False),  # the previous process, which was just killed
             (record(1, "n1", "/other"), True),
             (record(1, "n2", "/a"), True),
         ):
@@ -110,7 +113,7 @@ def test_a_drive_that_was_carried_away_has_left_its_folder_free() -> None:
 
 @pytest.mark.parametrize("condition", DriveCondition)
 def test_a_node_remembers_every_drive_that_is_there(condition: DriveCondition) -> None:
-    """Also one that was full, or made its index anew, for as long as the node served it."""
+    """This includes a drive that was full or rebuilding its index for the whole time."""
 
     async def scene() -> None:
         store = MemoryMetastore(SystemClock())

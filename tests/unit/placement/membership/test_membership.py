@@ -81,7 +81,7 @@ def test_the_first_process_names_the_cluster_and_a_wrong_key_is_refused() -> Non
 
 
 class ForgetfulMetastore(MemoryMetastore):
-    """Loses the answer of the next transaction that puts a drive's record in some condition."""
+    """A metastore that loses the response to the next write of a drive record in a given state."""
 
     loses = b""
 
@@ -97,7 +97,7 @@ class ForgetfulMetastore(MemoryMetastore):
 
 def test_who_has_started_is_registered_even_if_a_lease_ended_at_once() -> None:
     class Brief(MemoryMetastore):
-        """The first lease ends as soon as it is granted."""
+        """A metastore whose first lease expires as soon as it is granted."""
 
         granted = 0
 
@@ -121,7 +121,7 @@ def test_who_has_started_is_registered_even_if_a_lease_ended_at_once() -> None:
 
 @pytest.mark.parametrize("wanted", ["up", None])
 def test_a_record_whose_answer_was_lost_is_written_again(wanted: str | None) -> None:
-    """The drive is as before when the node tries again; what it wrote meanwhile may stand there."""
+    """The unacknowledged write may have been applied, although the drive's state has reverted."""
 
     async def scene() -> None:
         metastore = ForgetfulMetastore(SystemClock())
@@ -192,7 +192,7 @@ def test_a_node_that_says_nothing_more_is_forgotten_and_comes_back() -> None:
         await view.start()
         registrar = Registrar(metastore, node(), clock, lease_seconds=2)
         await registrar.start([drive()])
-        # All leases lost at once: it registers again by itself.
+        # After all leases are lost, the node registers again automatically.
         await metastore.lease_revoke(registrar._lease)
         await eventually_async(lambda: not view.nodes, 10)
         await eventually_async(lambda: bool(view.nodes) and bool(view.drives), 10)
@@ -240,7 +240,7 @@ def test_two_drives_of_one_identity_are_not_both_registered(
         (found,) = await metastore.get_many([drive_key(DRIVE)])
         assert found is not None
         assert decode(DriveRecord, found.value).node == "n1:9100"
-        # The drive moved: once the first node gave it up, the second may have it.
+        # The drive moved: the second node may register it once the first has released it.
         first.update([])
         await asyncio.sleep(0.05)
         second.update([drive("n2:9100"), drive("n2:9100", drive_id=b"e" * 16)])
@@ -271,7 +271,7 @@ def test_one_leader_a_duty_and_another_when_it_goes() -> None:
         assert one._task is not None
         one._task.cancel()
         await asyncio.sleep(1.6)
-        assert one.held == frozenset()  # it stops trusting itself before others may lead
+        assert one.held == frozenset()  # the leader steps down before another process can take over
         async with asyncio.timeout(5):
             while not await two.leads("repair"):  # noqa: ASYNC110 — a test may poll
                 await asyncio.sleep(0.05)
@@ -294,12 +294,12 @@ def test_a_term_lasts_while_nobody_else_can_have_led() -> None:
         assert first != NO_TERM
         holds = Txn((unchanged(leader_key("repair"), first),), ())
         assert (await metastore.txn(holds)).succeeded
-        # It was not sure of its lease for a while, and nobody came.
+        # The leader could not confirm its lease for a while, but no other process took over.
         one._trusted_until = 0.0
         assert one.term("repair") == NO_TERM
         assert await one.leads("repair")
         assert one.term("repair") == first
-        # Another led meanwhile.
+        # Another process was the leader in between.
         await metastore.lease_revoke(one._lease)
         one._trusted_until = 0.0
         assert await two.leads("repair")
@@ -330,7 +330,7 @@ def test_records_lie_where_the_prefixes_say() -> None:
 
 
 class SlowToGrant(MemoryMetastore):
-    """Grants leases after a while."""
+    """A metastore that grants leases after a delay."""
 
     granted = 0
 
@@ -350,7 +350,7 @@ def test_duties_that_are_taken_at_once_are_held_under_one_lease() -> None:
         assert metastore.granted == 1
         found = await metastore.range(Range(LEADERS, prefix_end(LEADERS)))
         assert {kv.lease for kv in found.kvs} == {one._lease}
-        # The lease ends behind its back: nothing is held that others may take.
+        # The lease expires unnoticed. The process must not hold a job that others can acquire.
         await metastore.lease_revoke(one._lease)
         one._trusted_until = 0.0
         assert one.held == frozenset()
@@ -369,7 +369,7 @@ def test_no_duty_is_taken_without_a_lease() -> None:
         one = Leadership(metastore, "one", clock, lease_seconds=2)
         one.start()
         assert await one.leads("repair")
-        # Its machine stood still, and its clock with it: it trusts a lease that has ended.
+        # The machine and its clock were paused, so the process trusts an expired lease.
         await metastore.lease_revoke(one._lease)
         await eventually_async(lambda: metastore.granted == 2)
         assert await one.leads("repair")
@@ -435,7 +435,7 @@ def test_the_view_reads_anew_when_its_watch_lost_history() -> None:
 
 
 def test_a_node_registers_in_its_own_cluster_alone() -> None:
-    """Its lease may end because another etcd answers, that knows nothing of it."""
+    """A lease can be lost because the address leads to a different etcd cluster."""
 
     async def scene() -> None:
         clock = SystemClock()
@@ -450,7 +450,7 @@ def test_a_node_registers_in_its_own_cluster_alone() -> None:
         registrar = Registrar(own, node(), clock, lease_seconds=2, cluster_id=cluster.cluster_id)
         await registrar.start([drive()])
         assert (await own.get_many([node_key("n1:9100")]))[0] is not None
-        # The same client is led to another store.
+        # Point the same client at another store.
         await own.txn(Txn((), (DeleteRange(CLUSTER), DeleteRange(NODES, prefix_end(NODES)))))
         registrar.update([drive(condition="full")])
         await asyncio.sleep(0.05)

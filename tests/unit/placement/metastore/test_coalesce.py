@@ -1,4 +1,4 @@
-"""Coalesced metadata calls: batching, order and answers."""
+"""Coalesced metadata calls: batching, ordering and responses."""
 
 import asyncio
 from collections import deque
@@ -47,7 +47,7 @@ def waiting(*txns: Txn, size_bytes: int = 100) -> deque[QueuedWrite]:
 
 
 def together(*txns: Txn) -> bool:
-    """Whether the second goes with the first."""
+    """Return whether the second transaction is batched with the first."""
     return len(take_writes(waiting(*txns))) == len(txns)
 
 
@@ -105,7 +105,7 @@ def test_what_conflicts_goes_next_and_in_the_order_of_asking() -> None:
 @pytest.mark.parametrize(
     "alone",
     [
-        Txn((absent(b"x"),), (), (Range(b"x"),)),  # nothing to write: no use of a nested one
+        Txn((absent(b"x"),), (), (Range(b"x"),)),  # read-only, so nesting it gains nothing
         Txn(success=(Txn(success=(Put(b"x", b""),)),)),
         Txn(success=(Put(b"x", b""), Range(b"y", revision=7))),
     ],
@@ -161,7 +161,7 @@ TXNS = st.builds(Txn, COMPARES, BRANCHES, BRANCHES)
 
 
 def found(results: Sequence[Result]) -> list[object]:
-    """The results without revisions, which differ when one transaction takes the place of many."""
+    """Return the results without revisions, which change when transactions are batched."""
     told: list[object] = []
     for one in results:
         if isinstance(one, TxnResult):
@@ -219,7 +219,7 @@ def test_a_footprint_names_both_branches() -> None:
 
 
 class Wire:
-    """Batches as they are sent, each answered when the test says."""
+    """A fake transport that records each batch and lets the test supply the response."""
 
     def __init__(self, in_flight_max: int = 2) -> None:
         self.sent: list[list[Any]] = []
@@ -247,7 +247,7 @@ async def settle() -> None:
 def test_what_is_asked_in_one_turn_travels_together_and_the_rest_when_it_is_back(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(coalesce, "OVERDUE_SECONDS", 60)  # however slow the machine is
+    monkeypatch.setattr(coalesce, "OVERDUE_SECONDS", 60)  # independent of the machine's speed
 
     async def scene() -> None:
         wire = Wire()
@@ -274,7 +274,7 @@ def test_what_is_asked_in_one_turn_travels_together_and_the_rest_when_it_is_back
 def test_many_that_wait_do_not_wait_for_the_batch_before_them(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(coalesce, "OVERDUE_SECONDS", 60)  # however slow the machine is
+    monkeypatch.setattr(coalesce, "OVERDUE_SECONDS", 60)  # independent of the machine's speed
 
     async def scene() -> None:
         wire = Wire()
@@ -283,7 +283,7 @@ def test_many_that_wait_do_not_wait_for_the_batch_before_them(
         for i in range(2 * EAGER_BATCH_SIZE):
             wire.ask(b"%d" % i)
             await settle()
-        # Two batches under way; the others wait for either.
+        # Two batches are in flight. The other requests wait for either to finish.
         assert [len(batch) for batch in wire.sent] == [1, EAGER_BATCH_SIZE]
         wire.answers[0].set_result([""])
         await settle()

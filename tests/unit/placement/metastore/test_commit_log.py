@@ -1,4 +1,4 @@
-"""What the records of the metadata's log say after a crash."""
+"""Recovery from the metadata commit log after a crash."""
 
 import asyncio
 import sqlite3
@@ -34,14 +34,16 @@ def record(term: int, before: int, after: int, incarnation: int = 1) -> LogRecor
 
 
 def revisions(found: list[LogRecord], since: int, place: TermId = NOWHERE) -> list[int]:
-    """The last one of each record that counts."""
+    """Return the last revision of each record that would be replayed."""
     end = follow_log(found, since, place)
     assert not end.has_gap
     return [one.after for one in end.records]
 
 
 def test_a_log_of_many_batches_is_followed_at_once() -> None:
-    """It has thousands when the drives' copy of the metadata is an hour old."""
+    """The log holds thousands of batches when the metadata snapshot on the drives is an hour
+    old.
+    """
     batches = [record(number // 1000, number, number + 1) for number in range(20_000)]
     began = time.process_time()
     assert revisions(batches, 0)[-1] == 20_000
@@ -69,7 +71,7 @@ def test_records_are_followed_from_any_revision_once_each() -> None:
     log = [record(5, 10, 10), record(5, 10, 12), record(5, 12, 13), record(5, 13, 20)]
     assert revisions([*log[::-1], *log], 10) == [12, 13, 20]
     assert revisions(log, 13) == [20]
-    assert revisions(log, 15) == [20]  # a copy may end amid a batch
+    assert revisions(log, 15) == [20]  # a snapshot may end in the middle of a batch
     assert revisions(log, 20) == []
 
 
@@ -79,19 +81,19 @@ def test_what_a_later_term_began_without_never_happened() -> None:
     began = [*log, record(7, 12, 12)]
     assert revisions(began, 10) == [12]
     assert revisions([*began, record(7, 12, 13), record(7, 13, 45)], 10) == [12, 13, 45]
-    # The file's own term says the same, when no drive does.
+    # The term stored in the file has the same effect when no drive has a record of it.
     assert revisions(log, 12, TermId(1, 7)) == []
     assert has_voided_changes(began, 40, TermId(1, 5))
     assert not has_voided_changes(began, 12, TermId(1, 5))
 
 
 def test_a_term_that_nobody_went_on_from_is_passed_over() -> None:
-    """It took back what the one before wrote last, on a drive that was away when the next began."""
+    """Term 6 voided the last write of term 5, but only on a drive that was offline for term 7."""
     log = [record(5, 10, 20), record(5, 20, 28), record(6, 20, 20)]
     assert revisions(log, 10) == [20]
     log += [msgspec.structs.replace(record(7, 28, 28), follows=5), record(7, 28, 30)]
     assert revisions(log, 10) == [20, 28, 30]
-    log += [record(9, 30, 30)]  # what it goes on from need not be known
+    log += [record(9, 30, 30)]  # the preceding term may be unknown
     assert revisions(log, 10) == [20, 28, 30]
 
 
@@ -106,7 +108,7 @@ def test_what_too_few_drives_may_have_is_sent_again() -> None:
     ]
     assert [one.after for one in records_to_resend(log)] == [13, 14, 16]
     assert records_to_resend([]) == []
-    # It was sent again already, but perhaps not to all.
+    # The record was already resent, but possibly not to all drives.
     sent_again = msgspec.structs.replace(written_short, is_short=False)
     for found in ([written_short, sent_again], [sent_again, written_short]):
         assert records_to_resend(follow_log([*found, *log[2:]], 12, NOWHERE).records)[0].is_short
@@ -128,7 +130,7 @@ def test_the_last_batch_counts_only_with_its_blobs() -> None:
 
 
 class Drives:
-    """A log that tells what it was given."""
+    """A fake log that records everything appended to it."""
 
     copies = drives = 1
 
@@ -150,7 +152,7 @@ class Drives:
 
 
 def test_a_lease_that_began_while_drives_were_away_is_in_the_log(tmp_path: Path) -> None:
-    """Else what it holds would stay for ever once an older DIR was put back."""
+    """Otherwise the lease's keys would never expire after an older DIR is restored."""
 
     async def scene() -> None:
         log = Drives()
@@ -168,7 +170,7 @@ def test_a_lease_that_began_while_drives_were_away_is_in_the_log(tmp_path: Path)
 
 
 def test_drives_that_refuse_the_log_are_not_sent_all_of_it_again_and_again(tmp_path: Path) -> None:
-    """Those beside a full one would fill with it."""
+    """If one drive is full, repeated resends would fill the other drives."""
 
     class Refusing(Drives):
         def append(
@@ -221,7 +223,7 @@ def test_a_file_that_cannot_tell_what_the_drives_lack_is_given_up(tmp_path: Path
 
 def test_a_full_disk_when_drives_come_back_stops_nothing(tmp_path: Path) -> None:
     class Full:
-        """Has no room to forget what the drives got."""
+        """A connection that has no space to delete the records that the drives have stored."""
 
         def __init__(self, real: sqlite3.Connection) -> None:
             self.real = real

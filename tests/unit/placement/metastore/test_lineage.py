@@ -46,7 +46,7 @@ def rejected(verdict):
 
 
 def choices(verdict, trouble):
-    """Return what each option gives up."""
+    """Return what each recovery option would discard."""
     assert isinstance(verdict, HistoryDispute), verdict
     assert verdict.reason is trouble
     assert [verdict.option_of(option.keep) for option in verdict.options] == list(verdict.options)

@@ -145,7 +145,7 @@ def test_changes_are_gathered_for_who_keeps_books(monkeypatch: pytest.MonkeyPatc
 
 
 def test_who_keeps_books_does_not_fall_behind(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Batches as large as they may be follow each other without a pause."""
+    """Batches of the maximum size are sent without a pause between them."""
     monkeypatch.setattr(rpc_handlers, "WATCH_BATCH_SECONDS", 3600.0)
     monkeypatch.setattr(rpc_handlers, "WATCH_BATCH_EVENTS", 8)
 
@@ -167,7 +167,7 @@ def test_who_keeps_books_does_not_fall_behind(monkeypatch: pytest.MonkeyPatch) -
 
 
 def run_with_owner(scene: Callable[[EmbeddedMetastore], Awaitable[None]]) -> None:
-    """A scene with a store over an owner's socket."""
+    """Run the scenario with a store that is connected to an owner over a socket."""
 
     async def run(folder: str) -> None:
         path, socket = os.path.join(folder, "m"), os.path.join(folder, "s")

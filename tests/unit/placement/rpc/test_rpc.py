@@ -44,7 +44,7 @@ LOOPS: list[Callable[[], asyncio.AbstractEventLoop]] = [uvloop.new_event_loop]
 
 @pytest.fixture(autouse=True, params=[asyncio.new_event_loop, uvloop.new_event_loop])
 def loop_kind(request: pytest.FixtureRequest) -> None:
-    """Both event loops, since a process may run either."""
+    """Run the test on both event loop implementations, since a process may use either."""
     LOOPS[0] = request.param
 
 
@@ -273,7 +273,7 @@ def test_a_process_takes_the_socket_of_the_one_that_it_replaces(folder: str) -> 
         path = os.path.join(folder, "s")
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as dying:
             dying.bind(path)
-            dying.listen()  # as long as the kernel keeps it
+            dying.listen()  # while the kernel still holds the socket open
             server = RpcServer(handlers([]), name="new")
             await server.listen_unix(path, replaces=True)
             client = await RpcClient.connect(path, name="client")
@@ -359,7 +359,7 @@ def test_a_peer_that_does_not_read_is_not_read_from(folder: str) -> None:
 
 
 class _Wire(asyncio.Transport):
-    """A transport that keeps what is written."""
+    """A transport that records the bytes written to it."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -380,7 +380,7 @@ class _Wire(asyncio.Transport):
 
 
 def _cut(stream: bytes, pieces: list[int]) -> list[tuple[int, int, bytes, bytes]]:
-    """What a receiver makes of a byte stream that arrives in such pieces."""
+    """Return the frames that a receiver parses when the stream arrives in pieces of these sizes."""
 
     async def scene() -> list[tuple[int, int, bytes, bytes]]:
         frames: list[tuple[int, int, bytes, bytes]] = []

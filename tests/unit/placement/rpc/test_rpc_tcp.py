@@ -1,4 +1,4 @@
-"""RPC over TCP: authentication, strangers, priorities and silent peers."""
+"""RPC over TCP: authentication, unauthenticated peers, priorities and unresponsive peers."""
 
 import asyncio
 import os
@@ -146,7 +146,7 @@ def test_keys_of_another_length_and_odd_addresses_are_refused() -> None:
 
 
 def _speak(data: bytes, caplog: pytest.LogCaptureFixture) -> str:
-    """What the listener says of a stranger that sends this and then waits."""
+    """Send `data` as an unauthenticated peer and return what the listener logs."""
 
     async def scene() -> None:
         async with listening() as (server, port):
@@ -202,7 +202,8 @@ def test_no_bytes_of_a_stranger_reach_a_handler(pieces: list[bytes], greet: bool
             reader, writer = await asyncio.open_connection("127.0.0.1", port)
             if greet:
                 writer.write(frame(FrameKind.HELLO, *encode_hello("x", AUTHENTICATES, bytes(32))))
-            # The listener may close at any moment; uvloop says so with RuntimeError.
+            # The listener may close the connection at any time, and uvloop then raises
+            # RuntimeError.
             with suppress(RuntimeError, ConnectionError):
                 for piece in pieces:
                     writer.write(piece)
@@ -217,7 +218,7 @@ def test_no_bytes_of_a_stranger_reach_a_handler(pieces: list[bytes], greet: bool
                 await writer.wait_closed()
             await eventually_async(lambda: not server.connections)
             assert not seen
-            # The server lives on.
+            # The server still works.
             client = await RpcClient.connect(TcpEndpoint("127.0.0.1", port, KEY), name="g")
             assert bytes((await client.call(ECHO, b"still here")).header) == b"still here"
             await client.close()
@@ -276,7 +277,7 @@ def test_background_requests_leave_room_for_clients() -> None:
             await eventually_async(
                 lambda: sum(r.background for r in seen) == server_module.BACKGROUND_MAX + 1
             )
-            # Those given up make room, and none is lost.
+            # Canceled requests free their slots, and no slot leaks.
             while len([r for r in seen if r.background]) < 40 or any(r.open for r in seen):
                 for request in [r for r in seen if r.open]:
                     request.reply(b"")
@@ -319,8 +320,8 @@ def test_a_background_request_that_waits_beyond_its_time_never_begins() -> None:
             late = client.call(NEVER, b"late", background=True, timeout_seconds=0.05)
             with pytest.raises(ResponseLost):
                 await late
-            # The server counts from the arrival: an answered call shows that "late" has arrived,
-            # and the time after it that its own has passed.
+            # The server's timeout starts on arrival. A completed call proves that "late" has
+            # arrived, and the wait after it lets the timeout expire.
             await client.call(ECHO, b"")
             await asyncio.sleep(0.06)
             for request in [request for request in seen if request.open]:
@@ -404,7 +405,7 @@ def test_connections_whose_tls_fails_keep_nobody_out(
 
     async def scene() -> None:
         async with listening(tls=serving) as (server, port):
-            for _ in range(4):  # as a load balancer looks whether a port is open
+            for _ in range(4):  # like a load balancer's TCP health check
                 _, writer = await asyncio.open_connection("127.0.0.1", port)
                 writer.close()
             client = await RpcClient.connect(TcpEndpoint("127.0.0.1", port, KEY, dialing), name="g")

@@ -14,7 +14,7 @@ MIB = 1 << 20
 
 
 def kept_of(tops: Sequence[int]) -> list[int]:
-    """What is kept, each time something is given back, where looks find these tops."""
+    """Return the bytes retained by each trim, given the free heap top at each sample."""
     kept: list[int] = []
     left = iter(tops)
     heap = HeapTrimmer(lambda: next(left), kept.append)

@@ -1,4 +1,4 @@
-"""Duties rest between their steps while clients are served, and look things up beside the event loop."""
+"""Background jobs are throttled under client load and do lookups off the event loop."""
 
 import asyncio
 import os
@@ -29,7 +29,7 @@ STEP_SECONDS = 0.001
 
 
 class SleeplessClock(SystemClock):
-    """Tells how long somebody would have slept."""
+    """A clock that records sleep durations instead of sleeping."""
 
     def __init__(self) -> None:
         self.at = 0.0
@@ -64,12 +64,12 @@ def test_background_work_rests_only_while_clients_are_served(
     asyncio.run(work(200))
     slept = asyncio.run(work(100))
     assert slept == pytest.approx(100 * STEP_SECONDS * PAUSE_FACTOR if rests else 0.0)
-    clock.at += 60.0  # one long step: a disk that seeks
+    clock.at += 60.0  # one long step, such as a disk seek
     assert asyncio.run(work(1)) <= PAUSE_SECONDS_MAX
 
 
 def test_a_page_of_blobs_is_looked_up_without_the_loops_connection(tmp_path: Path) -> None:
-    """Its statements would keep commits waiting."""
+    """Queries on the event loop's connection would delay commits."""
 
     async def scene() -> None:
         node = await Node.open(

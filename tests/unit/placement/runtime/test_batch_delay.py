@@ -1,4 +1,4 @@
-"""Batches wait for as many writers as before, and never for long."""
+"""A batch waits briefly for as many writers as recent batches had."""
 
 import asyncio
 import subprocess
@@ -33,11 +33,12 @@ def run(scene: Coroutine[Any, Any, None]) -> None:
 
 @pytest.fixture
 def endless_patience(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(batch_delay, "BATCH_DELAY_SECONDS", 60)  # however slow the machine is
+    # independent of the machine's speed
+    monkeypatch.setattr(batch_delay, "BATCH_DELAY_SECONDS", 60)
 
 
 class Groups:
-    """Sets out whenever it is told to, with all who are there."""
+    """A fake batcher that starts a group with all waiting writers whenever it is signaled."""
 
     def __init__(self) -> None:
         self.waiting = 0
@@ -55,7 +56,7 @@ class Groups:
             self.delay.schedule(self.waiting)
 
     def come_together(self, count: int) -> None:
-        """While another group is under way, say."""
+        """Add several writers at once, as happens while another group is in flight."""
         self.waiting += count
         self.delay.schedule(self.waiting)
 
@@ -133,7 +134,7 @@ def test_cpu_pressure_is_what_a_thread_waited_of_its_time_with_work(
     account = tmp_path / "schedstat"
     account.write_text("1000 1000 7")
     share = RunQueueDelay(account)
-    assert share() == 0  # no work since
+    assert share() == 0  # no work since the last sample
     for look in range(1, 40):
         account.write_text(f"{1000 + 300 * look} {1000 + 100 * look} 9")
         share()
@@ -176,7 +177,7 @@ def test_shards_of_callers_who_write_together_share_a_flush(tmp_path: Path) -> N
 
 @pytest.mark.usefixtures("endless_patience")
 def test_a_client_does_not_wait_for_the_keeper(tmp_path: Path) -> None:
-    """It deletes many objects together, and does not come again when it has its answers."""
+    """The keeper deletes many objects at once and sends nothing more after the responses."""
 
     async def scene(one: Scene) -> None:
         log = MetadataLog(one.node, bytes(32), 2, 3)

@@ -1,4 +1,4 @@
-"""A process takes all descriptors that it may have, and tells how many those are."""
+"""A process raises its file descriptor limit to the maximum and reports the result."""
 
 import resource
 

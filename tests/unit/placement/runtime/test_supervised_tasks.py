@@ -22,7 +22,7 @@ from tests.support.waiting import eventually_async
 
 
 class Faulty:
-    """Fails the first time that it is called with something in hand."""
+    """A callback that raises an error the first time it does work."""
 
     def __init__(self) -> None:
         self.calls = 0

@@ -31,7 +31,7 @@ Serving = Callable[[socket.socket, str, str], Any]
 
 
 def shown(port: int) -> bytes:
-    """The certificate that a new connection is shown."""
+    """Return the certificate that the server presents to a new connection."""
     return ssl.PEM_cert_to_DER_cert(ssl.get_server_certificate(("127.0.0.1", port), timeout=5))
 
 
@@ -83,7 +83,7 @@ async def node_port(listener: socket.socket, certificate: str, key: str) -> Asyn
 
 @pytest.mark.parametrize("serving", [s3_port, admin_port, node_port])
 def test_every_port_shows_a_renewed_certificate(tmp_path: Path, serving: Serving) -> None:
-    """Also while only one of the two files is replaced: then it is the former."""
+    """While only one of the two files has been replaced, the old certificate stays in use."""
     write_certificates(tmp_path)
     (tmp_path / "new").mkdir()
     write_certificates(tmp_path / "new")
@@ -119,7 +119,7 @@ def test_files_that_cannot_be_used_are_told_once(
 
 
 def handshake(client: ssl.SSLContext, server: ssl.SSLContext, name: str = "localhost") -> None:
-    """Both sides in memory. Raises ssl.SSLError."""
+    """Perform a TLS handshake in memory. Raise ssl.SSLError if it fails."""
     up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
     sides = [
         client.wrap_bio(down, up, server_hostname=name),
@@ -148,7 +148,7 @@ def test_a_client_trusts_renewed_authorities(tmp_path: Path) -> None:
 
 @pytest.fixture
 def strict(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Contexts as Python 3.13 makes them."""
+    """Create SSL contexts with the strict defaults of Python 3.13."""
     made = ssl.create_default_context
 
     def create(*arguments: Any, **options: Any) -> ssl.SSLContext:
@@ -161,7 +161,7 @@ def strict(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.usefixtures("strict")
 def test_private_authorities_without_newer_extensions_are_trusted(tmp_path: Path) -> None:
-    """Names are checked all the same, and certificates of others refused."""
+    """Host names are still verified, and certificates from other CAs are rejected."""
     write_certificates(tmp_path)
     server = server_context(str(tmp_path / "server.pem"), str(tmp_path / "server.key"))
     authorities = str(tmp_path / "ca.pem")
@@ -176,7 +176,7 @@ def test_private_authorities_without_newer_extensions_are_trusted(tmp_path: Path
 
 
 def test_what_an_operator_trusts_need_not_be_a_root(tmp_path: Path) -> None:
-    """Files of authorities often hold the one that signs, and not who vouches for that."""
+    """CA files often contain the issuing CA without its root."""
     write_certificates(tmp_path)
     server = server_context(str(tmp_path / "server.pem"), str(tmp_path / "server.key"))
     client = client_context(TlsFiles(str(tmp_path / "server.pem")))
@@ -194,7 +194,7 @@ def test_the_documented_authority_passes_the_strict_checks(tmp_path: Path) -> No
 
 @pytest.mark.usefixtures("strict")
 def test_a_certificate_may_vouch_for_itself(tmp_path: Path) -> None:
-    """As that of the store does to its console, under whatever name it is reached."""
+    """The console trusts the store's own certificate under any host name."""
     write_certificates(tmp_path)
     certificate, key = str(tmp_path / "server.pem"), str(tmp_path / "server.key")
 

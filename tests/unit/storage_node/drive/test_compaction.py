@@ -1,4 +1,4 @@
-"""Compaction leaves the event loop to others, and says what ails a drive."""
+"""Compaction does not block the event loop, and it reports drive faults."""
 
 import asyncio
 import contextlib
@@ -22,7 +22,7 @@ from tests.support.storage.nodes import body_of, copies, node_config, until
 
 
 async def fill_and_empty(node: Node, drive: DriveId) -> None:
-    """A segment that is to be compacted."""
+    """Create a segment that is due for compaction."""
     body, blobs = body_of(b"x"), [os.urandom(16) for _ in range(8000)]
     for at in range(0, len(blobs), 1000):
         shards = [one for blob in blobs[at : at + 1000] for one in copies([drive], blob, body, 1)]
@@ -31,8 +31,6 @@ async def fill_and_empty(node: Node, drive: DriveId) -> None:
 
 
 def test_an_index_that_compaction_cannot_read_is_made_anew(tmp_path: Path) -> None:
-    """It broke off every second, and the drive went on as if it were well."""
-
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         await fill_and_empty(node, drives[0])
 
@@ -53,7 +51,9 @@ def test_an_index_that_compaction_cannot_read_is_made_anew(tmp_path: Path) -> No
 
 
 def test_a_segment_that_tells_alone_of_a_large_shard_takes_nothing_with_it(tmp_path: Path) -> None:
-    """Where the index has no room for it: a process that was killed then lost the shard."""
+    """If the index is full, the segment has the only record of the shard, and a kill could lose
+    it.
+    """
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         drive = node._supervisor.drives[drives[0]]
@@ -71,7 +71,7 @@ def test_a_segment_that_tells_alone_of_a_large_shard_takes_nothing_with_it(tmp_p
             node_config(tmp_path / "killed"), RealFiles(), SystemClock(), SystemRandomness()
         )
 
-        async def is_found() -> bool:  # the index may be made anew first
+        async def is_found() -> bool:  # the index may be rebuilt first
             (found,) = await node.locate([blob])
             return [info.drive for info in found] == drives[:1]
 
@@ -84,7 +84,7 @@ def test_a_segment_that_tells_alone_of_a_large_shard_takes_nothing_with_it(tmp_p
 def test_a_large_shard_that_was_stored_again_outlives_the_note_of_its_deletion(
     tmp_path: Path,
 ) -> None:
-    """An index without room still has the older entry, and an earlier segment tells that this one ended."""
+    """The full index still has the old entry, and an earlier segment records its deletion."""
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         drive = node._supervisor.drives[drives[0]]
@@ -96,7 +96,7 @@ def test_a_large_shard_that_was_stored_again_outlives_the_note_of_its_deletion(
         await node.delete([(drives[0], ShardId(blob, 0))])
         assert drive.log.active is not None
         first, body = drive.log.active.id, body_of(b"x" * 1000)
-        while drive.log.active.id == first:  # what lives on there keeps that segment
+        while drive.log.active.id == first:  # the live shards prevent that segment's removal
             shards = [
                 one for _ in range(50) for one in copies(drives[:1], os.urandom(16), body, 1000)
             ]
@@ -110,7 +110,7 @@ def test_a_large_shard_that_was_stored_again_outlives_the_note_of_its_deletion(
             node_config(tmp_path / "killed"), RealFiles(), SystemClock(), SystemRandomness()
         )
 
-        async def is_found() -> bool:  # the index may be made anew first
+        async def is_found() -> bool:  # the index may be rebuilt first
             (found,) = await node.locate([blob])
             return [info.drive for info in found] == drives[:1]
 
@@ -124,7 +124,7 @@ def test_a_large_shard_that_was_stored_again_outlives_the_note_of_its_deletion(
 def test_a_drive_without_any_room_removes_segments_that_hold_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_quota: bool
 ) -> None:
-    """It tried for ever to copy what lives of an earlier one."""
+    """Compaction must not keep retrying an earlier segment whose live shards it cannot copy."""
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         drive, body = node._supervisor.drives[drives[0]], body_of(b"x" * 1000)
@@ -154,7 +154,7 @@ def test_a_drive_without_any_room_removes_segments_that_hold_nothing(
 def test_others_have_their_turn_while_a_segment_of_many_small_shards_is_compacted(
     tmp_path: Path,
 ) -> None:
-    """All its records were looked for in the index in one go: clients waited up to seconds."""
+    """Looking up all records in one step would delay clients for seconds."""
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         await fill_and_empty(node, drives[0])

@@ -1,4 +1,4 @@
-"""What opening a drive reads does not grow with what it holds."""
+"""The amount read to open a drive does not grow with the data on the drive."""
 
 import asyncio
 import os
@@ -24,7 +24,7 @@ T = TypeVar("T")
 
 
 def read_bytes() -> int:
-    """What this thread has read from files."""
+    """Return the number of bytes that this thread has read from files."""
     return read_of_thread("rchar:")
 
 
@@ -110,7 +110,7 @@ def test_the_metadata_is_opened_without_reading_all_of_it(tmp_path: Path) -> Non
 
 
 class CountedFiles(RealFiles):
-    """Remembers which files were opened, and how often the disk was asked for names."""
+    """A file layer that records opened files and counts stat and listdir calls."""
 
     def __init__(self) -> None:
         self.opened: list[str] = []
@@ -158,7 +158,7 @@ DISK_BYTES_PER_SECOND = 150e6
 
 
 class ApartOffload(InlineOffload):
-    """In this thread, whose reads are counted, but for what goes on beside the drive's work."""
+    """Runs work in the calling thread, whose reads are counted, except for background counting."""
 
     def __call__(self, work: Callable[[], T]) -> "asyncio.Future[T]":
         if "ShardCount" in work.__qualname__:
@@ -167,7 +167,7 @@ class ApartOffload(InlineOffload):
 
 
 async def seconds_to_open(folder: Path) -> float:
-    """After a power cut, were the drive a hard disk that seeks for all that it is asked."""
+    """Return the time to open a drive after a power cut if every call cost one hard disk seek."""
     files = CountedFiles()
     calls, size = read_of_thread("syscr:"), read_of_thread("rchar:")
     node = await Node.open(
@@ -202,7 +202,7 @@ def test_after_a_power_cut_a_drive_serves_soon_whatever_it_holds(tmp_path: Path)
         while len(os.listdir(f"{drive.root}/segments")) < segments:
             await put(node, [drive.id], os.urandom(100_000))
         await drive.index_writer.write_back(durably=True)
-        # SQLite reads its log, of 32 MB at most, in one go: no call is a seek.
+        # SQLite reads its log (at most 32 MB) sequentially, so those reads are not seeks.
         drive.index._run("PRAGMA wal_checkpoint(TRUNCATE)")
         await put(node, [drive.id])
         shutil.copytree(drive.root, folder / "after" / "drive1")
@@ -222,7 +222,7 @@ def test_after_a_power_cut_a_drive_serves_soon_whatever_it_holds(tmp_path: Path)
 def test_an_index_that_does_not_tell_its_number_is_counted_beside_the_work(
     tmp_path: Path,
 ) -> None:
-    """An earlier version wrote it."""
+    """Indexes written by earlier versions have no shard count."""
     config = node_config(tmp_path, drives=1)
 
     async def scene() -> None:

@@ -24,14 +24,14 @@ PUT, DELETE = Txn((), (Put(b"a", b"1"),)), Txn((), (DeleteRange(b"a"), Put(b"g",
 
 
 class Disk:
-    """What statvfs says."""
+    """The values that the fake statvfs returns."""
 
     free_bytes = 1 << 40
 
 
 @pytest.fixture
 def disk(monkeypatch: pytest.MonkeyPatch) -> Disk:
-    """Free space of the metadata's disk, as the test says."""
+    """Let the test set the free space of the metadata disk."""
     told = Disk()
     monkeypatch.setattr(SpaceReserve, "free_bytes", lambda self: told.free_bytes)
     monkeypatch.setattr(sqlite_reserve, "MEASURE_SECONDS", 0.0)
@@ -62,7 +62,7 @@ def test_metadata_on_a_full_disk_takes_deletes_only_until_there_is_plenty(
         assert owner.space_usage().full
         with pytest.raises(MetastoreFull):
             await owner.txn(PUT)
-        disk.free_bytes = 8 << 20  # some, but others want it, too
+        disk.free_bytes = 8 << 20  # some space, but other writers need it too
         with pytest.raises(MetastoreFull):
             await owner.txn(PUT)
         await owner.txn(DELETE)
@@ -94,7 +94,7 @@ def test_what_is_left_when_the_metadata_is_closed_is_kept_for_the_next_start(
 
 
 class Drive1Space(RealFiles):
-    """Free space of all drives, as the test says."""
+    """A file layer that lets the test set the free space of all drives."""
 
     free_bytes = 1 << 40
 
@@ -136,7 +136,7 @@ def test_a_drive_gives_its_reserve_up_when_nothing_is_free_and_still_deletes(
         assert node.reports()[0].condition is DriveCondition.FULL
         assert (await put(node, [drive]))[1] == (Outcome.DRIVE_FULL,)
         assert await node.delete([(drive, ShardId(blob, 0))]) == (Outcome.DONE,)
-        files.free_bytes = (1 << 20) + 1000  # a little: it is not taken back for a reserve yet
+        files.free_bytes = (1 << 20) + 1000  # too little space to restore the reserve
         await node.run_maintenance()
         assert not reserve.exists()
         files.free_bytes = 1 << 30

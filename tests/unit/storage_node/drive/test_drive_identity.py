@@ -1,4 +1,4 @@
-"""A drive's identity file: what is wrong in it costs at most that drive, and the segments mend it."""
+"""Damage to an identity file affects only its drive and is repaired from the segment headers."""
 
 import asyncio
 import shutil
@@ -45,19 +45,19 @@ OF_FORMAT_1 = f"""{{
  "adopted_by_drives_flag": true
 }}
 """.encode()
-"""As version 0.1.0 wrote it."""
+"""An identity file as written by version 0.1.0."""
 
 
 class UnflushedFiles(RealFiles):
     def fdatasync(self, fd: int) -> None:
-        """Nothing is cut off here."""
+        """Skip the flush, because these tests do not simulate power loss."""
 
     def fsync(self, fd: int) -> None:
-        """Likewise."""
+        """Skip the flush, because these tests do not simulate power loss."""
 
 
 def flips(data: bytes) -> list[bytes]:
-    """The bytes with each bit flipped in turn."""
+    """Return one copy of `data` per bit, with that bit flipped."""
     number = int.from_bytes(data, "big")
     return [(number ^ (1 << bit)).to_bytes(len(data), "big") for bit in range(8 * len(data))]
 
@@ -86,7 +86,7 @@ def test_no_flipped_bit_in_a_file_of_format_1_refuses_the_store_or_makes_another
         try:
             identity = identify(files, SystemRandomness(), folder)
         except IdentityDamaged:
-            out += 1  # it says that it has seen a later life of the metadata
+            out += 1  # the file claims a later metadata incarnation
             continue
         assert identity is not None
         assert (identity.cluster_id, identity.drive, identity.slot) == (CLUSTER, DRIVE, 1)
@@ -94,7 +94,7 @@ def test_no_flipped_bit_in_a_file_of_format_1_refuses_the_store_or_makes_another
 
 
 def serve(folder: Path, expected: list[DriveId] | None = None) -> list[DriveReport]:
-    """Open three drives, use them once their indexes are whole, and close them; what the node said of them."""
+    """Open three drives, use them once their indexes are ready, and return their reports."""
 
     async def main() -> list[DriveReport]:
         node = await Node.open(
@@ -192,7 +192,7 @@ def test_a_drive_in_use_mends_what_says_whose_it_is(
             assert names == [
                 path.read_bytes()[:SEGMENT_HEADER_SIZE_BYTES] for path in (identity, segment)
             ]
-            assert identity.stat().st_ino == inode  # its lock is on that
+            assert identity.stat().st_ino == inode  # the drive's lock is held on this file
             report = node.reports()[0]
             assert report.condition is DriveCondition.UP
             assert "its identity file" in report.repairs
@@ -215,7 +215,7 @@ def test_metadata_is_given_up_only_where_every_drive_was_seen_empty(tmp_path: Pa
     assert not are_drives_unused(
         [made_here, mount], {mount.path: msgspec.structs.replace(seen, shards=1)}
     )
-    assert not are_drives_unused([made_here, mount], {})  # it may not be mounted
+    assert not are_drives_unused([made_here, mount], {})  # the drive may be unmounted
     (tmp_path / "a" / IDENTITY_NAME).write_bytes(b"damaged")
     assert not are_drives_unused([made_here, mount], {mount.path: seen})
 

@@ -1,4 +1,4 @@
-"""Bits flip anywhere in the files of one drive: every read is right, nothing is deleted, and repair mends all."""
+"""Bit flips in any file of one drive cause no wrong reads or deletions, and are repaired."""
 
 import asyncio
 import random
@@ -51,14 +51,14 @@ if TYPE_CHECKING:
 
 SCHEME = Scheme(4, 2, 64 << 10)
 SIZES = (900, 0, 5000, 70_000, 200_000, 600_000)
-"""Copies and coded shards, in segments and files of their own."""
+"""Sizes that cover replicated and erasure-coded shards, in segments and in separate files."""
 OBJECTS = 24
 FLIPS = 12
 KINDS = ("index.sqlite", "segments/*.seg", "files/*/*", IDENTITY_NAME)
 
 
 class Store:
-    """Six drives below a folder, and the metadata in memory."""
+    """Six drives under one directory, with in-memory metadata."""
 
     def __init__(self, folder: Path, seed: int) -> None:
         self.folder = folder
@@ -88,16 +88,16 @@ class Store:
             await node.close()
 
     def flip(self, kind: str) -> list[str]:
-        """Bits in files of that kind on one drive; where."""
+        """Flip bits in one drive's files of the given kind, and return their locations."""
         drive = self.folder / f"drive{self.random.randint(1, 6)}"
         paths = sorted(path for path in drive.glob(kind) if path.stat().st_size)
         struck = []
         for _ in range(FLIPS if paths else 0):
             path = self.random.choice(paths)
             data = path.read_bytes()
-            # Segments end in zeros that nobody has written to yet.
+            # Segments end in unwritten zeros.
             at = self.random.randrange(len(data.rstrip(b"\0")) or 1)
-            with path.open("r+b") as file:  # in place: the node may have it open
+            with path.open("r+b") as file:  # in place, because the node may have the file open
                 file.seek(at)
                 file.write(bytes([data[at] ^ 1 << self.random.randrange(8)]))
             struck.append(f"{path.relative_to(self.folder)} {at}")
@@ -105,7 +105,7 @@ class Store:
 
 
 class Served:
-    """The store while its node runs."""
+    """A store whose node is running."""
 
     def __init__(self, store: Store, client: NodeInterface) -> None:
         self.store = store
@@ -149,11 +149,11 @@ class Served:
         return b"".join([bytes(part) async for group in stream.chunks() for part in group])
 
     async def wrong(self) -> list[bytes]:
-        """Objects that read otherwise than they were written."""
+        """Return the keys of objects that read back with the wrong content."""
         return [key for key, body in self.store.bodies.items() if await self.read(key) != body]
 
     async def bad_shards(self) -> list[tuple[DriveId, ShardId]]:
-        """Shards that are told of and are not whole, as the scrub finds them."""
+        """Return the listed shards that a scrub finds damaged."""
         places = []
         for report in await self.client.reports():
             after: ShardId | None = None
@@ -168,7 +168,7 @@ class Served:
         ]
 
     async def mend(self) -> ImmediateSweep:
-        """Scrub, repair and sweep, until there is nothing left to do."""
+        """Scrub, repair and sweep until no work remains."""
         everything = PlacementView(self.topology.placement, frozenset(self.store.drives))
         repair = Repair(
             self.store.metastore, self.objects, self.nodes, lambda: everything, self.store.clock,
@@ -184,13 +184,13 @@ class Served:
                 repair.progress.due = True
                 await repair.work()
                 rounds += 1
-            except PeerUnavailable:  # a drive found its index damaged, and makes it anew
+            except PeerUnavailable:  # a drive is rebuilding its damaged index
                 await settled(self.client)
         return sweep
 
 
 async def settled(client: NodeInterface) -> Sequence[str]:
-    """Wait until no drive makes its index anew; what is wrong then."""
+    """Wait until no drive is rebuilding its index, and return the remaining problems."""
     for _ in range(500):
         reports = await client.reports()
         if all(report.condition.value in ("up", "full") for report in reports):
@@ -200,8 +200,9 @@ async def settled(client: NodeInterface) -> Sequence[str]:
 
 
 async def trial(folder: Path, seed: int, kinds: Sequence[str]) -> None:
-    """Write objects, then flip bits in one kind of file after the other, before a start and after it, and
-    look at everything."""
+    """Write objects, flip bits in each kind of file before and after a start, and verify the
+    store.
+    """
     store = Store(folder, seed)
     async with store.opened() as served:
         for number in range(OBJECTS):
@@ -216,7 +217,7 @@ async def trial(folder: Path, seed: int, kinds: Sequence[str]) -> None:
 
 
 async def look(served: Served, struck: list[str]) -> None:
-    """Every object is read, mended and read again."""
+    """Read every object, repair the store, and read every object again."""
     refs = list(served.store.refs.values())
     assert not (wrong := await settled(served.client)), (wrong, struck)
     assert await served.wrong() == [], struck
@@ -239,7 +240,7 @@ def test_flipped_bits_of_one_drive_harm_nothing(
 def test_shards_that_name_another_owner_are_stored_anew_on_their_drives(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Copies, shards in segments, and files."""
+    """This covers replicas, shards in segments and shards in separate files."""
     monkeypatch.setattr("ops.keeper.gc.sweep.GRACE_SECONDS", -1.0)
 
     async def main() -> None:

@@ -1,4 +1,4 @@
-"""Drives refuse metadata of an earlier incarnation."""
+"""Drives reject metadata of an earlier incarnation."""
 
 import asyncio
 import dataclasses

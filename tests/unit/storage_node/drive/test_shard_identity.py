@@ -1,4 +1,4 @@
-"""What lies at a shard's place is believed only when it says that it is that shard."""
+"""Stored bytes are served only if they identify themselves as the requested shard."""
 
 import asyncio
 import os
@@ -52,7 +52,7 @@ async def store(node: Node, drives: list[DriveId], data: bytes) -> BlobId:
 
 
 def replace_entry(node: Node, drive: DriveId, shard: ShardId, **fields: int) -> None:
-    """The index of that drive says something else of the shard."""
+    """Overwrite fields of the shard's index entry on the given drive."""
     used = node._drives[drive]
     key = shard_key(shard.blob, shard.index)
     entry = used.find(key)
@@ -61,14 +61,14 @@ def replace_entry(node: Node, drive: DriveId, shard: ShardId, **fields: int) -> 
 
 
 def flip(path: str, text: bytes, start: int) -> None:
-    """One bit of that text in the file, from `start` on."""
+    """Flip one bit in the first occurrence of `text` at or after offset `start`."""
     data = bytearray(Path(path).read_bytes())
     data[data.index(text, start)] ^= 1
     Path(path).write_bytes(data)
 
 
 def local_read(node: Node, drive: DriveId, shard: ShardId, length: int) -> bytes | None:
-    """As a gateway on the node's host reads."""
+    """Read the shard directly, like a gateway on the node's host."""
     apart = BlockingCalls(ThreadOffload(1, waits=False), lambda _: None, 5.0)
     local = _LocalDrive(node._drives[drive].root, RealFiles(), DirectReadStats(), apart)
     try:
@@ -133,7 +133,7 @@ def test_an_envelope_with_one_wrong_bit_is_told_to_nobody(tmp_path: Path, in_fil
 def test_the_file_of_another_shard_is_not_served_under_its_name(tmp_path: Path) -> None:
     async def scene(node: Node, drives: list[DriveId]) -> None:
         blob, _ = await commit_files(node, drives)
-        await node.list(drives[0], None, 1)  # which writes the index back
+        await node.list(drives[0], None, 1)  # this writes the index back
         first, second = ShardId(blob, 0), ShardId(blob, 1)
         length = 200_008
         assert local_read(node, drives[0], first, length) is not None

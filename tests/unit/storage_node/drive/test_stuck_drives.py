@@ -31,11 +31,11 @@ from tests.support.storage.faulty_nodes import (
 from tests.support.storage.nodes import body_of
 
 LATE_SECONDS = 0.8
-"""What the loop may be late by at worst: the machine that runs the tests is busy, too."""
+"""The maximum event loop delay. It is generous because the test machine may be busy."""
 
 
 async def never_late(work: Awaitable[object]) -> object:
-    """Its result, after the loop turned all the time."""
+    """Await `work` and assert that the event loop stays responsive throughout."""
     loop, worst = asyncio.get_running_loop(), 0.0
 
     async def watch() -> None:
@@ -81,7 +81,7 @@ async def stat_shard(node: Node, drives: list[DriveId], blob: BlobId) -> object:
 
 
 async def care(node: Node, drives: list[DriveId], blob: BlobId) -> object:
-    with suppress(TimeoutError):  # to close the drive takes as long as it is stuck
+    with suppress(TimeoutError):  # closing the drive blocks for as long as it is stuck
         await asyncio.wait_for(node.run_maintenance(), 3)
     return FAILED
 
@@ -109,7 +109,8 @@ def test_a_call_to_a_stuck_drive_holds_up_nobody_and_fails_the_drive(
 def test_stuck_drives_leave_threads_to_the_others(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(node_module, "OFFLOAD_THREADS", CALLS_MAX)  # as many as they can hold
+    # the most threads that they can occupy
+    monkeypatch.setattr(node_module, "OFFLOAD_THREADS", CALLS_MAX)
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         blob, _ = await put(node, drives)
@@ -172,7 +173,7 @@ def test_large_writes_go_on_with_the_drives_that_answer(tmp_path: Path) -> None:
 
 
 def test_files_that_were_opened_for_somebody_who_gave_up_are_dropped(tmp_path: Path) -> None:
-    """One drive keeps the call; the caller, who waits no longer, learns no token of the others."""
+    """One drive blocks the call, so the caller times out without the other drives' tokens."""
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         stuck = files.folder(tmp_path / "drive2").stuck = threading.Event()
@@ -193,7 +194,7 @@ def test_files_that_were_opened_for_somebody_who_gave_up_are_dropped(tmp_path: P
 
 
 def test_a_stuck_drive_holds_few_threads() -> None:
-    """Forty calls at once: others find threads all the same."""
+    """Forty concurrent calls to a stuck drive still leave threads for other drives."""
 
     async def scene() -> None:
         offload = ThreadOffload(2 * CALLS_MAX)
@@ -216,7 +217,7 @@ def test_a_stuck_drive_holds_few_threads() -> None:
 
 
 def test_a_busy_drive_is_not_taken_for_a_stuck_one() -> None:
-    """Whoever comes last waits for longer than a call may take."""
+    """The last call waits in the queue for longer than the timeout of a single call."""
 
     async def scene() -> None:
         offload = ThreadOffload(CALLS_MAX)
@@ -252,7 +253,9 @@ def test_what_comes_too_late_is_disposed_of() -> None:
 def test_a_stuck_drive_keeps_no_other_from_getting_scarce_space_back(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """One drive at a time copies what lives of segments that are little dead. It may never end."""
+    """Only one drive at a time compacts mostly live segments, and a stuck drive may never
+    finish.
+    """
     shares: dict[Drive, object] = {}
 
     async def compact(drive: Drive, *arguments: object) -> bool:

@@ -1,4 +1,4 @@
-"""A place that a disk cannot read costs the shard that lies there, not the drive."""
+"""An unreadable sector loses the shards stored in it, but not the drive."""
 
 import os
 from pathlib import Path
@@ -20,7 +20,7 @@ DAMAGED = Outcome.DAMAGED
 
 
 def spoil(node: Node, files: FaultyFiles, drive_id: DriveId, shard: ShardId) -> None:
-    """From now on the disk cannot read where that shard begins."""
+    """Make reads fail at the start of the given shard."""
     drive = node._supervisor.drives[drive_id]
     entry = drive.find(shard_key(shard.blob, shard.index))
     assert entry is not None
@@ -29,7 +29,7 @@ def spoil(node: Node, files: FaultyFiles, drive_id: DriveId, shard: ShardId) -> 
 
 
 async def rebuilt(node: Node, drive_id: DriveId) -> None:
-    """The drive went and came back: its index is made anew."""
+    """Fail the drive and wait until it is back with a rebuilt index."""
     node._supervisor.drives[drive_id].health.fail("as told", IndexRisk.WRITES_LOST)
 
     async def is_back() -> bool:
@@ -45,7 +45,7 @@ def test_a_shard_that_cannot_be_read_is_set_aside_and_its_drive_stays(
 ) -> None:
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         other, _ = await put(node, drives, os.urandom(9000))
-        await put(node, drives, os.urandom(9000))  # neighbours in a block go together
+        await put(node, drives, os.urandom(9000))  # shards in the same block are lost together
         blob, _ = await (commit_files(node, drives) if is_large else put(node, drives))
         shard = ShardId(blob, 0)
         spoil(node, files, drives[0], shard)
@@ -64,7 +64,7 @@ def test_a_shard_that_cannot_be_read_is_set_aside_and_its_drive_stays(
 
 
 def test_an_index_is_made_anew_around_what_cannot_be_read(tmp_path: Path) -> None:
-    """The drive was given up at every try: one sector took all that it held."""
+    """One bad sector must not make the rest of the drive unavailable."""
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         first, _ = await put(node, drives, os.urandom(9000))
@@ -87,7 +87,7 @@ def test_an_index_is_made_anew_around_what_cannot_be_read(tmp_path: Path) -> Non
 
 
 def test_a_file_that_cannot_be_read_at_a_start_is_to_be_rebuilt(tmp_path: Path) -> None:
-    """It was stored just before the process died. Nobody knew of it any more, nor removed it."""
+    """The file was stored just before the process died, and must not be left untracked."""
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         blob, _ = await commit_files(node, drives)
@@ -109,8 +109,6 @@ def test_a_file_that_cannot_be_read_at_a_start_is_to_be_rebuilt(tmp_path: Path) 
 
 
 def test_compaction_goes_around_what_cannot_be_read(tmp_path: Path) -> None:
-    """It gave the drive up each time that it came to the place."""
-
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         large, drive = os.urandom(60_000), node._supervisor.drives[drives[0]]
         blob, _ = await put(node, drives, large)
@@ -134,7 +132,7 @@ def test_compaction_goes_around_what_cannot_be_read(tmp_path: Path) -> None:
 
 
 def test_a_damaged_shard_is_known_also_after_a_power_cut(tmp_path: Path) -> None:
-    """Its file was put aside for good, while what told of that was in memory only."""
+    """Quarantining the file is permanent, so the record of the damage must be durable too."""
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         blob, _ = await commit_files(node, drives)

@@ -1,7 +1,7 @@
-"""A quota that is used up (EDQUOT) means "full", never "damaged": reads and deletes go on.
+"""An exhausted quota (EDQUOT) counts as full, not damaged, so reads and deletes continue.
 
-SQLite tells it as an I/O error like any other. Here one comes from a limit on the size of files, and the
-trial that finds out what it means is told of a quota.
+SQLite reports an exhausted quota as a generic I/O error. These tests cause that error with a file
+size limit, and make the probe write that classifies the error fail with EDQUOT.
 """
 
 import asyncio
@@ -34,7 +34,7 @@ from tests.support.storage.nodes import body_of, node_config
 
 @contextmanager
 def no_longer_than(path: Path) -> Iterator[None]:
-    """No file may grow beyond the present length of this one: SQLite sees SQLITE_IOERR_WRITE."""
+    """Limit all files to the current size of `path`, so that SQLite gets SQLITE_IOERR_WRITE."""
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (path.stat().st_size, hard))
     try:
@@ -116,7 +116,7 @@ def test_metadata_whose_quota_is_used_up_is_opened_and_takes_deletes(
     path, reserve = tmp_path / "m.sqlite", tmp_path / "m.sqlite.reserve"
 
     def allocate(descriptor: int, start: int, size: int) -> None:
-        """What the reserve holds is all that is left."""
+        """Simulate a quota under which the reserve is the only space left."""
         is_held = reserve.exists() and reserve.stat().st_size > 0
         if is_held or size > RESERVE_SIZE_BYTES:
             raise OSError(errno.EDQUOT, "Disk quota exceeded")
@@ -140,7 +140,7 @@ def test_metadata_whose_quota_is_used_up_is_opened_and_takes_deletes(
 
 
 class Quota(RealFiles):
-    """Drives that refuse what needs new space, though their disk has plenty."""
+    """A file layer that rejects writes that need new space, although the disk is not full."""
 
     used_up = False
 

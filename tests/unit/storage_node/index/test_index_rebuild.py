@@ -41,7 +41,7 @@ def lose_indexes(folder: Path) -> None:
 def test_a_delete_meanwhile_takes_no_segment_with_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The segment that the shard lay in was taken for one of which nothing had been read."""
+    """A segment that the rebuild has not finished reading must not be treated as empty."""
     goes_on = threading.Event()
 
     def held(*arguments: Any) -> Any:
@@ -82,8 +82,10 @@ def test_a_delete_meanwhile_takes_no_segment_with_it(
 def test_a_store_whose_metadata_is_gone_does_not_begin_anew_before_drives_know_what_they_hold(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A power cut may take the disk of the metadata and leave the indexes of the others to be made anew.
-    The sweep of a new store would delete all that the drives hold."""
+    """A power cut can destroy the metadata disk and force the drives to rebuild their indexes.
+
+    If a new store were created then, its sweep would delete everything on the drives.
+    """
     goes_on = threading.Event()
 
     def held(*arguments: Any) -> Any:
@@ -92,7 +94,7 @@ def test_a_store_whose_metadata_is_gone_does_not_begin_anew_before_drives_know_w
 
     async def scene() -> None:
         node = await opened(tmp_path)
-        _reject_lost_metadata(None, node.reports())  # the first start of all
+        _reject_lost_metadata(None, node.reports())  # the very first start
         await put(node, [report.drive for report in node.reports()])
         await node.close()
         lose_indexes(tmp_path)
@@ -110,7 +112,7 @@ def test_a_store_whose_metadata_is_gone_does_not_begin_anew_before_drives_know_w
 def test_new_shards_leave_the_room_that_an_index_needs_to_be_made_anew(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What the old index had taken looked free. So a full drive without index never got another one."""
+    """If shards used the old index's space, a full drive could never rebuild its index."""
     goes_on = threading.Event()
 
     def held(*arguments: Any) -> Any:
@@ -179,11 +181,11 @@ def test_a_node_that_stops_meanwhile_fails_no_drive_and_the_next_start_finds_all
 
 
 def test_the_index_of_a_drive_that_was_away_is_not_believed(tmp_path: Path) -> None:
-    """The page cache of a disk that went is lost, and with it what the index was told last."""
+    """A disconnected disk loses its page cache, including the latest index writes."""
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         blobs = [(await put(node, drives))[0] for _ in range(3)]
-        await node.list(drives[0], None, 1)  # which writes the index back
+        await node.list(drives[0], None, 1)  # this writes the index back
         folder = tmp_path / "drive1"
         folder.rename(tmp_path / "away")
         await node.run_maintenance()

@@ -26,7 +26,7 @@ SHARDS = 600
 
 
 def killed_drive(folder: Path) -> Path:
-    """A drive as a killed process leaves it: many shards in the segment, none in the index yet."""
+    """Return a drive as a killed process leaves it, with many shards not yet in the index."""
     image, drive = folder / "image", folder / "drive1"
 
     async def run() -> None:
@@ -58,7 +58,7 @@ def killed_drive(folder: Path) -> Path:
 
 @contextmanager
 def no_space(monkeypatch: pytest.MonkeyPatch, pages: int) -> Iterator[None]:
-    """SQLite may not make the file longer than so many pages: as on a full disk."""
+    """Simulate a full disk by limiting SQLite files to the given number of pages."""
     connect = index_module._connect
 
     def limited(path: str) -> sqlite3.Connection:

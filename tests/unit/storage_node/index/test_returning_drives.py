@@ -1,4 +1,4 @@
-"""What the index of a drive is worth that was late, or dropped out, when the drive is back."""
+"""Whether a drive keeps or rebuilds its index when it returns after a stall or a failure."""
 
 import asyncio
 import errno
@@ -45,7 +45,7 @@ async def is_back(node: Node) -> bool:
 
 @pytest.mark.parametrize("by_write", [True, False])
 def test_a_drive_that_was_only_late_keeps_its_index(tmp_path: Path, by_write: bool) -> None:
-    """To make it anew takes a hard disk hours, and makes it late again."""
+    """A rebuild takes hours on a hard disk and would stall the drive again."""
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         blob, _ = await put(node, drives)
@@ -72,7 +72,7 @@ def test_a_drive_that_was_only_late_keeps_its_index(tmp_path: Path, by_write: bo
 def test_a_late_drive_tells_of_no_large_shard_whose_file_got_no_name(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It would count as stored, and nobody would rebuild it. Four renames hang; the fifth is not tried."""
+    """A listed shard would never be rebuilt. Four renames hang, and the fifth is not attempted."""
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         drive, late, rename = node._supervisor.drives[drives[0]], threading.Event(), files.rename
@@ -105,7 +105,7 @@ def test_a_late_drive_tells_of_no_large_shard_whose_file_got_no_name(
 def test_a_late_drive_keeps_no_file_of_a_large_shard_that_was_deleted_before_it_got_its_name(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The index had forgotten the shard by then, and nobody would ever have removed its file."""
+    """The index has no entry for the shard, so nothing else would ever remove its file."""
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         drive, late, rename = node._supervisor.drives[drives[0]], threading.Event(), files.rename
@@ -138,7 +138,7 @@ def test_a_late_drive_keeps_no_file_of_a_large_shard_that_was_deleted_before_it_
 def test_a_power_cut_that_takes_the_name_of_a_new_file_leaves_no_shard_in_the_index(
     tmp_path: Path,
 ) -> None:
-    """A folder may be flushed long after its file was renamed, and the index before it."""
+    """The index may be flushed before the directory that contains the renamed file."""
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         await commit_files(node, drives[:1])
@@ -151,7 +151,7 @@ def test_a_power_cut_that_takes_the_name_of_a_new_file_leaves_no_shard_in_the_in
         files.folder(Path(path).parent).stalled = late
         drive.directories._durable.add(os.path.dirname(path))
         Path(path).parent.mkdir(exist_ok=True)
-        files.calls.clear()  # the first file may lie in the same folder
+        files.calls.clear()  # the first file may be in the same directory
         storing = asyncio.ensure_future(commit_files(node, drives[:1], blob=blob))
 
         async def has_its_name() -> bool:
@@ -195,7 +195,7 @@ def test_a_late_drive_that_has_not_stored_its_index_has_it_made_anew(tmp_path: P
 def test_a_drive_that_dropped_out_keeps_its_index_if_it_is_another_device_since(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_another: bool
 ) -> None:
-    """Then nothing shows what the disk does not have."""
+    """A new device has no stale page cache that could hide lost writes."""
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         drive = node._supervisor.drives[drives[0]]
@@ -218,7 +218,7 @@ def test_a_drive_that_dropped_out_keeps_its_index_if_it_is_another_device_since(
 def test_the_next_process_knows_that_a_disk_may_not_have_taken_its_index(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_another: bool
 ) -> None:
-    """Who meets a drive that failed often starts the node anew."""
+    """Operators often restart the node when a drive fails."""
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         await put(node, drives)
@@ -239,7 +239,7 @@ def test_the_next_process_knows_that_a_disk_may_not_have_taken_its_index(
 
 
 def test_a_disk_that_fails_soon_after_a_power_cut_has_its_index_made_anew(tmp_path: Path) -> None:
-    """While its entries are counted the index names the boot before."""
+    """While its entries are being counted, the index still records the previous boot."""
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         drive = node._supervisor.drives[drives[0]]
@@ -256,7 +256,7 @@ def test_a_disk_that_fails_soon_after_a_power_cut_has_its_index_made_anew(tmp_pa
 def test_an_index_that_is_found_damaged_while_its_drive_is_closed_is_made_anew(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A disk that dies fails in several places at once."""
+    """A dying disk fails in several places at once."""
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         drive, answered = node._supervisor.drives[drives[0]], threading.Event()
@@ -283,7 +283,6 @@ def test_an_index_that_is_found_damaged_while_its_drive_is_closed_is_made_anew(
 def test_an_index_whose_damage_shows_when_it_is_counted_is_made_anew(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The drive was opened again and again, and never came back."""
     damaged = [True]
 
     def read(index: ShardIndex) -> ShardCounter:

@@ -1,4 +1,4 @@
-"""Files written in whole blocks equal those written byte by byte."""
+"""Files written with direct I/O have the same content as files written with buffered I/O."""
 
 import errno
 import os
@@ -12,7 +12,7 @@ from storage_node.io.files import RealFiles
 
 
 def append_all(writer: DirectWriter, path: Path, pieces: list[bytes]) -> tuple[int, bytes]:
-    """What was written, and what is carried."""
+    """Append all pieces, and return the number of bytes written and the unwritten tail."""
     length, carried = 0, b""
     for piece in pieces:
         before = len(carried)

@@ -1,4 +1,4 @@
-"""A drive counts as stalled relative to the others."""
+"""A flush counts as stalled when it is slow compared with the flushes of other drives."""
 
 import asyncio
 import errno
@@ -16,13 +16,13 @@ QUICK = DiskTimeouts(
 @pytest.mark.parametrize(
     ("count", "ended", "half_ended_seconds", "size_bytes", "limit"),
     [
-        (6, 5, 0.25, 0, 5.0),  # one drive alone is late
+        (6, 5, 0.25, 0, 5.0),  # only one drive is slow
         (6, 3, 0.25, 0, 5.0),
         (6, 3, 3.0, 0, 12.0),  # the others were slow, too
         (6, 2, -1.0, 0, 20.0),
         (6, 0, -1.0, 0, 60.0),  # the whole machine is slow
-        (1, 0, -1.0, 0, 60.0),  # nobody to compare with
-        (3, 2, 0.25, 40 << 20, 15.0),  # much is to be written
+        (1, 0, -1.0, 0, 60.0),  # no other drive to compare with
+        (3, 2, 0.25, 40 << 20, 15.0),  # a large amount of data to write
     ],
 )
 def test_the_deadline_of_the_rest(

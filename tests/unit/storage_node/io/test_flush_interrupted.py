@@ -12,7 +12,7 @@ from storage_node.io.flush import AioFlusher, ThreadFlusher
 
 
 class Interrupted:
-    """A context whose first calls are interrupted."""
+    """An AIO context whose first calls fail with EINTR."""
 
     def __init__(self, real: object, times: int) -> None:
         self.times = times
@@ -22,7 +22,7 @@ class Interrupted:
         return getattr(self._real, name)
 
     def process_events(self) -> object:
-        """What the C module raises when the kernel says EINTR."""
+        """Raise the error that the C module raises for EINTR."""
         if self.times:
             self.times -= 1
             raise SystemError(errno.EINTR, "Interrupted system call")

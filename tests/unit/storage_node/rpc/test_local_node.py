@@ -38,7 +38,7 @@ OFFSET = 64
 
 
 class Folder:
-    """A drive's folder with an index and segments, written by hand."""
+    """A drive directory whose index and segments the test writes directly."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
@@ -51,7 +51,7 @@ class Folder:
         return self.root / SEGMENTS / segment_name(segment)
 
     def put(self, shard: ShardId, payload: bytes, segment: int = 1, offset: int = OFFSET) -> None:
-        """Write the record, and tell the index."""
+        """Write the shard's record and add it to the index."""
         key = shard_key(shard.blob, shard.index)
         head = encode_head(RecordKind.PUT, segment, offset, key, ENVELOPE, len(payload), 0)
         record = head + payload
@@ -107,7 +107,7 @@ def test_a_segment_that_went_is_forgotten(folder: Folder) -> None:
 def test_another_shard_in_its_place_is_not_taken_for_it(folder: Folder) -> None:
     folder.put(shard(1), b"payload of one")
     folder.drive.read(shard(1), 0, 14)
-    folder.put(shard(9), b"payload of two")  # the number of the segment came again
+    folder.put(shard(9), b"payload of two")  # the segment number was reused
     assert again(folder, shard(1), 14) is None
     other = ShardId(shard(9).blob, 3)
     folder.drive.read(shard(9), 0, 14)
@@ -133,7 +133,7 @@ OWNER = b"from the owner"
 
 @pytest.fixture
 def client(folder: Folder, monkeypatch: pytest.MonkeyPatch) -> LocalNodeClient:
-    """A client of that one drive; what it asks the owner for is answered with OWNER."""
+    """Return a client of the test drive. Reads that fall back to the node return OWNER."""
 
     async def ask_owner(_: NodeClient, reads: Sequence[GetShard]) -> tuple[Buffer | Outcome, ...]:
         return (OWNER,) * len(reads)
@@ -150,7 +150,7 @@ def whole(number: int, length: int = 14) -> GetShard:
 
 
 def evict(path: Path) -> None:
-    """Take a file out of the page cache."""
+    """Evict a file from the page cache."""
     fd = os.open(path, os.O_RDONLY)
     try:
         os.fsync(fd)
@@ -161,7 +161,7 @@ def evict(path: Path) -> None:
 
 def test_what_is_in_memory_is_read_at_once(folder: Folder, client: LocalNodeClient) -> None:
     folder.put(shard(1), b"payload of one")
-    for _ in range(2):  # by the index, then from where it was
+    for _ in range(2):  # first through the index, then from the cached location
         (data,) = client.get_now([whole(1)])
         assert data is not None
         assert bytes(data) == b"payload of one"
@@ -229,7 +229,7 @@ def test_only_names_in_memory_are_opened_at_once(tmp_path: Path) -> None:
     assert os.pread(fd, 9, 0) == b"here"
     assert not os.get_inheritable(fd)
     os.close(fd)
-    with suppress(FileNotFoundError):  # a kernel that does not tell has asked the disk
+    with suppress(FileNotFoundError):  # without kernel support, the open goes to the disk
         assert open_if_cached(str(tmp_path / "never looked up")) == -1
 
 

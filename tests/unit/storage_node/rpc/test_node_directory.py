@@ -44,7 +44,7 @@ def drive(drive_id: DriveId, name: str) -> DriveRecord:
 
 
 class Rig:
-    """Three nodes of one drive each."""
+    """Three nodes with one drive each."""
 
     async def open(self) -> "Rig":
         self.clock = SystemClock()
@@ -101,7 +101,7 @@ def test_a_drive_takes_writes_only_while_its_node_is_registered() -> None:
         assert rig.topology.writable == {0, 1, 2}
         await rig.registrars["n1"].close()
         await eventually_async(lambda: rig.topology.writable == {0, 2}, 10)
-        # Whoever is not registered may still be read from: leases can be lost at once.
+        # An unregistered node is still readable, because all leases can be lost at once.
         assert set(rig.nodes) == {"n0", "n1", "n2"}
         assert set(rig.nodes.live) == {"n0", "n2"}
         assert [d.shard for d in (await rig.nodes["n1"].locate([BLOB]))[0]] == []

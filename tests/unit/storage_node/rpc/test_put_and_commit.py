@@ -49,7 +49,7 @@ def test_nothing_is_committed_before_the_shards_are_durable(tmp_path: Path) -> N
         held = one.flusher.held = []
         put = asyncio.ensure_future(one.put())
         await eventually_async(lambda: bool(held))
-        await one.owner.txn(Txn((), (Put(b"o/other", b""),)))  # a whole commit later
+        await one.owner.txn(Txn((), (Put(b"o/other", b""),)))  # after another commit has completed
         assert await one.value() is None
         assert not put.done()
         held[0]()
@@ -105,7 +105,7 @@ def test_an_answer_that_is_lost_leaves_both_unknown_and_may_be_asked_again(tmp_p
             )
         finally:
             await again.close()
-        # Whether the first try was applied, after its caller had gone, is the owner's to decide.
+        # The owner may or may not apply the first attempt after its caller has disconnected.
         assert outcomes == (STORED,) * 3
         assert result is not None
         assert await one.value() == b"record"
@@ -129,7 +129,7 @@ def test_messages_that_make_no_sense_are_refused(tmp_path: Path) -> None:
 
 
 class Answers:
-    """A store's transactions, or a carrier's, each answered as the list says."""
+    """A fake store or carrier that returns the given results, one per transaction."""
 
     def __init__(self, *answers: TxnResult | Exception) -> None:
         self.answers = list(answers)
@@ -179,7 +179,7 @@ def test_shards_left_behind_at_the_first_try_are_told() -> None:
 
 
 def test_shards_left_behind_by_a_later_try_leave_the_first_one_unknown() -> None:
-    """The first try may have made the object: whoever took it for undone would delete its shards."""
+    """The first attempt may have created the object, so its shards must not be deleted."""
     with pytest.raises(OutcomeUnknown):
         attempt(Answers(LOST, LEFT), Answers())
 
@@ -189,7 +189,9 @@ def test_a_refusal_after_a_lost_answer_is_not_certain() -> None:
 
 
 class Gateway:
-    """An object store whose small blobs travel with their transactions: two copies on three drives."""
+    """An object store that sends small blobs with their transactions: two copies on three
+    drives.
+    """
 
     def __init__(self, scene: Scene) -> None:
         self.scene = scene
@@ -212,7 +214,7 @@ class Gateway:
         self.carried: list[bool] = []
 
     async def put(self, previous: int = 0) -> BlobRef:
-        """As PutObject does it; the record must be at that revision."""
+        """Store an object as PutObject does, provided that its record is at revision `previous`."""
         staged = await self.store.stage_bytes(b"ostraka" * 100)
 
         def build(ref: BlobRef) -> ObjectRecord:
@@ -273,7 +275,7 @@ def test_a_drive_that_fails_on_the_way_is_replaced_and_marked(tmp_path: Path) ->
         gateway.scene.fail(0)
         refs = []
         revision = 0
-        while True:  # until one was to go to the failed drive
+        while True:  # until a shard is placed on the failed drive
             refs.append(await gateway.put(revision))
             (found,) = await gateway.scene.owner.get_many([KEY])
             assert found is not None

@@ -27,7 +27,7 @@ PATH = "/etcdserverpb.KV/Txn"
 
 
 class Peer:
-    """The other side of one connection."""
+    """The server side of one connection."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader = reader
@@ -41,7 +41,7 @@ class Peer:
         self.writer.write(frames.encode_settings(settings or {}))
 
     async def next(self, *kinds: int) -> Frame:
-        """The next frame of one of these kinds."""
+        """Return the next frame that has one of the given types."""
         while True:
             while not self._frames:
                 data = await self.reader.read(1 << 16)
@@ -54,7 +54,7 @@ class Peer:
                 return got
 
     async def request(self) -> tuple[int, dict[str, str], bytes]:
-        """A whole call: stream, headers, message."""
+        """Read a complete request and return its stream id, headers and message."""
         head = await self.next(frames.HEADERS)
         headers = {str(k): str(v) for k, v in hpack.Decoder().decode(head.payload)}
         body = b""
@@ -86,7 +86,7 @@ Script = Callable[[Peer], Awaitable[None]]
 
 @asynccontextmanager
 async def served(*scripts: Script) -> AsyncIterator[UnaryGrpcClient]:
-    """One script a connection, in order of arrival."""
+    """Yield a client of a server that runs one script per connection, in order of arrival."""
     left = list(scripts)
     running: list[asyncio.Task[None]] = []
 
@@ -145,7 +145,7 @@ def test_a_call_is_what_grpc_says_it_is() -> None:
             assert headers["content-type"] == "application/grpc"
             assert headers["te"] == "trailers"
             assert headers["token"] == "t" * 300
-            assert "grpc-timeout" not in headers  # etcd would cancel what it has begun
+            assert "grpc-timeout" not in headers  # etcd would cancel a request in progress
             peer.writer.write(peer.answer(stream, message.upper()))
         await peer.next(frames.PING)
 
@@ -184,7 +184,7 @@ def test_answers_come_in_any_order_and_in_any_pieces() -> None:
 
 
 def test_windows_are_kept_to() -> None:
-    """A message much larger than both windows; one call's shut window holds no other up."""
+    """A message can exceed both windows, and a call with a closed window does not block others."""
 
     async def script(peer: Peer) -> None:
         await peer.greet({frames.INITIAL_WINDOW_SIZE: 1000})
@@ -318,7 +318,7 @@ def test_a_member_that_goes_away_says_what_it_has_not_begun() -> None:
         (lambda s: frames.encode_window_update(0, (1 << 31) - 1), FailureKind.LOST),
         (lambda s: encode_frame(frames.GOAWAY, 0, 0, b"12"), FailureKind.LOST),
         (lambda s: b"HTTP/1.1 400 Bad Request\r\n\r\n", FailureKind.LOST),
-        (None, FailureKind.LOST),  # it hangs up
+        (None, FailureKind.LOST),  # the peer closes the connection
     ],
 )
 def test_what_breaks_a_call_leaves_it_unknown_unless_it_surely_had_no_effect(
@@ -368,7 +368,7 @@ def test_a_silent_peer_is_left_at_the_deadline() -> None:
             first = await failure(calls, seconds=0.1)
             assert first.status is grpc.StatusCode.DEADLINE_EXCEEDED
             assert classify_failure(first) is FailureKind.LOST
-            # Somebody is there on this connection: it is kept.
+            # The peer responds on this connection, so the connection stays open.
             assert (await failure(calls, seconds=0.2)).status is first.status
             assert await ask(calls) == b"in time"
 
@@ -376,7 +376,7 @@ def test_a_silent_peer_is_left_at_the_deadline() -> None:
 
 
 def test_what_a_member_has_begun_is_not_cancelled() -> None:
-    """Neither by who gives up, nor by the end of the connection: it is a panic before etcd 3.5.5."""
+    """Canceling a request or closing its connection makes etcd older than 3.5.5 panic."""
     seen: list[int] = []
 
     async def script(peer: Peer) -> None:
@@ -450,7 +450,7 @@ def test_nobody_there_means_not_applied() -> None:
 
 
 def test_all_who_wait_for_a_connection_give_up_in_time() -> None:
-    """A member that hangs is connected to by its kernel, and never greets."""
+    """The kernel of a hung member accepts the connection, but the member never sends settings."""
 
     async def hangs(peer: Peer) -> None:
         await asyncio.sleep(10)
@@ -531,7 +531,7 @@ def test_header_blocks_are_read_in_order_with_the_table_they_build(
 ) -> None:
     encoder, reader = hpack.Encoder(), HeaderReader()
     for headers in blocks:
-        for _ in range(3):  # the second and third are all of the table
+        for _ in range(3):  # the second and third blocks come entirely from the table
             assert reader.read(encoder.encode(headers.items())) == headers
 
 

@@ -122,7 +122,7 @@ def test_a_range_is_the_message_that_the_generated_classes_make(request: Range) 
 @given(st.lists(TXNS, max_size=5))
 def test_a_batch_is_one_transaction_of_transactions(members: list[Txn]) -> None:
     sent = rpc_pb2.TxnRequest.FromString(encode_batch(map(encode_txn, members), b"k"))
-    # The put in the other branch is what etcd's quota sees.
+    # The put in the other branch makes etcd apply its quota.
     assert sent == txn_message(Txn((), tuple(members), (Put(b"k", b""),)))
 
 
@@ -176,7 +176,8 @@ def test_an_answer_is_read_along_the_branch_that_was_taken() -> None:
             PutResult(),
         ),
     )
-    with pytest.raises(ValueError, match="zip"):  # an answer to something else is never taken
+    # a response that does not match the request is rejected
+    with pytest.raises(ValueError, match="zip"):
         decode_txn(Txn(), rpc_pb2.TxnResponse(succeeded=True, responses=answer.responses), 1)
 
 

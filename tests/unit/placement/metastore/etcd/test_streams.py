@@ -1,4 +1,4 @@
-"""Answers of etcd that are hard to come by: streams that the library ends by itself, an etcd that is full."""
+"""Rare etcd conditions: streams that grpcio cancels, and an etcd that is out of space."""
 
 import asyncio
 import signal
@@ -21,10 +21,10 @@ from placement.runtime.clock import SystemClock, SystemRandomness
 
 
 class BreaksOff:
-    """A stream that ends in a CancelledError though nobody cancelled anything."""
+    """A stream that raises CancelledError although its caller did not cancel it."""
 
     def __init__(self, **_: Any) -> None:
-        """As the library makes one."""
+        """Accept the arguments that grpcio passes when it creates a stream."""
 
     async def write(self, _: bytes) -> None:
         raise asyncio.CancelledError
@@ -34,7 +34,7 @@ class BreaksOff:
 
 
 class Answers(BreaksOff):
-    """One that renews every lease."""
+    """A stream that renews every lease."""
 
     async def write(self, _: bytes) -> None:
         pass
@@ -44,7 +44,7 @@ class Answers(BreaksOff):
 
 
 class FakeChannel:
-    """All of its streams are of one kind."""
+    """A channel whose streams all have the same class."""
 
     def __init__(self, kind: type[BreaksOff]) -> None:
         self.kind = kind
@@ -75,7 +75,7 @@ asyncio.run(main())
 
 
 def test_a_watch_notices_a_member_that_stands_still(monkeypatch: pytest.MonkeyPatch) -> None:
-    """After long silence, too: pings go on though a watch sends nothing. A hundred times as fast."""
+    """Pings continue while a watch is idle. The test runs at 100 times the normal speed."""
     quick = [
         (name, value // 100 if name.endswith(("keepalive_time_ms", "_timeout_ms")) else value)
         for name, value in members_module._CHANNEL_OPTIONS
@@ -89,7 +89,7 @@ def test_a_watch_notices_a_member_that_stands_still(monkeypatch: pytest.MonkeyPa
         alone = EtcdConnections(options, clock=SystemClock(), randomness=SystemRandomness())
         stream = alone.preferred.channel.stream(StreamMethod.WATCH)()
         await stream.read()
-        await asyncio.sleep(0.5)  # more pings than grpcio sends by itself
+        await asyncio.sleep(0.5)  # more pings than grpcio sends by default
         peer.send_signal(signal.SIGSTOP)
         with pytest.raises(grpc.aio.AioRpcError):
             async with asyncio.timeout(20):
@@ -105,7 +105,7 @@ def test_a_watch_notices_a_member_that_stands_still(monkeypatch: pytest.MonkeyPa
 
 
 def members(*streams: type[BreaksOff]) -> EtcdConnections:
-    """One member for each kind of stream; the first is asked first."""
+    """Return connections to one member per stream class. The first member is tried first."""
     urls = tuple(f"http://127.0.0.1:{port}" for port in range(1, len(streams) + 1))
     options = EtcdOptions(urls, timeout_seconds=0.3)
     made = EtcdConnections(options, clock=SystemClock(), randomness=SystemRandomness())
@@ -163,7 +163,7 @@ def test_what_only_deletes_is_sent_alone_while_etcd_is_full(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def write(_: UnaryMethod, message: bytes) -> pb.TxnResponse:
-        """As an etcd that is full: `costTxn` in its server/storage/quota.go."""
+        """Behave like an etcd that is out of space (`costTxn` in server/storage/quota.go)."""
         asked = pb.TxnRequest.FromString(message)
         if any(one.HasField("request_put") for one in (*asked.success, *asked.failure)):
             raise NoSpace("database space exceeded")

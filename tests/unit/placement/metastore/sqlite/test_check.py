@@ -1,4 +1,4 @@
-"""The metadata's owner notices a row that is missing, and files of format 1 get checksums."""
+"""The SQLite metastore detects missing rows and adds checksums to files of format 1."""
 
 import asyncio
 import random
@@ -111,7 +111,7 @@ def test_a_file_of_format_1_gets_checksums(tmp_path: Path, monkeypatch: pytest.M
 
 
 def test_a_file_that_is_older_than_its_last_commit_is_noticed(tmp_path: Path) -> None:
-    """Somebody has put another one back under a running store."""
+    """This happens when an older file is restored under a running store."""
 
     async def scene() -> None:
         store = await written(tmp_path / "m", 300)
@@ -120,7 +120,7 @@ def test_a_file_that_is_older_than_its_last_commit_is_noticed(tmp_path: Path) ->
             facts = read_header(connection)
             assert facts is not None
             write_header(connection, facts._replace(revision=facts.revision - 1))
-        await store.verify()  # it was looked at just now
+        await store.verify()  # the file was checked a moment ago
         with pytest.raises(MetastoreUnavailable, match="older than its last commit"):
             await store.verify(afresh=True)
         await store.close()

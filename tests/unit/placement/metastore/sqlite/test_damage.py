@@ -1,4 +1,4 @@
-"""A damaged SQLite file is noticed by its readers, and looked at before it is set aside."""
+"""Readers detect a damaged SQLite file, and the damage is confirmed before quarantine."""
 
 import logging
 import os
@@ -40,7 +40,7 @@ def test_who_meets_damage_leaves_word_for_the_next_start(path: Path) -> None:
     with pytest.raises(MetastoreUnavailable, match="malformed"):
         read(path)
     assert confirm_damage(str(path))
-    path.write_bytes(whole)  # somebody has brought back a good one
+    path.write_bytes(whole)  # an intact file has been restored
     assert not confirm_damage(str(path))
     assert not Path(f"{path}{DAMAGE_MARKER_SUFFIX}").exists()
 
@@ -85,7 +85,7 @@ def test_a_reader_of_the_former_file_does_not_blame_the_new_one(path: Path) -> N
 
 
 def is_told_truly(path: Path) -> bool:
-    """Whether each way to read the rows gives what was written. Raises MetastoreUnavailable."""
+    """Return whether every read method returns the written rows, or raise MetastoreUnavailable."""
     with closing(CommittedReader(str(path))) as reads:
         for number in range(0, ROWS, 7):
             key, value = b"%03d" % number, b"%d" % number * 66
@@ -104,7 +104,7 @@ def is_told_truly(path: Path) -> bool:
 def test_the_look_at_a_damaged_row_finds_what_its_readers_did(
     path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Else the row stays as it is, and nobody can ever read it. Each bit before it says how it is stored."""
+    """Otherwise the row stays unreadable forever. The flipped bits are in the row's header."""
     caplog.set_level(logging.CRITICAL + 1)
     whole, marker = path.read_bytes(), Path(f"{path}{DAMAGE_MARKER_SUFFIX}")
     begin = whole.index(b"022" + b"22" * 66)
@@ -122,7 +122,7 @@ def test_the_look_at_a_damaged_row_finds_what_its_readers_did(
 def test_no_flipped_bit_changes_what_is_read(
     path: Path, flips: int, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Neither what a search misses: it may be there under a name that the bit has changed."""
+    """This includes reporting a key as absent because the flipped bit changed the stored key."""
     whole, chance, missed, marker = (
         path.read_bytes(),
         random.Random(1),
@@ -143,7 +143,7 @@ def test_no_flipped_bit_changes_what_is_read(
             marker.unlink()
     print(f"{flips} flips, {noticed} noticed, {missed} believed")
     assert noticed > flips / 2
-    # Of every 2,000 one leads a search past whole pages: only who reads all rows notices.
+    # About one flip in 2,000 makes a search skip whole pages. Only a full scan detects that.
     assert len(missed) <= flips / 1000
 
 

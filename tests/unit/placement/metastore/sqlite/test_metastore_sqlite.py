@@ -159,7 +159,7 @@ def test_a_second_owner_another_cluster_and_a_newer_format_are_refused(path: str
 
 
 class FailingConnection:
-    """A connection whose next COMMIT or UPDATE fails as on a broken disk."""
+    """A connection on which the next matching statement fails with a disk I/O error."""
 
     def __init__(self, real: sqlite3.Connection, statement: str) -> None:
         self.real = real
@@ -323,7 +323,7 @@ def test_what_was_acknowledged_survives_kill_minus_nine(path: str) -> None:
             sys.executable, "-c", _WRITER, path, str(start), stdout=asyncio.subprocess.PIPE
         )
         assert process.stdout is not None
-        # Killed at another moment each time: in the middle of whatever it does then.
+        # Kill the process at a different moment each time, in the middle of its work.
         for _ in range(20 + start % 17):
             acknowledged.add(b"%d/%d" % struct.unpack("<II", await process.stdout.readexactly(8)))
         process.send_signal(signal.SIGKILL)

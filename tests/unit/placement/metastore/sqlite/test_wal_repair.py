@@ -1,4 +1,4 @@
-"""One flipped bit in the write-ahead log is mended; a torn end is left alone."""
+"""A single flipped bit in the write-ahead log is repaired. A torn tail is left unchanged."""
 
 import random
 import sqlite3
@@ -15,7 +15,7 @@ FRAME = 24 + 4096
 
 
 class Written(NamedTuple):
-    """A database and its log."""
+    """The contents of a database file and of its write-ahead log."""
 
     database: bytes
     log: bytes
@@ -23,7 +23,7 @@ class Written(NamedTuple):
 
 @pytest.fixture(scope="module")
 def written(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Written]:
-    """Sixty transactions in the log."""
+    """Yield a database with 60 transactions in its write-ahead log."""
     path = tmp_path_factory.mktemp("log") / "db"
     connection = sqlite3.connect(path, isolation_level=None)
     connection.execute("PRAGMA journal_mode=WAL")
@@ -38,7 +38,7 @@ def written(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Written]:
 
 
 def rows_in(folder: Path, written: Written) -> list[tuple[bytes, bytes]]:
-    """What SQLite reads of them."""
+    """Return the rows that SQLite reads from the given database and log."""
     (folder / "read").write_bytes(written.database)
     (folder / "read-wal").write_bytes(written.log)
     with closing(sqlite3.connect(folder / "read")) as connection:
@@ -67,7 +67,7 @@ def test_a_sound_log_stays_as_it_is(tmp_path: Path, written: Written) -> None:
 
 
 def test_one_flipped_bit_costs_no_row(tmp_path: Path, written: Written) -> None:
-    """Hardly ever several bits may be it, and no other copy of the page tells which."""
+    """In rare cases repair is impossible: several bits fit and no other copy of the page exists."""
     rows, chance, cut = rows_in(tmp_path, written), random.Random(7), 0
     assert len(rows) == 60
     second, end = HEADER_SIZE_BYTES + 2 * FRAME, len(written.log)
@@ -102,7 +102,7 @@ def test_a_torn_end_is_no_damage(tmp_path: Path, written: Written) -> None:
     whole = written.log
     ends = [whole[: len(whole) - cut] for cut in (100, FRAME)]
     ends.append(whole[: -FRAME + 600] + b"nothing!" * ((FRAME - 600) // 8))
-    # What an earlier round of the log left behind has other salts.
+    # Frames left from an earlier generation of the log have different salts.
     ends.append(whole + whole[HEADER_SIZE_BYTES:].replace(whole[16:24], b"earlier."))
     for log in ends:
         assert mended(tmp_path, written._replace(log=log)) == (WalRepairResult(), log)
