@@ -30,7 +30,7 @@ from placement.map_changes import (
 from placement.map_changes import replace as replace_drive
 from placement.membership.records import DriveRecord
 from placement.schemes import Scheme
-from tests.unit.placement.test_hashing import topologies
+from tests.support.topologies import topologies
 
 TIB = 1 << 40
 placement_of = functools.lru_cache(maxsize=8)(Placement)
@@ -68,7 +68,7 @@ def cluster_of(
     return first_map(records, scheme, partitions)
 
 
-def homes(cluster: ClusterMap) -> list[set[Slot]]:
+def preferred_slots(cluster: ClusterMap) -> list[set[Slot]]:
     placement, width = placement_of(cluster), cluster.scheme.width
     return [
         {drive.slot for drive in placement.write_order_of(Partition(partition))[:width]}
@@ -77,7 +77,7 @@ def homes(cluster: ClusterMap) -> list[set[Slot]]:
 
 
 def moved_share(before: ClusterMap, after: ClusterMap) -> float:
-    pairs = zip(homes(before), homes(after), strict=True)
+    pairs = zip(preferred_slots(before), preferred_slots(after), strict=True)
     moved = sum(len(new - old) for old, new in pairs)
     return moved / (before.scheme.width * before.partition_count)
 
@@ -103,7 +103,7 @@ def test_drives_of_a_new_map_are_within_5_percent_of_their_weights(
 
 
 @pytest.mark.parametrize(("count", "hosts", "zones", "scheme"), SIZES)
-def test_after_changes_they_still_are_and_changes_move_little(
+def test_map_changes_keep_the_balance_and_move_little_data(
     count: int, hosts: int, zones: int, scheme: Scheme
 ) -> None:
     now = cluster_of(count, hosts, zones, scheme, 1 << 10 if count <= 30 else 1 << 12)
@@ -125,7 +125,7 @@ def test_after_changes_they_still_are_and_changes_move_little(
 
 
 @pytest.mark.parametrize("partitions", [1 << 12, 1 << 14])
-def test_the_seventh_of_six_equal_nodes_is_given_a_seventh(partitions: int) -> None:
+def test_seventh_equal_node_receives_a_seventh_of_the_data(partitions: int) -> None:
     six = first_map([record(i) for i in range(6)], Scheme(4, 2), partitions)
     seven = add_drives(six, [record(6)])
     assert 1 / 7 <= moved_share(six, seven) * 1.02 <= 1.3 / 7
@@ -141,7 +141,7 @@ def test_the_seventh_of_six_equal_nodes_is_given_a_seventh(partitions: int) -> N
     assert changed / total <= 1.3 / 7
 
 
-def test_a_map_of_version_0_1_0_stays_readable_to_it_until_an_operator_has_it_balanced() -> None:
+def test_map_stays_readable_by_0_1_0_until_an_operator_balances_it() -> None:
     made = cluster_of(8, 8, 1, Scheme(4, 2))
     assert made.encode()[0] == 3
     old = replace(made, binds_fragments=False)
@@ -150,7 +150,7 @@ def test_a_map_of_version_0_1_0_stays_readable_to_it_until_an_operator_has_it_ba
     assert balance(grown).encode()[0] == 3
 
 
-def test_a_map_of_before_keeps_its_rule_until_an_operator_has_it_balanced() -> None:
+def test_old_map_keeps_its_placement_until_an_operator_balances_it() -> None:
     made = cluster_of(30, 30, 1, Scheme(4, 2))
     plain = tuple(replace(drive, tuned_weight=None) for drive in made.drives)
     old = ClusterMap.decode(replace(made, drives=plain, balanced=False).encode())
@@ -170,38 +170,38 @@ def test_a_map_of_before_keeps_its_rule_until_an_operator_has_it_balanced() -> N
         balance(close_epochs(after))
 
 
-def test_what_is_urgent_moves_nothing_for_balance() -> None:
+def test_marking_a_drive_out_moves_only_its_own_shards() -> None:
     made = cluster_of(30, 30, 1, Scheme(4, 2))
     lost = made.drives[3]
     after = mark_out(made, [lost.drive_id])
     before = {drive.slot: drive.effective_weight for drive in made.drives}
     assert {drive.slot: drive.effective_weight for drive in after.drives} == before
-    for old, new in zip(homes(made), homes(after), strict=True):
+    for old, new in zip(preferred_slots(made), preferred_slots(after), strict=True):
         assert old - new <= {lost.slot}
 
 
-def test_a_replacement_and_other_units_of_weight_move_nothing() -> None:
+def test_replacing_a_drive_or_rescaling_weights_moves_nothing() -> None:
     made = cluster_of(30, 30, 1, Scheme(4, 2))
     assert any(drive.tuned_weight is not None for drive in made.drives)
     swapped = replace_drive(made, made.drives[5].drive_id, record(99, zone="z0", tib=9))
-    assert homes(swapped) == homes(made)
-    assert homes(scale_weights_to_capacity(made, 17.3 * TIB)) == homes(made)
+    assert preferred_slots(swapped) == preferred_slots(made)
+    assert preferred_slots(scale_weights_to_capacity(made, 17.3 * TIB)) == preferred_slots(made)
 
 
-def test_a_drive_that_grows_is_given_what_it_grew_by() -> None:
+def test_enlarged_drive_receives_data_in_proportion_to_its_growth() -> None:
     made = cluster_of(30, 30, 1, Scheme(4, 2))
     heavier = (replace(made.drives[0], weight=2.0), *made.drives[1:])
     after = rebalance_with_drives(made, heavier)
     assert max(measure_imbalance(after)) <= 0.05
-    grown = sum(Slot(0) in slots for slots in homes(after))
-    before = sum(Slot(0) in slots for slots in homes(made))
+    grown = sum(Slot(0) in slots for slots in preferred_slots(after))
+    before = sum(Slot(0) in slots for slots in preferred_slots(made))
     share = (grown - before) / made.partition_count / 6
     assert moved_share(made, after) <= 1.3 * share
 
 
 @settings(max_examples=25, deadline=None)
 @given(topologies(), st.integers(1, 14))
-def test_in_any_topology_shares_add_up_and_balancing_brings_no_drive_farther_off(
+def test_shares_add_up_and_balancing_never_worsens_the_largest_deviation(
     drives: tuple[MapDrive, ...], width: int
 ) -> None:
     shares = fair_shares(drives, width)
@@ -212,7 +212,7 @@ def test_in_any_topology_shares_add_up_and_balancing_brings_no_drive_farther_off
     tuned = balance_map(plain)
 
     def worst(cluster: ClusterMap) -> float:
-        held = Counter(slot for slots in homes(cluster) for slot in slots)
+        held = Counter(slot for slots in preferred_slots(cluster) for slot in slots)
         return max(
             abs(held[d.slot] - s * 256) / max(0.025 * s * 256, 1)
             for d, s in zip(cluster.drives, shares, strict=True)
@@ -243,7 +243,7 @@ def large_topologies(draw: st.DrawFn) -> tuple[MapDrive, ...]:
 
 @settings(max_examples=25, deadline=None)
 @given(large_topologies(), st.integers(0, (1 << 16) - 1))
-def test_many_partitions_at_once_are_ordered_as_one_alone(
+def test_bulk_ordering_matches_single_partition_ordering(
     drives: tuple[MapDrive, ...], partition: int
 ) -> None:
     many = ClusterMap(Epoch(1), drives, Scheme(4, 2), 1 << 16, balanced=True)
@@ -251,16 +251,16 @@ def test_many_partitions_at_once_are_ordered_as_one_alone(
     for each in (partition, partition ^ 1, 0, (1 << 16) - 1):
         slots = tuple(drive.slot for drive in placement.write_order_of(Partition(each)))
         assert slots == order_of(replace(many, drives=drives), Partition(each))
-        assert slots == alone(drives, Partition(each))
+        assert slots == reference_order(drives, Partition(each))
 
 
-def alone(drives: Sequence[MapDrive], partition: Partition) -> tuple[Slot, ...]:
+def reference_order(drives: Sequence[MapDrive], partition: Partition) -> tuple[Slot, ...]:
     """Return the partition's drive order, computed by the reference rule."""
     field = DriveRanking(drives)
     return tuple(field.drives[place].slot for place in field._spread(field._rank(partition)))
 
 
-def test_partitions_with_draws_too_near_to_tell_are_left_to_the_rule(
+def test_near_ties_fall_back_to_the_reference_rule(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     drives = tuple(
@@ -270,12 +270,12 @@ def test_partitions_with_draws_too_near_to_tell_are_left_to_the_rule(
     placement = Placement(ClusterMap(Epoch(1), drives, Scheme(4, 2)))
     for partition in map(Partition, range(200)):
         slots = tuple(drive.slot for drive in placement.write_order_of(partition))
-        assert slots == alone(drives, partition)
+        assert slots == reference_order(drives, partition)
 
 
 @settings(max_examples=8, deadline=None)
 @given(st.lists(st.sampled_from(["add", "out", "close"]), min_size=1, max_size=7))
-def test_what_is_taken_over_from_an_earlier_map_changes_no_order(changes: list[str]) -> None:
+def test_reusing_results_from_an_earlier_map_changes_no_order(changes: list[str]) -> None:
     maps = [first_map([record(i) for i in range(70)], Scheme(4, 2), 1 << 12)]
     blobs = [BlobId(bytes([i, 77]) + bytes(14)) for i in range(0, 256, 37)]
     known: Placement | None = None
@@ -297,7 +297,7 @@ def test_what_is_taken_over_from_an_earlier_map_changes_no_order(changes: list[s
             maps.append(now)
 
 
-def test_after_more_changes_than_a_lineage_names_all_processes_agree() -> None:
+def test_processes_agree_after_more_changes_than_the_lineage_records() -> None:
     """One process has seen every map, and the other has just started."""
     maps = [first_map([record(i) for i in range(9)], Scheme(4, 2), 1 << 12)]
     known: Placement | None = None

@@ -35,15 +35,15 @@ maps = st.builds(
 
 
 @given(maps)
-def test_a_map_reads_back_equal(value: ClusterMap) -> None:
+def test_map_round_trips(value: ClusterMap) -> None:
     assert ClusterMap.decode(value.encode()) == value
 
 
 @given(maps, st.floats(0.1, 9.0))
-def test_a_balanced_map_reads_back_with_its_pulls(value: ClusterMap, pull: float) -> None:
+def test_balanced_map_round_trips_with_effective_weights(value: ClusterMap, weight: float) -> None:
     drives = tuple(
-        replace(d, tuned_weight=d.weight * pull)
-        if d.weight > 1 and d.weight * pull != d.weight
+        replace(d, tuned_weight=d.weight * weight)
+        if d.weight > 1 and d.weight * weight != d.weight
         else d
         for d in value.drives
     )
@@ -51,21 +51,21 @@ def test_a_balanced_map_reads_back_with_its_pulls(value: ClusterMap, pull: float
     assert ClusterMap.decode(tuned.encode()) == tuned
 
 
-def test_what_a_balanced_map_says_is_checked() -> None:
+def test_invalid_effective_weights_are_rejected() -> None:
     tuned = replace(MAP, balanced=True)
     with pytest.raises(ValueError, match="number of effective weights differs"):
         ClusterMap.decode(
             b"\2" + msgspec.msgpack.encode([[], msgspec.msgpack.decode(MAP.encode()[1:])])
         )
-    for pull in (0.0, -1.0, float("nan"), float("inf")):
+    for effective_weight in (0.0, -1.0, float("nan"), float("inf")):
         with pytest.raises(ValueError, match="effective weight"):
-            replace(tuned, drives=(replace(DRIVE, tuned_weight=pull),))
+            replace(tuned, drives=(replace(DRIVE, tuned_weight=effective_weight),))
     with pytest.raises(ValueError, match="effective weight"):
         replace(MAP, drives=(replace(DRIVE, tuned_weight=1.0),))
 
 
 @given(maps, st.data())
-def test_cut_or_longer_bytes_are_refused(value: ClusterMap, data: st.DataObject) -> None:
+def test_truncated_or_extended_encoding_is_rejected(value: ClusterMap, data: st.DataObject) -> None:
     stored = value.encode()
     with pytest.raises(ValueError, match="cluster map"):
         ClusterMap.decode(stored[: data.draw(st.integers(0, len(stored) - 1))])
@@ -74,18 +74,18 @@ def test_cut_or_longer_bytes_are_refused(value: ClusterMap, data: st.DataObject)
 
 
 @given(st.binary(max_size=200))
-def test_random_bytes_are_refused_and_nothing_else_happens(data: bytes) -> None:
+def test_random_bytes_are_rejected_cleanly(data: bytes) -> None:
     for stored in (data, b"\1" + data, b"\2" + data):
         with pytest.raises(ValueError, match="map"):
             ClusterMap.decode(stored)
 
 
-def test_a_newer_version_is_refused() -> None:
+def test_a_newer_version_is_rejected() -> None:
     with pytest.raises(ValueError, match="version"):
         ClusterMap.decode(b"\4" + MAP.encode()[1:])
 
 
-def test_a_state_of_the_future_is_refused() -> None:
+def test_unknown_drive_state_is_rejected() -> None:
     fields = msgspec.msgpack.decode(MAP.encode()[1:])
     fields[3][0][6] = "resting"
     with pytest.raises(ValueError, match="resting"):
@@ -104,12 +104,12 @@ def test_a_state_of_the_future_is_refused() -> None:
         (replace(DRIVE, weight=float("inf")),),
     ],
 )
-def test_drives_that_cannot_be_served_are_refused(drives: tuple[MapDrive, ...]) -> None:
+def test_invalid_drives_are_rejected(drives: tuple[MapDrive, ...]) -> None:
     with pytest.raises(ValueError, match="slot"):
         replace(MAP, drives=drives)
 
 
 @pytest.mark.parametrize("count", [0, 3, -4096, 4095, 1 << 17])
-def test_a_partition_count_that_is_no_power_of_two_is_refused(count: int) -> None:
+def test_partition_count_must_be_a_power_of_two(count: int) -> None:
     with pytest.raises(ValueError, match="power of two"):
         replace(MAP, partition_count=count)

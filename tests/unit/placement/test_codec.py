@@ -145,7 +145,7 @@ def test_fragments_may_be_any_kind_of_buffer(direct: bool) -> None:
 
 @pytest.mark.parametrize("direct", [True, False])
 @pytest.mark.parametrize("index", [-1, 6, 99])
-def test_an_index_out_of_range_is_refused(index: int, direct: bool) -> None:
+def test_an_index_out_of_range_is_rejected(index: int, direct: bool) -> None:
     codec = Codec(4, 2, direct=direct)
     fragments = dict(enumerate(codec.encode(content(64))))
     with pytest.raises(CodingError):
@@ -168,7 +168,7 @@ def test_an_index_out_of_range_is_refused(index: int, direct: bool) -> None:
         None,
     ],
 )
-def test_a_fragment_of_the_wrong_size_or_kind_is_refused(bad: object) -> None:
+def test_a_fragment_of_the_wrong_size_or_kind_is_rejected(bad: object) -> None:
     codec = codec_for(4, 2)
     fragments = dict(enumerate(codec.encode(content(64))))
     fragments[2] = bad  # type: ignore[assignment]
@@ -178,7 +178,7 @@ def test_a_fragment_of_the_wrong_size_or_kind_is_refused(bad: object) -> None:
         codec.reconstruct(fragments, [0], 64)
 
 
-def test_too_few_fragments_are_refused() -> None:
+def test_too_few_fragments_are_rejected() -> None:
     codec = codec_for(4, 2)
     fragments = codec.encode(content(64))
     with pytest.raises(CodingError):
@@ -187,7 +187,7 @@ def test_too_few_fragments_are_refused() -> None:
         codec.decode(dict(enumerate(fragments)), -1)
 
 
-def test_buffers_that_encode_into_cannot_use_are_refused() -> None:
+def test_buffers_that_encode_into_cannot_use_are_rejected() -> None:
     codec = codec_for(4, 2)
     good = [memoryview(bytearray(16)) for _ in range(2)]
     stripe = memoryview(bytearray(64))
@@ -218,12 +218,12 @@ def test_a_read_only_stripe_without_padding_can_be_encoded_in_place() -> None:
 
 
 @pytest.mark.parametrize(("k", "m"), [(0, 1), (33, 1), (4, 17), (4, -1)])
-def test_schemes_beyond_the_format_are_refused(k: int, m: int) -> None:
+def test_schemes_beyond_the_format_are_rejected(k: int, m: int) -> None:
     with pytest.raises(CodingError):
         Codec(k, m)
 
 
-def test_a_full_size_stripe_survives() -> None:
+def test_full_size_stripe_round_trips() -> None:
     for k, m in SCHEMES:
         stripe = content(1 << 20)
         check_loss(codec_for(k, m), stripe, tuple(range(m)))

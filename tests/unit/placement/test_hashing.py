@@ -13,29 +13,13 @@ from placement.cluster_map import ClusterMap, DriveState, MapDrive
 from placement.hashing import DriveRanking, Placement, order_of, partition_of
 from placement.ids import BlobId, DriveId, Epoch, Partition, Slot
 from placement.schemes import Scheme
+from tests.support.topologies import drive, topologies
 
 FOUR_TWO = Scheme(4, 2)
 
 
-def drive(slot: int, *, host: str = "host", zone: str = "zone", weight: float = 1.0) -> MapDrive:
-    return MapDrive(Slot(slot), DriveId(slot.to_bytes(16)), "node", host, zone, weight)
-
-
 def cluster(*drives: MapDrive, partitions: int = 1 << 12) -> ClusterMap:
     return ClusterMap(Epoch(1), drives, FOUR_TWO, partitions)
-
-
-@st.composite
-def topologies(draw: st.DrawFn) -> tuple[MapDrive, ...]:
-    """Generate up to 30 drives on uneven hosts and zones, with uneven weights."""
-    places = draw(
-        st.lists(st.tuples(st.integers(0, 4), st.integers(0, 3)), min_size=1, max_size=30)
-    )
-    weights = st.sampled_from([0.5, 1.0, 2.0, 8.0])
-    return tuple(
-        drive(slot, zone=f"zone{zone}", host=f"host{host}", weight=draw(weights))
-        for slot, (zone, host) in enumerate(places)
-    )
 
 
 def orders(drives: Sequence[MapDrive], count: int) -> list[tuple[Slot, ...]]:
@@ -54,7 +38,7 @@ def test_a_partition_is_the_leading_bits_of_the_id(blob: bytes, bits: int) -> No
 
 
 @given(topologies(), st.integers(0, 4095))
-def test_an_order_names_every_drive_once(drives: tuple[MapDrive, ...], partition: int) -> None:
+def test_order_contains_every_drive_once(drives: tuple[MapDrive, ...], partition: int) -> None:
     order = order_of(cluster(*drives), Partition(partition))
     assert sorted(order) == [drive.slot for drive in drives]
 
@@ -80,7 +64,7 @@ def test_a_replacement_in_a_slot_moves_nothing(
 
 
 @given(topologies(), st.integers(0, 4095), st.integers(1, 14))
-def test_no_domain_holds_two_while_another_could_hold_one_more(
+def test_shards_are_spread_evenly_across_failure_domains(
     drives: tuple[MapDrive, ...], partition: int, width: int
 ) -> None:
     by_slot = {drive.slot: drive for drive in drives}
@@ -97,14 +81,14 @@ def test_no_domain_holds_two_while_another_could_hold_one_more(
                 assert hosts[place] <= hosts[elsewhere] + 1
 
 
-def test_with_enough_zones_the_first_shards_lie_in_zones_of_their_own() -> None:
+def test_first_shards_are_in_distinct_zones_if_there_are_enough() -> None:
     drives = [drive(slot, zone=f"zone{slot % 7}", host=f"host{slot}") for slot in range(28)]
     zone_of = {drive.slot: drive.zone for drive in drives}
     for order in orders(drives, 500):
         assert len({zone_of[slot] for slot in order[:6]}) == 6
 
 
-def test_with_three_zones_each_holds_two_of_six_on_two_hosts() -> None:
+def test_three_zones_each_hold_two_of_six_shards_on_two_hosts() -> None:
     drives = [drive(slot, zone=f"zone{slot % 3}", host=f"host{slot % 9}") for slot in range(27)]
     by_slot = {drive.slot: drive for drive in drives}
     for order in orders(drives, 500):
@@ -123,7 +107,7 @@ def one_level(domains: str) -> tuple[MapDrive, ...]:
 
 @pytest.mark.parametrize("domains", ["zones", "hosts", "drives"])
 @pytest.mark.parametrize("width", [1, 3, 6, 9])
-def test_a_further_drive_moves_only_what_goes_to_it(domains: str, width: int) -> None:
+def test_adding_a_drive_moves_only_the_shards_it_receives(domains: str, width: int) -> None:
     *before, added = one_level(domains)
     moved = 0
     for earlier, later in zip(orders(before, 1000), orders([*before, added], 1000), strict=True):
@@ -136,7 +120,7 @@ def test_a_further_drive_moves_only_what_goes_to_it(domains: str, width: int) ->
 
 @given(topologies(), st.integers(0, 4095), st.integers(1, 14))
 @settings(max_examples=300)
-def test_in_any_topology_a_drive_that_goes_brings_little_else(
+def test_adding_a_drive_moves_at_most_two_shards_per_partition(
     drives: tuple[MapDrive, ...], partition: int, width: int
 ) -> None:
     """When zones, hosts and drives are all uneven, spreading may move one additional shard."""
@@ -168,7 +152,7 @@ def test_shares_follow_the_weights() -> None:
         assert abs(first[each.slot] - fair) < 4 * fair**0.5
 
 
-def test_states_decide_who_is_written_and_who_is_read() -> None:
+def test_drive_states_determine_write_and_read_sets() -> None:
     drives = (
         replace(drive(0), state=DriveState.OUT),
         replace(drive(1), state=DriveState.DRAINING),
@@ -186,7 +170,7 @@ def test_states_decide_who_is_written_and_who_is_read() -> None:
 
 
 @given(topologies(), st.binary(min_size=16, max_size=16), st.sampled_from([1, 16, 4096, 65536]))
-def test_cached_orders_are_those_of_the_rule(
+def test_cached_orders_match_the_reference_rule(
     drives: tuple[MapDrive, ...], blob_bytes: bytes, partitions: int
 ) -> None:
     blob, each = BlobId(blob_bytes), cluster(*drives, partitions=partitions)

@@ -40,7 +40,7 @@ def untuned(count: int) -> tuple[MapDrive, ...]:
     return tuple(dataclasses.replace(d, tuned_weight=None) for d in cluster(count).drives)
 
 
-def test_the_first_map_gives_slots_in_a_stable_order() -> None:
+def test_first_map_assigns_slots_in_a_stable_order() -> None:
     records = [record(i) for i in range(6)]
     assert first_map(records, None, 256) == first_map(records[::-1], None, 256)
     assert [d.slot for d in cluster().drives] == list(range(6))
@@ -57,7 +57,7 @@ def test_weights_follow_sizes() -> None:
     assert weight_of(1000) > 0
 
 
-def test_a_map_of_relative_weights_is_weighed_by_size_and_nothing_moves() -> None:
+def test_converting_relative_weights_to_sizes_moves_nothing() -> None:
     records = [record(number) for number in range(1, 7)]
     before = first_map(records, Scheme(4, 2), 64)
     after = scale_weights_to_capacity(before, 16.3 * TIB)
@@ -71,7 +71,7 @@ def test_a_map_of_relative_weights_is_weighed_by_size_and_nothing_moves() -> Non
     assert scale_weights_to_capacity(before, 0) == before
 
 
-def test_adding_opens_the_epoch_before_and_one_move_runs_at_a_time() -> None:
+def test_adding_drives_keeps_the_old_epoch_open_and_blocks_other_moves() -> None:
     grown = add_drives(cluster(), [record(7), record(8)])
     assert grown.epoch == 2
     assert grown.open_epochs == (1,)
@@ -88,7 +88,7 @@ def test_adding_opens_the_epoch_before_and_one_move_runs_at_a_time() -> None:
     assert mark_out(grown, ids(1)).open_epochs == (2, 1)
 
 
-def test_draining_keeps_what_writes_need() -> None:
+def test_draining_must_leave_enough_drives_for_writes() -> None:
     with pytest.raises(MapChangeError, match="5 drives would be left, fewer than the 6"):
         drain(cluster(), ids(1))
     with pytest.raises(MapChangeError, match="not in the map"):
@@ -105,7 +105,7 @@ def test_draining_keeps_what_writes_need() -> None:
     assert max(d.slot for d in add_drives(gone, [record(9)]).drives) == 7
 
 
-def test_a_drive_that_was_put_out_may_come_back_to_its_slot() -> None:
+def test_drive_marked_out_can_return_to_its_slot() -> None:
     out = close_epochs(mark_out(cluster(7), ids(2)))
     slot = next(d.slot for d in out.drives if d.drive_id in ids(2))
     back = add_drives(out, [record(2)])
@@ -113,7 +113,7 @@ def test_a_drive_that_was_put_out_may_come_back_to_its_slot() -> None:
     assert (again.slot, again.state) == (slot, DriveState.UP)
 
 
-def test_a_drive_that_is_taken_back_has_its_old_places() -> None:
+def test_returning_drive_regains_its_old_placement() -> None:
     before = cluster(8)
     out = mark_out(before, ids(2, 3), auto_out=ids(2))
     assert ClusterMap.decode(out.encode()) == out
@@ -128,7 +128,7 @@ def test_a_drive_that_is_taken_back_has_its_old_places() -> None:
         ]
 
 
-def test_drives_that_come_and_go_push_no_epoch_out_of_the_open_ones() -> None:
+def test_flapping_drives_do_not_evict_open_epochs() -> None:
     now = cluster(8)
     while len(now.open_epochs) < OPEN_EPOCHS_MAX // 2:
         now = return_to_service(mark_out(now, ids(2)), ids(2))
@@ -149,13 +149,13 @@ def test_a_replacement_takes_over_the_slot_and_moves_nothing_else() -> None:
         replace(before, ids(2)[0], record(3))
 
 
-def test_another_scheme_needs_its_drives() -> None:
+def test_scheme_change_requires_enough_drives() -> None:
     assert with_scheme(cluster(), Scheme(3, 2)).scheme == Scheme(3, 2)
     with pytest.raises(MapChangeError, match="needs 7 drives"):
         with_scheme(cluster(), Scheme(5, 2))
 
 
-def test_nobody_is_put_out_while_two_domains_are_missing_or_too_few_would_be_left() -> None:
+def test_no_drive_is_marked_out_if_two_domains_are_missing_or_too_few_remain() -> None:
     seven = cluster(7)
     assert auto_out_blocker(seven, ids(1)) is None
     assert auto_out_blocker(seven, ids(1, 2)) == "more than one failure domain is missing"
@@ -207,7 +207,7 @@ def test_later_versions_may_append_to_the_map() -> None:
     st.lists(st.sampled_from(["add", "drain", "out"]), min_size=1, max_size=5),
     st.sampled_from([2, 3, 6]),
 )
-def test_drives_that_stay_keep_their_indexes(changes: list[str], width: int) -> None:
+def test_remaining_drives_keep_their_shard_indexes(changes: list[str], width: int) -> None:
     history = [cluster(8)]
     for number, change in enumerate(changes):
         now = close_epochs(history[-1])
@@ -223,15 +223,15 @@ def test_drives_that_stay_keep_their_indexes(changes: list[str], width: int) -> 
     tables = [Placement(one, [by_epoch[epoch] for epoch in one.lineage]) for one in history]
     blobs = [BlobId(bytes([i]) * 16) for i in range(0, 256, 5)]
     for before, after in itertools.pairwise(tables):
-        moved = demanded = 0
+        moved = required = 0
         for blob in blobs:
             old = [d.slot for d in before.write_order(blob, width)]
             new_order = [d.slot for d in after.write_order(blob, width)]
             assert sorted(new_order) == sorted(d.slot for d in after.write_order(blob))
             assert set(new_order[:width]) == {d.slot for d in after.write_order(blob)[:width]}
             moved += sum(a != b for a, b in zip(old[:width], new_order[:width], strict=True))
-            demanded += len(set(new_order[:width]) - set(old[:width]))
-        assert moved == demanded
+            required += len(set(new_order[:width]) - set(old[:width]))
+        assert moved == required
 
 
 def test_a_lineage_is_stored_and_bounded() -> None:

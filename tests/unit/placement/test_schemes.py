@@ -10,20 +10,22 @@ schemes = st.builds(Scheme, st.integers(1, 32), st.integers(0, 16))
 
 
 @given(schemes)
-def test_the_written_form_reads_back(scheme: Scheme) -> None:
+def test_scheme_round_trips_through_text(scheme: Scheme) -> None:
     assert Scheme.parse(str(scheme)) == scheme
 
 
 @pytest.mark.parametrize(
     "text", ["", "4", "4+", "+2", "4 + 2", "4+2+1", "04+02 ", "-4+2", "0+2", "33+1", "4+17", "٤+2"]
 )
-def test_other_texts_are_refused(text: str) -> None:
+def test_invalid_scheme_text_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="scheme"):
         Scheme.parse(text)
 
 
 @given(schemes, st.integers(0, 60))
-def test_narrowing_keeps_the_tolerance_or_gives_up(scheme: Scheme, live: int) -> None:
+def test_reduced_width_keeps_the_fault_tolerance_or_is_unavailable(
+    scheme: Scheme, live: int
+) -> None:
     narrowed = widest_that_fits(scheme, live)
     if narrowed is None:
         assert live < scheme.m + 1
@@ -33,7 +35,7 @@ def test_narrowing_keeps_the_tolerance_or_gives_up(scheme: Scheme, live: int) ->
         assert narrowed.k == scheme.k or narrowed.width == live
 
 
-def test_four_plus_two_narrows_as_the_design_says() -> None:
+def test_reduced_widths_of_four_plus_two() -> None:
     forms = [str(widest_that_fits(Scheme(4, 2), live)) for live in range(7, 1, -1)]
     assert forms == ["4+2", "4+2", "3+2", "2+2", "1+2", "None"]
 

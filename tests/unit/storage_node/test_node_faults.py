@@ -42,8 +42,10 @@ from tests.support.storage.nodes import body_of, copies, envelope_of, node_confi
 # Stalls
 
 
-def test_a_drive_whose_flush_stalls_leaves_the_write_set_and_writes_go_on(tmp_path: Path) -> None:
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+def test_drive_with_a_stalled_flush_leaves_the_write_set_and_writes_continue(
+    tmp_path: Path,
+) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         await put(node, drives)
         stalled = threading.Event()
         files.folder(tmp_path / "drive2").stalled = stalled
@@ -60,13 +62,13 @@ def test_a_drive_whose_flush_stalls_leaves_the_write_set_and_writes_go_on(tmp_pa
         assert loop.time() - began < 0.3
         assert (await node.get([GetShard(drives[0], ShardId(blob, 0), 0, 9)]))[0] == body_of(b"x")
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
-def test_a_stalled_drive_holds_up_no_care_and_returns_once_a_flush_succeeds(
+def test_stalled_drive_does_not_block_maintenance_and_returns_after_a_flush(
     tmp_path: Path,
 ) -> None:
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         await put(node, drives)
         stalled = threading.Event()
         files.folder(tmp_path / "drive1").stalled = stalled
@@ -92,7 +94,7 @@ def test_a_stalled_drive_holds_up_no_care_and_returns_once_a_flush_succeeds(
         _, outcomes = await put(node, drives[:2])
         assert outcomes == (STORED, STORED)
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
 async def _rounds(node: Node, seconds: float) -> None:
@@ -104,7 +106,7 @@ async def _rounds(node: Node, seconds: float) -> None:
 
 
 def test_a_large_commit_on_a_stalled_drive_fails_only_there(tmp_path: Path) -> None:
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         stalled = threading.Event()
         files.folder(tmp_path / "drive3").stalled = stalled
         loop = asyncio.get_running_loop()
@@ -116,11 +118,11 @@ def test_a_large_commit_on_a_stalled_drive_fails_only_there(tmp_path: Path) -> N
         info = (await node.stat([(drives[0], ShardId(blob, 0))], verify=True))[0]
         assert isinstance(info, ShardInfo)
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
-def test_a_log_that_cannot_make_room_fails_its_drive(tmp_path: Path) -> None:
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+def test_log_that_cannot_allocate_a_segment_fails_its_drive(tmp_path: Path) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         node._committer._room_seconds = 0.3
         stalled = threading.Event()
         files.folder(tmp_path / "drive1").stalled = stalled  # its first segment does not exist yet
@@ -129,16 +131,16 @@ def test_a_log_that_cannot_make_room_fails_its_drive(tmp_path: Path) -> None:
         stalled.set()
         files.folder(tmp_path / "drive1").stalled = None
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
 # Full disks
 
 
-def test_a_full_drive_takes_no_shards_reads_go_on_and_it_comes_back_with_space(
+def test_full_drive_rejects_shards_serves_reads_and_recovers_with_space(
     tmp_path: Path,
 ) -> None:
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         blob, _ = await put(node, drives)
         disk = files.folder(tmp_path / "drive2")
         disk.full = True
@@ -155,11 +157,11 @@ def test_a_full_drive_takes_no_shards_reads_go_on_and_it_comes_back_with_space(
         _, outcomes = await put(node, drives)
         assert outcomes == (STORED,) * 3
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
 def test_a_large_commit_on_a_full_drive_fails_only_there(tmp_path: Path) -> None:
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         disk = files.folder(tmp_path / "drive1")
         disk.full = True
         _, outcomes = await commit_files(node, drives)
@@ -170,26 +172,26 @@ def test_a_large_commit_on_a_full_drive_fails_only_there(tmp_path: Path) -> None
         _, outcomes = await commit_files(node, drives)
         assert outcomes == (STORED,) * 3
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
-def test_a_full_drive_tells_of_no_large_shard_that_it_refused_last(tmp_path: Path) -> None:
+def test_full_drive_does_not_list_a_large_shard_it_just_rejected(tmp_path: Path) -> None:
     """A listed shard counts as stored and would never be rebuilt."""
 
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         files.folder(tmp_path / "drive1").errors["rename"] = errno.ENOSPC
         blob, outcomes = await commit_files(node, drives)
         assert outcomes == (FULL, STORED, STORED)
         (found,) = await node.locate([blob])
         assert {info.drive for info in found} == set(drives[1:])
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
 def test_a_full_drive_keeps_a_large_shard_that_it_cannot_replace(tmp_path: Path) -> None:
     """The existing file was acknowledged, so it must survive."""
 
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         blob, _ = await commit_files(node, drives)
         files.folder(tmp_path / "drive1").errors["rename"] = errno.ENOSPC
         _, outcomes = await commit_files(node, drives, blob=blob)
@@ -199,10 +201,10 @@ def test_a_full_drive_keeps_a_large_shard_that_it_cannot_replace(tmp_path: Path)
         (info,) = await node.stat([(drives[0], ShardId(blob, 0))], verify=True)
         assert isinstance(info, ShardInfo)
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
-def test_an_index_without_room_is_not_written_back_all_the_time(
+def test_writeback_of_a_full_index_is_not_retried_constantly(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """After many deletes each attempt is expensive and delays the node's other drives."""
@@ -210,7 +212,7 @@ def test_an_index_without_room_is_not_written_back_all_the_time(
     def without_room(*_: object) -> None:
         raise IndexFull(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         drive = node._supervisor.drives[drives[0]]
         monkeypatch.setattr("storage_node.drive.write_back.WRITE_BACK_COUNT", 1)
         monkeypatch.setattr(drive.index, "write_back", without_room)
@@ -222,13 +224,13 @@ def test_an_index_without_room_is_not_written_back_all_the_time(
         due.append(drive.index_writer.check_due())
         assert due == [True, False, True]
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
-def test_a_damaged_shard_that_a_full_drive_cannot_store_anew_is_still_to_be_rebuilt(
+def test_damaged_shard_stays_marked_if_a_full_drive_cannot_rewrite_it(
     tmp_path: Path,
 ) -> None:
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         blob, _ = await commit_files(node, drives[:1])
         shard = ShardId(blob, 0)
         write(file_path(str(tmp_path / "drive1"), shard), b"decayed")
@@ -240,17 +242,17 @@ def test_a_damaged_shard_that_a_full_drive_cannot_store_anew_is_still_to_be_rebu
         assert outcomes == (FULL,)
         assert await node.damaged(9) == ((drives[0], shard),)
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
-def test_a_full_drive_that_was_killed_tells_of_no_large_shard_that_it_refused(
+def test_full_drive_does_not_list_a_rejected_large_shard_after_a_kill(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The shard was indexed before its rename failed, and the full index cannot remove the
     entry.
     """
 
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         drive, written = node._supervisor.drives[drives[0]], threading.Event()
 
         def rename_in_vain(source: str, target: str) -> None:
@@ -282,17 +284,17 @@ def test_a_full_drive_that_was_killed_tells_of_no_large_shard_that_it_refused(
         await node.close()
         assert found == ((),)
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
 # Media errors
 
 
 @pytest.mark.parametrize("call", ["pwritev", "fdatasync"])
-def test_a_write_error_drops_the_drive_with_all_its_part_of_the_group(
+def test_write_error_fails_the_drive_and_all_its_writes_in_the_group(
     call: str, tmp_path: Path
 ) -> None:
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         await put(node, drives)
         files.folder(tmp_path / "drive1").errors[call] = errno.EIO
         _, outcomes = await put(node, drives)
@@ -317,12 +319,14 @@ def test_a_write_error_drops_the_drive_with_all_its_part_of_the_group(
         assert drive.log.active is not None
         assert drive.log.active.id > before, "the segment of the failed write was sealed"
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
 @pytest.mark.parametrize("size", [10, 100_000])
-def test_a_read_error_drops_the_drive_and_is_an_outcome(size: int, tmp_path: Path) -> None:
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+def test_read_error_fails_the_drive_and_is_returned_as_an_outcome(
+    size: int, tmp_path: Path
+) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         blob, _ = await put(node, drives, bytes(size))
         files.folder(tmp_path / "drive3").errors["pread"] = errno.EIO
         reads = [GetShard(d, ShardId(blob, i), 0, size + 8) for i, d in enumerate(drives)]
@@ -332,33 +336,35 @@ def test_a_read_error_drops_the_drive_and_is_an_outcome(size: int, tmp_path: Pat
         assert report_of(node, 2).condition is DriveCondition.FAILED
         assert await node.get(reads[2:]) == (FAILED,)
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
 def test_a_read_error_of_a_large_file_drops_the_drive(tmp_path: Path) -> None:
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         blob, _ = await commit_files(node, drives, 400_000)
         files.folder(tmp_path / "drive1").errors["pread"] = errno.EIO
         assert await node.get([GetShard(drives[0], ShardId(blob, 0), 0, 400_008)]) == (FAILED,)
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
 def test_an_error_of_the_rename_fails_only_that_drive(tmp_path: Path) -> None:
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         files.folder(tmp_path / "drive2").errors["rename"] = errno.EROFS
         _, outcomes = await commit_files(node, drives)
         assert outcomes == (STORED, FAILED, STORED)
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
 # Identity
 
 
 @pytest.mark.parametrize("large", [False, True])
-def test_a_folder_swapped_while_running_acknowledges_nothing(large: bool, tmp_path: Path) -> None:
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+def test_a_directory_swapped_while_running_acknowledges_nothing(
+    large: bool, tmp_path: Path
+) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         await put(node, drives)
         (tmp_path / "drive1").rename(tmp_path / "one")
         (tmp_path / "drive2").rename(tmp_path / "drive1")
@@ -386,13 +392,13 @@ def test_a_folder_swapped_while_running_acknowledges_nothing(large: bool, tmp_pa
         await until(noticed)
         assert all(report_of(node, n).condition is DriveCondition.FAILED for n in (0, 1))
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
 # Flushers
 
 
-def test_threads_flush_data_and_folders_and_tell_errors_by_file(tmp_path: Path) -> None:
+def test_threads_flush_files_and_directories_and_report_errors_per_file(tmp_path: Path) -> None:
     async def scenario() -> None:
         files = FaultyFiles()
         flusher = ThreadFlusher(files)
@@ -466,7 +472,7 @@ def test_flushes_that_aio_does_not_take_are_done_by_threads(tmp_path: Path) -> N
     asyncio.run(scenario())
 
 
-def test_aio_tells_the_error_of_a_descriptor(tmp_path: Path) -> None:
+def test_aio_reports_the_error_of_a_descriptor(tmp_path: Path) -> None:
     async def scenario() -> None:
         flusher = open_flusher(RealFiles())
         read_end, write_end = os.pipe()
@@ -485,7 +491,7 @@ def test_aio_tells_the_error_of_a_descriptor(tmp_path: Path) -> None:
 
 
 def test_a_shard_written_again_counts_once(tmp_path: Path) -> None:
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         drive = node._supervisor.drives[drives[0]]
         blob, body = os.urandom(16), body_of(b"x")
         for _ in range(2):
@@ -499,22 +505,22 @@ def test_a_shard_written_again_counts_once(tmp_path: Path) -> None:
         await drive.index_writer.write_back()
         assert report_of(node, 0).shards == 2
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
-def test_a_put_that_names_no_drive_in_use_is_an_outcome(tmp_path: Path) -> None:
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+def test_put_to_an_unknown_drive_returns_an_outcome(tmp_path: Path) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         body = body_of(b"x")
         unknown = PutShard(DriveId(b"?" * 16), BlobId(bytes(16)), 0, b"", 0, len(body))
         assert await put_shards(node, [unknown], [body]) == (FAILED,)
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
-def test_an_index_that_cannot_be_written_for_want_of_space_is_not_damaged(
+def test_index_on_a_full_disk_is_not_treated_as_damaged(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         drive = node._supervisor.drives[drives[0]]
         first, _ = await put(node, drives)
         pages = drive.index._writer.execute("PRAGMA page_count").fetchone()[0]
@@ -537,7 +543,7 @@ def test_an_index_that_cannot_be_written_for_want_of_space_is_not_damaged(
         assert drive.index.find_stored(kept[-1] + b"\0") is not None
         assert report_of(node, 0).shards == 401
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
 def test_a_drive_that_another_node_uses_is_left_alone(tmp_path: Path) -> None:
@@ -552,7 +558,7 @@ def test_a_drive_that_another_node_uses_is_left_alone(tmp_path: Path) -> None:
             runs_maintenance=False,
         )
 
-    async def scene() -> None:
+    async def scenario() -> None:
         first = await open_node()
         second = await open_node()
         assert {report.condition for report in first.reports()} == {DriveCondition.UP}
@@ -564,4 +570,4 @@ def test_a_drive_that_another_node_uses_is_left_alone(tmp_path: Path) -> None:
         assert {report.condition for report in third.reports()} == {DriveCondition.UP}
         await third.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

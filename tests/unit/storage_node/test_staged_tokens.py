@@ -14,13 +14,13 @@ from tests.support.storage.nodes import body_of, envelope_of, node_config
 SIZE = 200_000
 
 
-async def opened(folder: Path) -> Node:
+async def open_node(folder: Path) -> Node:
     return await Node.open(
         node_config(folder), RealFiles(), SystemClock(), SystemRandomness(), runs_maintenance=False
     )
 
 
-async def staged(node: Node) -> StagedShard:
+async def stage_shard(node: Node) -> StagedShard:
     drive = node.reports()[0].drive
     (one,) = await node.open_shards([(drive, ShardId(BlobId(os.urandom(16)), 0))])
     assert isinstance(one, StagedShard)
@@ -34,12 +34,12 @@ def commit_of(one: StagedShard) -> CommitShard:
 
 def test_shards_staged_before_a_restart_are_missing_after_it(tmp_path: Path) -> None:
     async def scenario() -> None:
-        node = await opened(tmp_path)
-        before = await staged(node)
+        node = await open_node(tmp_path)
+        before = await stage_shard(node)
         await node.close()
-        node = await opened(tmp_path)
+        node = await open_node(tmp_path)
         try:
-            after = await staged(node)
+            after = await stage_shard(node)
             assert after.path != before.path
             assert await node.append(before.token, memoryview(b"x")) is Outcome.MISSING
             assert await node.append(after.token, memoryview(body_of(bytes(SIZE)))) is Outcome.DONE

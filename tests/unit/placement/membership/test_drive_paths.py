@@ -47,7 +47,7 @@ def drive(number: int) -> DriveId:
 MAP = first_map([record(n) for n in range(1, 8)], Scheme(4, 2), 16)
 
 
-async def served() -> MemoryMetastore:
+async def metastore_with_expired_drives() -> MemoryMetastore:
     """Return a metastore in which node n1 served drive 1 from /a and drive 2 from /b.
 
     Both leases have expired.
@@ -58,13 +58,13 @@ async def served() -> MemoryMetastore:
     return store
 
 
-def run(scene: Coroutine[Any, Any, None]) -> None:
-    asyncio.run(scene)
+def run(scenario: Coroutine[Any, Any, None]) -> None:
+    asyncio.run(scenario)
 
 
-def test_a_folder_is_bound_to_the_drive_that_its_node_served_from_it() -> None:
-    async def scene() -> None:
-        store = await served()
+def test_directory_is_bound_to_the_drive_last_served_from_it() -> None:
+    async def scenario() -> None:
+        store = await metastore_with_expired_drives()
         assert await expected_drives(store, MAP, "n1", ["/a", "/c"]) == {
             "/a": ServedDrive(drive(1), Slot(4))
         }
@@ -75,14 +75,14 @@ def test_a_folder_is_bound_to_the_drive_that_its_node_served_from_it() -> None:
             "/a": ServedDrive(drive(3), Slot(0))
         }
 
-    run(scene())
+    run(scenario())
 
 
-def test_a_drive_that_is_out_binds_its_folder_until_an_operator_gives_it_up() -> None:
+def test_out_drive_keeps_its_directory_until_an_operator_removes_it() -> None:
     """A long time offline does not explain why the drive's directory is empty."""
 
-    async def scene() -> None:
-        store = await served()
+    async def scenario() -> None:
+        store = await metastore_with_expired_drives()
         out = mark_out(MAP, [drive(1)])
         assert [d.state for d in out.drives if d.drive_id == drive(1)] == [DriveState.OUT]
         assert set(await expected_drives(store, out, "n1", ["/a", "/b"])) == {"/a", "/b"}
@@ -92,12 +92,12 @@ def test_a_drive_that_is_out_binds_its_folder_until_an_operator_gives_it_up() ->
         assert set(await expected_drives(store, MAP, "n1", ["/a", "/b"])) == {"/a"}
         assert await release_drive_paths(store, [drive(2)]) == 0
 
-    run(scene())
+    run(scenario())
 
 
-def test_a_drive_that_was_carried_away_has_left_its_folder_free() -> None:
-    async def scene() -> None:
-        store = await served()
+def test_moved_drive_releases_its_old_directory() -> None:
+    async def scenario() -> None:
+        store = await metastore_with_expired_drives()
         for at, free in (
             (record(1, "n1", "/a"), False),  # the previous process, which was just killed
             (record(1, "n1", "/other"), True),
@@ -108,14 +108,14 @@ def test_a_drive_that_was_carried_away_has_left_its_folder_free() -> None:
         await store.txn(Txn((), (DeleteRange(drive_key(drive(1))),)))
         assert await expected_drives(store, MAP, "n1", ["/a"]) != {}
 
-    run(scene())
+    run(scenario())
 
 
 @pytest.mark.parametrize("condition", DriveCondition)
-def test_a_node_remembers_every_drive_that_is_there(condition: DriveCondition) -> None:
+def test_node_records_the_path_of_every_present_drive(condition: DriveCondition) -> None:
     """This includes a drive that was full or rebuilding its index for the whole time."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         store = MemoryMetastore(SystemClock())
         report = DriveReport(drive(1), "/a", condition, 1 << 40, 0, 0, 0, 0)
         node = cast("Node", SimpleNamespace(reports=lambda: (report,)))
@@ -125,4 +125,4 @@ def test_a_node_remembers_every_drive_that_is_there(condition: DriveCondition) -
         is_there = condition not in (DriveCondition.FAILED, DriveCondition.MISSING)
         assert ("/a" in await expected_drives(store, MAP, "n1", ["/a"])) is is_there
 
-    run(scene())
+    run(scenario())

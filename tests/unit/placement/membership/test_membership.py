@@ -44,11 +44,11 @@ from tests.support.waiting import eventually_async
 T = TypeVar("T")
 
 
-def run(scene: Coroutine[Any, Any, T]) -> T:
-    return asyncio.run(scene)
+def run(scenario: Coroutine[Any, Any, T]) -> T:
+    return asyncio.run(scenario)
 
 
-def test_records_survive_and_others_are_refused() -> None:
+def test_records_round_trip_and_invalid_records_are_rejected() -> None:
     assert decode(NodeRecord, encode(node())) == node()
     assert decode(DriveRecord, encode(drive())) == drive()
     for odd in (b"", b"\x02" + encode(node())[1:], b"\x01\xc0", b"\x01\x91\x01"):
@@ -64,8 +64,8 @@ def test_a_later_version_may_append_fields() -> None:
     assert decode(NodeRecord, earlier) == node()
 
 
-def test_the_first_process_names_the_cluster_and_a_wrong_key_is_refused() -> None:
-    async def scene() -> None:
+def test_first_process_sets_the_cluster_id_and_a_wrong_key_is_rejected() -> None:
+    async def scenario() -> None:
         metastore = MemoryMetastore(SystemClock())
         key = bytes(range(32))
         first, second = await asyncio.gather(
@@ -77,7 +77,7 @@ def test_the_first_process_names_the_cluster_and_a_wrong_key_is_refused() -> Non
         with pytest.raises(MembershipError, match="does not match this cluster"):
             await join_cluster(metastore, bytes(32), SystemRandomness())
 
-    run(scene())
+    run(scenario())
 
 
 class ForgetfulMetastore(MemoryMetastore):
@@ -95,7 +95,7 @@ class ForgetfulMetastore(MemoryMetastore):
         return result
 
 
-def test_who_has_started_is_registered_even_if_a_lease_ended_at_once() -> None:
+def test_node_is_registered_after_start_even_if_its_first_lease_expires() -> None:
     class Brief(MemoryMetastore):
         """A metastore whose first lease expires as soon as it is granted."""
 
@@ -108,7 +108,7 @@ def test_who_has_started_is_registered_even_if_a_lease_ended_at_once() -> None:
                 await self.lease_revoke(lease)
             return lease
 
-    async def scene() -> None:
+    async def scenario() -> None:
         metastore = Brief(SystemClock())
         registrar = Registrar(metastore, node(), SystemClock())
         await registrar.start([drive()])
@@ -116,14 +116,14 @@ def test_who_has_started_is_registered_even_if_a_lease_ended_at_once() -> None:
         assert None not in found
         await registrar.close()
 
-    run(scene())
+    run(scenario())
 
 
 @pytest.mark.parametrize("wanted", ["up", None])
-def test_a_record_whose_answer_was_lost_is_written_again(wanted: str | None) -> None:
+def test_drive_record_is_rewritten_after_a_lost_response(wanted: str | None) -> None:
     """The unacknowledged write may have been applied, although the drive's state has reverted."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         metastore = ForgetfulMetastore(SystemClock())
         registrar = Registrar(metastore, node(), SystemClock())
         await registrar.start([drive()])
@@ -132,20 +132,20 @@ def test_a_record_whose_answer_was_lost_is_written_again(wanted: str | None) -> 
         await eventually_async(lambda: not metastore.loses, 10)
         registrar.update([drive(condition=wanted)] if wanted else [])
 
-        async def told() -> str | None:
+        async def next_condition() -> str | None:
             (found,) = await metastore.get_many([drive_key(DRIVE)])
             return None if found is None else decode(DriveRecord, found.value).condition
 
         async with asyncio.timeout(5):
-            while await told() != wanted:  # noqa: ASYNC110 - no event
+            while await next_condition() != wanted:  # noqa: ASYNC110 - no event
                 await asyncio.sleep(0.01)
         await registrar.close()
 
-    run(scene())
+    run(scenario())
 
 
-def test_a_drive_s_record_that_is_gone_is_written_again() -> None:
-    async def scene() -> None:
+def test_missing_drive_record_is_rewritten() -> None:
+    async def scenario() -> None:
         metastore = MemoryMetastore(SystemClock())
         registrar = Registrar(metastore, node(), SystemClock(), lease_seconds=2)
         await registrar.start([drive()])
@@ -155,11 +155,11 @@ def test_a_drive_s_record_that_is_gone_is_written_again() -> None:
                 await asyncio.sleep(0.01)
         await registrar.close()
 
-    run(scene())
+    run(scenario())
 
 
-def test_what_a_node_registers_is_seen_and_goes_when_it_leaves() -> None:
-    async def scene() -> None:
+def test_node_records_appear_on_registration_and_vanish_on_leave() -> None:
+    async def scenario() -> None:
         clock = SystemClock()
         metastore = MemoryMetastore(clock)
         view = MembershipView(metastore, clock)
@@ -181,11 +181,11 @@ def test_what_a_node_registers_is_seen_and_goes_when_it_leaves() -> None:
         assert changes[0] == 0
         await view.close()
 
-    run(scene())
+    run(scenario())
 
 
-def test_a_node_that_says_nothing_more_is_forgotten_and_comes_back() -> None:
-    async def scene() -> None:
+def test_node_with_expired_lease_is_removed_and_can_register_again() -> None:
+    async def scenario() -> None:
         clock = SystemClock()
         metastore = MemoryMetastore(clock)
         view = MembershipView(metastore, clock)
@@ -206,11 +206,11 @@ def test_a_node_that_says_nothing_more_is_forgotten_and_comes_back() -> None:
         await again.close()
         await view.close()
 
-    run(scene())
+    run(scenario())
 
 
-def test_a_second_process_of_the_same_name_ends_the_first() -> None:
-    async def scene() -> None:
+def test_second_process_with_the_same_name_stops_the_first() -> None:
+    async def scenario() -> None:
         clock = SystemClock()
         metastore = MemoryMetastore(clock)
         first = Registrar(metastore, node(), clock, lease_seconds=2)
@@ -223,13 +223,13 @@ def test_a_second_process_of_the_same_name_ends_the_first() -> None:
         await first.close()
         await second.close()
 
-    run(scene())
+    run(scenario())
 
 
-def test_two_drives_of_one_identity_are_not_both_registered(
+def test_two_drives_with_the_same_id_are_not_both_registered(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         clock = SystemClock()
         metastore = MemoryMetastore(clock)
         first = Registrar(metastore, node(), clock)
@@ -248,12 +248,12 @@ def test_two_drives_of_one_identity_are_not_both_registered(
         await first.close()
         await second.close()
 
-    run(scene())
+    run(scenario())
     assert "two drives have the same id" in caplog.text
 
 
-def test_one_leader_a_duty_and_another_when_it_goes() -> None:
-    async def scene() -> None:
+def test_job_has_one_leader_and_fails_over() -> None:
+    async def scenario() -> None:
         clock = SystemClock()
         metastore = MemoryMetastore(clock)
         one = Leadership(metastore, "one", clock, lease_seconds=2)
@@ -279,11 +279,11 @@ def test_one_leader_a_duty_and_another_when_it_goes() -> None:
         await one.close()
         await two.close()
 
-    run(scene())
+    run(scenario())
 
 
-def test_a_term_lasts_while_nobody_else_can_have_led() -> None:
-    async def scene() -> None:
+def test_term_continues_unless_another_process_could_have_led() -> None:
+    async def scenario() -> None:
         clock = SystemClock()
         metastore = MemoryMetastore(clock)
         one = Leadership(metastore, "one", clock)
@@ -311,11 +311,11 @@ def test_a_term_lasts_while_nobody_else_can_have_led() -> None:
         assert not (await metastore.txn(holds)).succeeded
         await one.close()
 
-    run(scene())
+    run(scenario())
 
 
-def test_records_lie_where_the_prefixes_say() -> None:
-    async def scene() -> None:
+def test_records_are_stored_under_their_key_prefixes() -> None:
+    async def scenario() -> None:
         clock = SystemClock()
         metastore = MemoryMetastore(clock)
         registrar = Registrar(metastore, node(), clock)
@@ -326,7 +326,7 @@ def test_records_lie_where_the_prefixes_say() -> None:
             assert found.kvs[0].lease == registrar._lease
         await registrar.close()
 
-    run(scene())
+    run(scenario())
 
 
 class SlowToGrant(MemoryMetastore):
@@ -340,8 +340,8 @@ class SlowToGrant(MemoryMetastore):
         return await super().lease_grant(ttl_seconds)
 
 
-def test_duties_that_are_taken_at_once_are_held_under_one_lease() -> None:
-    async def scene() -> None:
+def test_jobs_acquired_concurrently_share_one_lease() -> None:
+    async def scenario() -> None:
         clock = SystemClock()
         metastore = SlowToGrant(clock)
         one = Leadership(metastore, "one", clock)
@@ -359,11 +359,11 @@ def test_duties_that_are_taken_at_once_are_held_under_one_lease() -> None:
         assert {kv.lease for kv in found.kvs} == {one._lease}
         await one.close()
 
-    run(scene())
+    run(scenario())
 
 
-def test_no_duty_is_taken_without_a_lease() -> None:
-    async def scene() -> None:
+def test_job_is_not_acquired_with_an_expired_lease() -> None:
+    async def scenario() -> None:
         clock = SystemClock()
         metastore = SlowToGrant(clock)
         one = Leadership(metastore, "one", clock, lease_seconds=2)
@@ -378,11 +378,11 @@ def test_no_duty_is_taken_without_a_lease() -> None:
         assert found.lease == one._lease != 0
         await one.close()
 
-    run(scene())
+    run(scenario())
 
 
-def test_a_duty_that_was_left_without_a_lease_is_taken() -> None:
-    async def scene() -> None:
+def test_job_key_without_a_lease_is_taken_over() -> None:
+    async def scenario() -> None:
         clock = SystemClock()
         metastore = MemoryMetastore(clock)
         key = leader_key("repair")
@@ -395,7 +395,7 @@ def test_a_duty_that_was_left_without_a_lease_is_taken() -> None:
         assert (found.value, found.lease) == (b"one", one._lease)
         await one.close()
 
-    run(scene())
+    run(scenario())
 
 
 class ForgetfulWatches(MemoryMetastore):
@@ -416,8 +416,8 @@ class ForgetfulWatches(MemoryMetastore):
             raise Compacted(batch.revision)
 
 
-def test_the_view_reads_anew_when_its_watch_lost_history() -> None:
-    async def scene() -> None:
+def test_view_reloads_when_its_watch_loses_history() -> None:
+    async def scenario() -> None:
         clock = SystemClock()
         metastore = ForgetfulWatches(clock)
         view = MembershipView(metastore, clock)
@@ -431,13 +431,13 @@ def test_the_view_reads_anew_when_its_watch_lost_history() -> None:
         await eventually_async(lambda: not view.nodes and not view.drives, 10)
         await view.close()
 
-    run(scene())
+    run(scenario())
 
 
-def test_a_node_registers_in_its_own_cluster_alone() -> None:
+def test_node_does_not_register_in_a_different_cluster() -> None:
     """A lease can be lost because the address leads to a different etcd cluster."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         clock = SystemClock()
         own, other, empty = (MemoryMetastore(clock) for _ in range(3))
         cluster, _ = [await join_cluster(m, bytes(32), SystemRandomness()) for m in (own, other)]
@@ -457,10 +457,10 @@ def test_a_node_registers_in_its_own_cluster_alone() -> None:
         assert (await own.get_many([node_key("n1:9100")])) == (None,)
         await registrar.close()
 
-    run(scene())
+    run(scenario())
 
 
-def test_a_drive_of_a_node_from_before_says_nothing_of_its_shards() -> None:
+def test_drive_record_from_an_older_node_has_no_shard_count() -> None:
     stored = b"\x01" + msgspec.msgpack.encode(
         [bytes(DRIVE), "n", "n:1", "h", "z", "/d", "up", 100, 50]
     )

@@ -42,13 +42,13 @@ from placement.metastore.transactions import check_txn
 from placement.runtime.clock import SystemClock
 
 
-def waiting(*txns: Txn, size_bytes: int = 100) -> deque[QueuedWrite]:
+def make_queue(*txns: Txn, size_bytes: int = 100) -> deque[QueuedWrite]:
     return deque(QueuedWrite(txn, bytes(size_bytes)) for txn in txns)
 
 
-def together(*txns: Txn) -> bool:
+def are_batched(*txns: Txn) -> bool:
     """Return whether the second transaction is batched with the first."""
-    return len(take_writes(waiting(*txns))) == len(txns)
+    return len(take_writes(make_queue(*txns))) == len(txns)
 
 
 PUT_K = Txn(success=(Put(b"k", b""),))
@@ -78,22 +78,22 @@ PUT_K = Txn(success=(Put(b"k", b""),))
         ),
     ],
 )
-def test_members_never_touch_what_another_writes(other: Txn, may: bool) -> None:
-    assert together(PUT_K, other) is may
-    assert together(other, PUT_K) is may
+def test_transaction_is_not_batched_with_a_write_to_its_keys(other: Txn, may: bool) -> None:
+    assert are_batched(PUT_K, other) is may
+    assert are_batched(other, PUT_K) is may
 
 
-def test_members_may_read_the_same() -> None:
+def test_batched_transactions_may_read_the_same_keys() -> None:
     def commit(key: bytes) -> Txn:
         return Txn((exists(b"bucket"), absent(key)), (Put(key, b""),), (Range(b"bucket"),))
 
-    assert together(commit(b"a"), commit(b"b"), commit(b"c"))
+    assert are_batched(commit(b"a"), commit(b"b"), commit(b"c"))
 
 
-def test_what_conflicts_goes_next_and_in_the_order_of_asking() -> None:
+def test_conflicting_transactions_go_in_later_batches_in_order() -> None:
     first, second, third = PUT_K, Txn(success=(Put(b"k", b"2"),)), Txn(success=(Put(b"k", b"3"),))
     other = Txn(success=(Put(b"l", b""),))
-    queue = waiting(first, second, other, third)
+    queue = make_queue(first, second, other, third)
     assert [[item.txn for item in take_writes(queue)] for _ in range(3)] == [
         [first, other],
         [second],
@@ -110,9 +110,9 @@ def test_what_conflicts_goes_next_and_in_the_order_of_asking() -> None:
         Txn(success=(Put(b"x", b""), Range(b"y", revision=7))),
     ],
 )
-def test_some_travel_alone(alone: Txn) -> None:
-    assert not together(PUT_K, alone)
-    assert not together(alone, PUT_K)
+def test_unbatchable_transactions_are_sent_alone(alone: Txn) -> None:
+    assert not are_batched(PUT_K, alone)
+    assert not are_batched(alone, PUT_K)
 
 
 def test_a_batch_keeps_within_the_limits_of_etcd() -> None:
@@ -120,12 +120,12 @@ def test_a_batch_keeps_within_the_limits_of_etcd() -> None:
         return Txn(success=tuple(Put(b"%d/%d" % (prefix, i), b"") for i in range(width)))
 
     for width in (1, 5, 64, 100, 128):
-        batch = take_writes(waiting(*(wide(i, width) for i in range(200))))
+        batch = take_writes(make_queue(*(wide(i, width) for i in range(200))))
         assert len(batch) == max(128 - width, 1)
         check_txn(Txn(success=tuple(item.txn for item in batch)) if batch[1:] else batch[0].txn)
-    heavy = take_writes(waiting(*(wide(i, 1) for i in range(9)), size_bytes=300_000))
+    heavy = take_writes(make_queue(*(wide(i, 1) for i in range(9)), size_bytes=300_000))
     assert len(heavy) == BATCH_SIZE_BYTES_MAX // 300_000
-    assert len(take_writes(waiting(wide(1, 1), size_bytes=1_500_000))) == 1
+    assert len(take_writes(make_queue(wide(1, 1), size_bytes=1_500_000))) == 1
 
 
 def test_reads_fill_a_flat_transaction() -> None:
@@ -160,20 +160,20 @@ COMPARES = st.lists(
 TXNS = st.builds(Txn, COMPARES, BRANCHES, BRANCHES)
 
 
-def found(results: Sequence[Result]) -> list[object]:
+def strip_revisions(results: Sequence[Result]) -> list[object]:
     """Return the results without revisions, which change when transactions are batched."""
-    told: list[object] = []
+    stripped: list[object] = []
     for one in results:
         if isinstance(one, TxnResult):
-            told.append((one.succeeded, found(one.results)))
+            stripped.append((one.succeeded, strip_revisions(one.results)))
         elif isinstance(one, RangeResult):
-            told.append([(kv.key, kv.value, kv.version) for kv in one.kvs])
+            stripped.append([(kv.key, kv.value, kv.version) for kv in one.kvs])
         else:
-            told.append(one)
-    return told
+            stripped.append(one)
+    return stripped
 
 
-def accepted(txn: Txn) -> bool:
+def is_valid(txn: Txn) -> bool:
     try:
         check_txn(txn)
     except DuplicateKey:
@@ -181,13 +181,13 @@ def accepted(txn: Txn) -> bool:
     return True
 
 
-@given(st.lists(TXNS.filter(accepted), min_size=2, max_size=5))
-def test_a_batch_means_what_its_members_mean_one_after_the_other(txns: list[Txn]) -> None:
-    async def scene() -> None:
+@given(st.lists(TXNS.filter(is_valid), min_size=2, max_size=5))
+def test_batch_is_equivalent_to_running_its_transactions_in_order(txns: list[Txn]) -> None:
+    async def scenario() -> None:
         shared, single = MemoryMetastore(SystemClock()), MemoryMetastore(SystemClock())
         for store in (shared, single):
             await store.txn(Txn(success=(Put(b"a", b"0"), Put(b"c", b"0"))))
-        queue = waiting(*txns)
+        queue = make_queue(*txns)
         while queue:
             members = [item.txn for item in take_writes(queue)]
             alone = [await single.txn(txn) for txn in members]
@@ -195,16 +195,16 @@ def test_a_batch_means_what_its_members_mean_one_after_the_other(txns: list[Txn]
                 batch: Sequence[Result] = [await shared.txn(members[0])]
             else:
                 batch = (await shared.txn(Txn(success=tuple(members)))).results
-            assert found(batch) == found(alone)
+            assert strip_revisions(batch) == strip_revisions(alone)
         states = [await store.range(Range(b"\x00", b"\x00")) for store in (shared, single)]
-        assert found(states)[0] == found(states)[1]
+        assert strip_revisions(states)[0] == strip_revisions(states)[1]
         await shared.close()
         await single.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_a_footprint_names_both_branches() -> None:
+def test_footprint_covers_both_branches() -> None:
     txn = Txn(
         (exists(b"c"),),
         (Put(b"p", b""), Range(b"r"), Range(b"s", b"t")),
@@ -223,20 +223,20 @@ class Wire:
 
     def __init__(self, in_flight_max: int = 2) -> None:
         self.sent: list[list[Any]] = []
-        self.answers: list[asyncio.Future[Sequence[Any]]] = []
+        self.responses: list[asyncio.Future[Sequence[Any]]] = []
         self.shared = Coalescer[QueuedRead](take_reads, self.send, in_flight_max=in_flight_max)
 
     async def send(self, batch: list[QueuedRead]) -> Sequence[Any]:
         self.sent.append([item.requests[0] for item in batch])
-        self.answers.append(asyncio.get_running_loop().create_future())
-        return await self.answers[-1]
+        self.responses.append(asyncio.get_running_loop().create_future())
+        return await self.responses[-1]
 
-    def ask(self, name: bytes) -> asyncio.Future[Any]:
+    def submit(self, name: bytes) -> asyncio.Future[Any]:
         return self.shared.submit(QueuedRead([name]))
 
 
-def run(scene: Coroutine[Any, Any, None]) -> None:
-    asyncio.run(asyncio.wait_for(scene, 10))
+def run(scenario: Coroutine[Any, Any, None]) -> None:
+    asyncio.run(asyncio.wait_for(scenario, 10))
 
 
 async def settle() -> None:
@@ -244,77 +244,77 @@ async def settle() -> None:
         await asyncio.sleep(0)
 
 
-def test_what_is_asked_in_one_turn_travels_together_and_the_rest_when_it_is_back(
+def test_requests_of_one_loop_iteration_share_a_batch_and_later_ones_wait(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(coalesce, "OVERDUE_SECONDS", 60)  # independent of the machine's speed
 
-    async def scene() -> None:
+    async def scenario() -> None:
         wire = Wire()
-        first = [wire.ask(b"a"), wire.ask(b"b")]
+        first = [wire.submit(b"a"), wire.submit(b"b")]
         await settle()
-        second = wire.ask(b"c")
+        second = wire.submit(b"c")
         await settle()
-        third = wire.ask(b"d")
+        third = wire.submit(b"d")
         await settle()
         assert wire.sent == [[b"a", b"b"]]
-        wire.answers[0].set_result(["A", MetastoreUnavailable("B's own")])
+        wire.responses[0].set_result(["A", MetastoreUnavailable("B's own")])
         assert await first[0] == "A"
         with pytest.raises(MetastoreUnavailable, match="B's own"):
             await first[1]
         await settle()
         assert wire.sent[1:] == [[b"c", b"d"]]
-        wire.answers[1].set_result(["C", "D"])
+        wire.responses[1].set_result(["C", "D"])
         assert [await second, await third] == ["C", "D"]
         assert (wire.shared.batches, wire.shared.members) == (2, 4)
 
-    run(scene())
+    run(scenario())
 
 
-def test_many_that_wait_do_not_wait_for_the_batch_before_them(
+def test_long_queue_does_not_wait_for_the_previous_batch(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(coalesce, "OVERDUE_SECONDS", 60)  # independent of the machine's speed
 
-    async def scene() -> None:
+    async def scenario() -> None:
         wire = Wire()
-        wire.ask(b"first")
+        wire.submit(b"first")
         await settle()
         for i in range(2 * EAGER_BATCH_SIZE):
-            wire.ask(b"%d" % i)
+            wire.submit(b"%d" % i)
             await settle()
         # Two batches are in flight. The other requests wait for either to finish.
         assert [len(batch) for batch in wire.sent] == [1, EAGER_BATCH_SIZE]
-        wire.answers[0].set_result([""])
+        wire.responses[0].set_result([""])
         await settle()
         assert [len(batch) for batch in wire.sent] == [1, EAGER_BATCH_SIZE, EAGER_BATCH_SIZE]
-        for answer, batch in zip(wire.answers[1:], wire.sent[1:], strict=True):
-            answer.set_result([""] * len(batch))
+        for response, batch in zip(wire.responses[1:], wire.sent[1:], strict=True):
+            response.set_result([""] * len(batch))
         await settle()
 
-    run(scene())
+    run(scenario())
 
 
-def test_a_batch_that_does_not_come_back_holds_nobody_up() -> None:
-    async def scene() -> None:
+def test_stuck_batch_does_not_block_later_requests() -> None:
+    async def scenario() -> None:
         wire = Wire()
-        wire.ask(b"stuck")
+        wire.submit(b"stuck")
         await settle()
-        answered = wire.ask(b"a")
+        completed = wire.submit(b"a")
         await settle()
         assert len(wire.sent) == 1
         await asyncio.sleep(2 * OVERDUE_SECONDS)
         assert wire.sent == [[b"stuck"], [b"a"]]
-        wire.answers[1].set_result(["A"])
-        assert await answered == "A"
-        wire.answers[0].set_result([""])
+        wire.responses[1].set_result(["A"])
+        assert await completed == "A"
+        wire.responses[0].set_result([""])
         await settle()
 
-    run(scene())
+    run(scenario())
 
 
-def test_what_a_batch_left_behind_does_not_wait_for_one_that_is_stuck() -> None:
-    async def scene() -> None:
+def test_requests_left_out_of_a_stuck_batch_do_not_wait_for_it() -> None:
+    async def scenario() -> None:
         stuck = asyncio.Event()
 
         async def send(batch: list[QueuedWrite]) -> Sequence[str]:
@@ -331,67 +331,67 @@ def test_what_a_batch_left_behind_does_not_wait_for_one_that_is_stuck() -> None:
         stuck.set()
         await late
 
-    run(scene())
+    run(scenario())
 
 
-def test_an_error_of_a_batch_is_everybodys_and_each_has_an_own() -> None:
-    async def scene() -> None:
+def test_batch_error_gives_each_caller_its_own_exception() -> None:
+    async def scenario() -> None:
         wire = Wire()
-        both = [wire.ask(b"a"), wire.ask(b"b")]
+        both = [wire.submit(b"a"), wire.submit(b"b")]
         await settle()
-        wire.answers[0].set_exception(OutcomeUnknown("lost"))
-        told = await asyncio.gather(*both, return_exceptions=True)
-        assert [type(one) for one in told] == [OutcomeUnknown, OutcomeUnknown]
-        assert told[0] is not told[1]
+        wire.responses[0].set_exception(OutcomeUnknown("lost"))
+        results = await asyncio.gather(*both, return_exceptions=True)
+        assert [type(one) for one in results] == [OutcomeUnknown, OutcomeUnknown]
+        assert results[0] is not results[1]
 
-    run(scene())
+    run(scenario())
 
 
-def test_who_gave_up_before_the_batch_left_is_not_sent() -> None:
-    async def scene() -> None:
+def test_request_canceled_while_queued_is_not_sent() -> None:
+    async def scenario() -> None:
         wire = Wire(in_flight_max=1)
-        wire.ask(b"a")
+        wire.submit(b"a")
         await settle()
-        gone, stays = wire.ask(b"b"), wire.ask(b"c")
+        gone, stays = wire.submit(b"b"), wire.submit(b"c")
         gone.cancel()
-        wire.answers[0].set_result(["A"])
+        wire.responses[0].set_result(["A"])
         await settle()
         assert wire.sent[1:] == [[b"c"]]
-        wire.answers[1].set_result(["C"])
+        wire.responses[1].set_result(["C"])
         assert await stays == "C"
-        alone = wire.ask(b"d")
+        alone = wire.submit(b"d")
         alone.cancel()
         await settle()
         assert len(wire.sent) == 2
 
-    run(scene())
+    run(scenario())
 
 
-def test_closing_refuses_what_waits_and_what_comes() -> None:
-    async def scene() -> None:
+def test_close_rejects_queued_and_new_requests() -> None:
+    async def scenario() -> None:
         wire = Wire(in_flight_max=1)
-        wire.ask(b"a")
+        wire.submit(b"a")
         await settle()
-        waits = wire.ask(b"b")
+        waits = wire.submit(b"b")
         wire.shared.close()
         with pytest.raises(MetastoreUnavailable, match="closed"):
             await waits
         with pytest.raises(MetastoreUnavailable, match="closed"):
-            wire.ask(b"c")
-        wire.answers[0].set_result(["A"])
+            wire.submit(b"c")
+        wire.responses[0].set_result(["A"])
 
-    run(scene())
+    run(scenario())
 
 
-def test_too_many_are_not_kept_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_queue_rejects_requests(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(coalesce, "WAITING_MAX", 100)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         wire = Wire(in_flight_max=1)
         for _ in range(100):
-            wire.ask(b"a")
+            wire.submit(b"a")
         with pytest.raises(MetastoreUnavailable, match="too many"):
-            wire.ask(b"a")
+            wire.submit(b"a")
         wire.shared.close()
 
-    run(scene())
+    run(scenario())

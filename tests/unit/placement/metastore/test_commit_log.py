@@ -40,7 +40,7 @@ def revisions(found: list[LogRecord], since: int, place: TermId = NOWHERE) -> li
     return [one.after for one in end.records]
 
 
-def test_a_log_of_many_batches_is_followed_at_once() -> None:
+def test_log_with_many_batches_is_replayed_quickly() -> None:
     """The log holds thousands of batches when the metadata snapshot on the drives is an hour
     old.
     """
@@ -50,7 +50,7 @@ def test_a_log_of_many_batches_is_followed_at_once() -> None:
     assert time.process_time() - began < 2
 
 
-def test_the_form_of_a_record() -> None:
+def test_record_format() -> None:
     put = KeyValue(b"k", b"v", 5, 7, 2)
     whole = LogRecord(1, 9, 6, 7, 3, [put], [b"gone"], [(4, 60), (3, 0)], [b"b" * 16], 6, 8, True)
     stored = bytes.fromhex(
@@ -67,7 +67,7 @@ def test_the_form_of_a_record() -> None:
             decode_record(damaged)
 
 
-def test_records_are_followed_from_any_revision_once_each() -> None:
+def test_each_record_is_replayed_once_from_any_revision() -> None:
     log = [record(5, 10, 10), record(5, 10, 12), record(5, 12, 13), record(5, 13, 20)]
     assert revisions([*log[::-1], *log], 10) == [12, 13, 20]
     assert revisions(log, 13) == [20]
@@ -75,7 +75,7 @@ def test_records_are_followed_from_any_revision_once_each() -> None:
     assert revisions(log, 20) == []
 
 
-def test_what_a_later_term_began_without_never_happened() -> None:
+def test_later_term_voids_records_beyond_its_starting_revision() -> None:
     log = [record(5, 10, 12), record(5, 12, 40)]
     assert revisions(log, 10) == [12, 40]
     began = [*log, record(7, 12, 12)]
@@ -87,7 +87,7 @@ def test_what_a_later_term_began_without_never_happened() -> None:
     assert not has_voided_changes(began, 12, TermId(1, 5))
 
 
-def test_a_term_that_nobody_went_on_from_is_passed_over() -> None:
+def test_term_without_a_successor_is_skipped() -> None:
     """Term 6 voided the last write of term 5, but only on a drive that was offline for term 7."""
     log = [record(5, 10, 20), record(5, 20, 28), record(6, 20, 20)]
     assert revisions(log, 10) == [20]
@@ -97,7 +97,7 @@ def test_a_term_that_nobody_went_on_from_is_passed_over() -> None:
     assert revisions(log, 10) == [20, 28, 30]
 
 
-def test_what_too_few_drives_may_have_is_sent_again() -> None:
+def test_records_that_may_be_on_too_few_drives_are_resent() -> None:
     written_short = msgspec.structs.replace(record(5, 12, 13), is_short=True)
     log = [
         record(5, 10, 12),
@@ -114,7 +114,7 @@ def test_what_too_few_drives_may_have_is_sent_again() -> None:
         assert records_to_resend(follow_log([*found, *log[2:]], 12, NOWHERE).records)[0].is_short
 
 
-def test_a_gap_and_another_life_of_the_metadata_are_noticed() -> None:
+def test_gap_and_different_incarnation_are_detected() -> None:
     log = [record(5, 10, 12), record(5, 13, 14)]
     end = follow_log(log, 10, NOWHERE)
     assert end.has_gap
@@ -123,13 +123,13 @@ def test_a_gap_and_another_life_of_the_metadata_are_noticed() -> None:
     assert revisions([record(5, 10, 12), record(9, 12, 13, incarnation=2)], 10) == [12]
 
 
-def test_the_last_batch_counts_only_with_its_blobs() -> None:
+def test_last_batch_is_valid_only_if_its_blobs_exist() -> None:
     log = [record(5, 10, 12), record(5, 12, 14)]
     end = follow_log(log, 10, NOWHERE, lambda last: last.after != 14)
     assert [one.after for one in end.records] == [12]
 
 
-class Drives:
+class RecordingLog:
     """A fake log that records everything appended to it."""
 
     copies = drives = 1
@@ -151,11 +151,11 @@ class Drives:
         done(bool(self.drives))
 
 
-def test_a_lease_that_began_while_drives_were_away_is_in_the_log(tmp_path: Path) -> None:
+def test_lease_granted_while_drives_were_offline_is_logged(tmp_path: Path) -> None:
     """Otherwise the lease's keys would never expire after an older DIR is restored."""
 
-    async def scene() -> None:
-        log = Drives()
+    async def scenario() -> None:
+        log = RecordingLog()
         owner = SqliteOwner(str(tmp_path / "m"), SystemClock())
         await owner.use_log(log, TermId(1, 5))
         log.drives = 0
@@ -166,13 +166,13 @@ def test_a_lease_that_began_while_drives_were_away_is_in_the_log(tmp_path: Path)
         assert [record.leases for record in log.records if record.leases] == [[(lease, 60)]]
         await owner.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_drives_that_refuse_the_log_are_not_sent_all_of_it_again_and_again(tmp_path: Path) -> None:
+def test_log_is_not_resent_repeatedly_to_drives_that_reject_it(tmp_path: Path) -> None:
     """If one drive is full, repeated resends would fill the other drives."""
 
-    class Refusing(Drives):
+    class Refusing(RecordingLog):
         def append(
             self,
             record: LogRecord | None,
@@ -182,8 +182,8 @@ def test_drives_that_refuse_the_log_are_not_sent_all_of_it_again_and_again(tmp_p
         ) -> None:
             super().append(record, cargo, lambda _: done(False))
 
-    async def scene() -> None:
-        log = Drives()
+    async def scenario() -> None:
+        log = RecordingLog()
         owner = SqliteOwner(str(tmp_path / "m"), SystemClock())
         await owner.use_log(log, TermId(1, 5))
         log.drives = 0
@@ -199,12 +199,12 @@ def test_drives_that_refuse_the_log_are_not_sent_all_of_it_again_and_again(tmp_p
         assert revisions(log.records, again.before) == list(range(again.after, owner.revision + 1))
         await owner.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_a_file_that_cannot_tell_what_the_drives_lack_is_given_up(tmp_path: Path) -> None:
-    async def scene() -> None:
-        log = Drives()
+def test_damaged_unlogged_record_stops_the_store(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        log = RecordingLog()
         owner = SqliteOwner(str(tmp_path / "m"), SystemClock())
         await owner.use_log(log, TermId(1, 5))
         log.drives = 0
@@ -218,10 +218,10 @@ def test_a_file_that_cannot_tell_what_the_drives_lack_is_given_up(tmp_path: Path
         with pytest.raises(MetastoreUnavailable, match="fails its checksum"):
             SqliteOwner(str(tmp_path / "m"), SystemClock())
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_a_full_disk_when_drives_come_back_stops_nothing(tmp_path: Path) -> None:
+def test_full_disk_does_not_stop_the_store_when_drives_return(tmp_path: Path) -> None:
     class Full:
         """A connection that has no space to delete the records that the drives have stored."""
 
@@ -238,8 +238,8 @@ def test_a_full_disk_when_drives_come_back_stops_nothing(tmp_path: Path) -> None
         def __getattr__(self, name: str) -> Any:
             return getattr(self.real, name)
 
-    async def scene() -> None:
-        log = Drives()
+    async def scenario() -> None:
+        log = RecordingLog()
         owner = SqliteOwner(str(tmp_path / "m"), SystemClock())
         await owner.use_log(log, TermId(1, 5))
         log.drives = 0
@@ -254,4 +254,4 @@ def test_a_full_disk_when_drives_come_back_stops_nothing(tmp_path: Path) -> None
         assert not list(owner._database.log_state.read_backlog())
         await owner.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

@@ -40,17 +40,17 @@ def copies(directory, *drives):
     return own + [copy(slot, state) for slot, state in enumerate(drives) if state is not None]
 
 
-def rejected(verdict):
-    assert isinstance(verdict, HistoryAgreement), verdict
-    return {one.slot for one in verdict.rejected}
+def rejected(result):
+    assert isinstance(result, HistoryAgreement), result
+    return {one.slot for one in result.rejected}
 
 
-def choices(verdict, trouble):
+def choices(result, trouble):
     """Return what each recovery option would discard."""
-    assert isinstance(verdict, HistoryDispute), verdict
-    assert verdict.reason is trouble
-    assert [verdict.option_of(option.keep) for option in verdict.options] == list(verdict.options)
-    return [rejected(option.agreement) for option in verdict.options]
+    assert isinstance(result, HistoryDispute), result
+    assert result.reason is trouble
+    assert [result.option_of(option.keep) for option in result.options] == list(result.options)
+    return [rejected(option.agreement) for option in result.options]
 
 
 def test_a_minority_from_a_clone_is_outvoted_however_new_it_is():
@@ -69,8 +69,8 @@ def test_a_clone_of_a_running_store_forks_where_the_store_continued():
 
 def test_one_drive_that_is_ahead_is_outvoted_but_two_need_an_operator():
     assert rejected(reconcile_copies(copies(SNAPSHOT, CLONE, *[SNAPSHOT] * 5), SIX)) == {0}
-    verdict = reconcile_copies(copies(SNAPSHOT, CLONE, CLONE, *[SNAPSHOT] * 4), SIX)
-    assert choices(verdict, DisputeReason.ROLLED_BACK) == [{0, 1}, set()]
+    result = reconcile_copies(copies(SNAPSHOT, CLONE, CLONE, *[SNAPSHOT] * 4), SIX)
+    assert choices(result, DisputeReason.ROLLED_BACK) == [{0, 1}, set()]
 
 
 def test_a_tie_and_a_dissenting_dir_need_an_operator():
@@ -95,15 +95,15 @@ def test_missing_rejected_and_restored_drives_share_the_tolerance():
 
 
 def test_drives_that_are_older_than_dir_need_an_operator():
-    verdict = reconcile_copies(copies(STORE, *[SNAPSHOT] * 6), SIX)
-    assert choices(verdict, DisputeReason.ROLLED_BACK) == [{None}, set()]
+    result = reconcile_copies(copies(STORE, *[SNAPSHOT] * 6), SIX)
+    assert choices(result, DisputeReason.ROLLED_BACK) == [{None}, set()]
     assert rejected(reconcile_copies(copies(SNAPSHOT, *[STORE] * 6), SIX)) == set()
 
 
 def test_going_back_skips_a_state_that_only_one_drive_holds():
     almost_current = (STORE[0], STORE[1] - 1)
-    verdict = reconcile_copies(copies(STORE, almost_current, *[SNAPSHOT] * 5), SIX)
-    assert choices(verdict, DisputeReason.ROLLED_BACK) == [{None, 0}, set()]
+    result = reconcile_copies(copies(STORE, almost_current, *[SNAPSHOT] * 5), SIX)
+    assert choices(result, DisputeReason.ROLLED_BACK) == [{None, 0}, set()]
 
 
 def test_drives_that_were_merely_offline_are_not_rolled_back():
@@ -126,7 +126,7 @@ def test_copies_without_a_lineage_are_compared_by_their_terms():
     assert rejected(reconcile_copies([earlier_release(0, 3, 50, 100), *store], SIX)) == set()
 
 
-def test_a_drive_may_be_away_for_more_starts_than_are_remembered():
+def test_drive_may_be_offline_for_more_starts_than_the_lineage_records():
     newest = copy(None, STORE)
     for number in range(RUNS_MAX + 5):
         start = HistoryPosition(1, 200 + number)
@@ -137,25 +137,25 @@ def test_a_drive_may_be_away_for_more_starts_than_are_remembered():
     assert have_forked(copy(0, CLONE), newest)
 
 
-def test_every_mixture_has_one_verdict_and_every_choice_settles_it():
+def test_every_mix_of_copies_has_one_result_and_every_choice_resolves_it():
     chance = random.Random(0)
     states = (SNAPSHOT, STORE, CLONE, ((FIRST,), 150), None)
     for directory, drives in itertools.product(
         states, itertools.combinations_with_replacement(states, 6)
     ):
         found = copies(directory, *drives)
-        verdict, shuffled = (
+        result, shuffled = (
             reconcile_copies(found, SIX),
             reconcile_copies(chance.sample(found, len(found)), SIX),
         )
-        if isinstance(verdict, HistoryAgreement):
-            assert rejected(verdict) == rejected(shuffled)
-            assert None not in rejected(verdict)
-            assert len(verdict.rejected) <= SIX.tolerance
+        if isinstance(result, HistoryAgreement):
+            assert rejected(result) == rejected(shuffled)
+            assert None not in rejected(result)
+            assert len(result.rejected) <= SIX.tolerance
             continue
         assert isinstance(shuffled, HistoryDispute)
-        for option in verdict.options:
-            assert verdict.option_of(option.keep) is option, (directory, drives)
+        for option in result.options:
+            assert result.option_of(option.keep) is option, (directory, drives)
             start = HistoryPosition(2, 1000)
             chosen = MetadataCopy(
                 None, option.agreement.next_lineage(b"next", start, merges=True), start, start

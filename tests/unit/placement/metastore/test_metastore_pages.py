@@ -12,24 +12,24 @@ from placement.runtime.clock import SystemClock
 WITHIN = [b"b/%d" % number for number in range(6)]
 
 
-async def filled() -> MemoryMetastore:
+async def make_store() -> MemoryMetastore:
     store = MemoryMetastore(SystemClock())
     await store.txn(Txn((), tuple(Put(key, b"v") for key in (b"a", *WITHIN, b"c"))))
     return store
 
 
 @pytest.mark.parametrize("page_keys", [1, 4, 6, 7])
-def test_every_key_under_a_prefix_comes_once(page_keys: int) -> None:
+def test_every_key_under_a_prefix_is_returned_once(page_keys: int) -> None:
     async def main() -> None:
-        found = all_under(await filled(), b"b/", page_keys=page_keys, keys_only=True)
+        found = all_under(await make_store(), b"b/", page_keys=page_keys, keys_only=True)
         assert [(kv.key, kv.value) async for kv in found] == [(key, b"") for key in WITHIN]
 
     asyncio.run(main())
 
 
-def test_a_page_is_read_after_the_work_on_the_one_before() -> None:
+def test_next_page_is_read_after_the_previous_page_is_processed() -> None:
     async def main() -> None:
-        store = await filled()
+        store = await make_store()
         seen: list[list[bytes]] = []
         async for page in pages_under(store, b"b/", page_keys=2):
             seen.append([kv.key for kv in page.kvs])
@@ -42,7 +42,7 @@ def test_a_page_is_read_after_the_work_on_the_one_before() -> None:
 @pytest.mark.parametrize("page_keys", [1, 2, 3, 5, 100])
 def test_every_group_under_a_prefix_is_found_however_large_it_is(page_keys: int) -> None:
     async def main() -> None:
-        store = await filled()
+        store = await make_store()
         names = [b"q/a/1", b"q/a/2", b"q/a/3", b"q/a/4", b"q/b/1", b"q/c/1", b"q/c/2", b"r/d/1"]
         await store.txn(Txn((), tuple(Put(name, b"v") for name in names)))
         found = await groups_under(store, b"q/", lambda key: key[:4], page_keys=page_keys)

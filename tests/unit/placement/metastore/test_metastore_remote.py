@@ -22,14 +22,14 @@ from placement.runtime.clock import SystemClock
 PUT = Txn(success=(Put(b"k", b"v"),))
 
 
-def test_a_lost_owner_leaves_outcomes_unknown_reads_working_and_watches_ended() -> None:
-    async def scene(folder: str) -> None:
+def test_losing_the_owner_leaves_outcomes_unknown_and_ends_watches_but_not_reads() -> None:
+    async def scenario(folder: str) -> None:
         path, socket = os.path.join(folder, "m"), os.path.join(folder, "s")
         owner = SqliteOwner(path, SystemClock())
-        asked = asyncio.Event()
+        received = asyncio.Event()
 
         def swallow(request: Request) -> None:
-            asked.set()
+            received.set()
 
         mute = RpcServer({**serve_metastore(owner), Verb.TXN: swallow}, name="mute")
         await mute.listen_unix(socket)
@@ -38,7 +38,7 @@ def test_a_lost_owner_leaves_outcomes_unknown_reads_working_and_watches_ended() 
         watch = store.watch(b"k")
         await anext(watch)
         sent = asyncio.ensure_future(store.txn(PUT))
-        await asked.wait()
+        await received.wait()
         await mute.close(drain_seconds=0)
         with pytest.raises(OutcomeUnknown):
             await sent
@@ -62,11 +62,11 @@ def test_a_lost_owner_leaves_outcomes_unknown_reads_working_and_watches_ended() 
         await owner.close()
 
     with tempfile.TemporaryDirectory(prefix="meta") as folder:
-        asyncio.run(scene(folder))
+        asyncio.run(scenario(folder))
 
 
-def test_a_watcher_that_leaves_is_forgotten_and_nonsense_is_refused() -> None:
-    async def scene(folder: str) -> None:
+def test_closed_watch_is_removed_and_malformed_requests_are_rejected() -> None:
+    async def scenario(folder: str) -> None:
         path, socket = os.path.join(folder, "m"), os.path.join(folder, "s")
         owner = SqliteOwner(path, SystemClock())
         server = RpcServer(serve_metastore(owner), name="owner")
@@ -90,11 +90,11 @@ def test_a_watcher_that_leaves_is_forgotten_and_nonsense_is_refused() -> None:
         await owner.close()
 
     with tempfile.TemporaryDirectory(prefix="meta") as folder:
-        asyncio.run(scene(folder))
+        asyncio.run(scenario(folder))
 
 
-def test_what_one_process_committed_another_reads_at_once() -> None:
-    async def scene(folder: str) -> None:
+def test_commit_is_immediately_visible_to_another_process() -> None:
+    async def scenario(folder: str) -> None:
         path, socket = os.path.join(folder, "m"), os.path.join(folder, "s")
         owner = SqliteOwner(path, SystemClock())
         server = RpcServer(serve_metastore(owner), name="owner")
@@ -116,14 +116,16 @@ def test_what_one_process_committed_another_reads_at_once() -> None:
         await owner.close()
 
     with tempfile.TemporaryDirectory(prefix="meta") as folder:
-        asyncio.run(scene(folder))
+        asyncio.run(scenario(folder))
 
 
-def test_changes_are_gathered_for_who_keeps_books(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_watch_with_previous_values_receives_changes_in_batches(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     pace_seconds = 0.5
     monkeypatch.setattr(rpc_handlers, "WATCH_BATCH_SECONDS", pace_seconds)
 
-    async def scene(store: EmbeddedMetastore) -> None:
+    async def scenario(store: EmbeddedMetastore) -> None:
         loop = asyncio.get_running_loop()
         watch = store.watch(b"k", b"l", previous=True)
         await anext(watch)
@@ -141,15 +143,15 @@ def test_changes_are_gathered_for_who_keeps_books(monkeypatch: pytest.MonkeyPatc
         assert [kv and kv.value for kv in befores[1::2]] == [b"%d" % n for n in range(0, 20, 2)]
         await watch.aclose()  # type: ignore[attr-defined]
 
-    run_with_owner(scene)
+    run_with_owner(scenario)
 
 
-def test_who_keeps_books_does_not_fall_behind(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_watch_with_previous_values_does_not_fall_behind(monkeypatch: pytest.MonkeyPatch) -> None:
     """Batches of the maximum size are sent without a pause between them."""
     monkeypatch.setattr(rpc_handlers, "WATCH_BATCH_SECONDS", 3600.0)
     monkeypatch.setattr(rpc_handlers, "WATCH_BATCH_EVENTS", 8)
 
-    async def scene(store: EmbeddedMetastore) -> None:
+    async def scenario(store: EmbeddedMetastore) -> None:
         for number in range(4):
             puts = tuple(Put(b"k%d/%d" % (number, n), b"") for n in range(10))
             done = await store.txn(Txn(success=puts))
@@ -163,10 +165,10 @@ def test_who_keeps_books_does_not_fall_behind(monkeypatch: pytest.MonkeyPatch) -
             assert len((await anext(watch)).events) == 10
         await watch.aclose()  # type: ignore[attr-defined]
 
-    run_with_owner(scene)
+    run_with_owner(scenario)
 
 
-def run_with_owner(scene: Callable[[EmbeddedMetastore], Awaitable[None]]) -> None:
+def run_with_owner(scenario: Callable[[EmbeddedMetastore], Awaitable[None]]) -> None:
     """Run the scenario with a store that is connected to an owner over a socket."""
 
     async def run(folder: str) -> None:
@@ -177,7 +179,7 @@ def run_with_owner(scene: Callable[[EmbeddedMetastore], Awaitable[None]]) -> Non
         client = await RpcClient.connect(socket, name="keeper")
         store = EmbeddedMetastore(path, client)
         try:
-            await scene(store)
+            await scenario(store)
         finally:
             await store.close()
             await client.close()

@@ -109,11 +109,11 @@ def test_reads_and_watches_have_their_golden_bytes() -> None:
 
 
 @given(_txns(st.recursive(leaves, _txns, max_leaves=12)))
-def test_every_transaction_survives_the_wire(txn: Txn) -> None:
+def test_every_transaction_round_trips(txn: Txn) -> None:
     assert decode_txn(encode_txn(txn)) == txn
 
 
-def test_results_reads_and_batches_survive_the_wire() -> None:
+def test_results_reads_and_batches_round_trip() -> None:
     assert decode_txn_result(memoryview(encode_txn_result(RESULT))) == RESULT
     ranges = (Range(b"a"), Range(b"b", b"c", 1, 2, True, True))
     assert decode_ranges(encode_ranges(ranges)) == ranges
@@ -146,7 +146,7 @@ def test_a_later_minor_version_may_append_values() -> None:
         encode_values(1, 2, 3),
     ],
 )
-def test_what_is_no_transaction_is_a_protocol_error(data: bytes) -> None:
+def test_malformed_transaction_is_a_protocol_error(data: bytes) -> None:
     with pytest.raises(ProtocolError):
         decode_txn(data)
 
@@ -170,7 +170,7 @@ def test_random_bytes_are_a_transaction_or_a_protocol_error(data: bytes) -> None
         MetastoreFull("full"),
     ],
 )
-def test_errors_arrive_as_what_they_were(error: Exception) -> None:
+def test_errors_keep_their_type_over_the_wire(error: Exception) -> None:
     arrived = from_remote_error(to_remote_error(error))
     assert (type(arrived), str(arrived)) == (type(error), str(error))
 

@@ -48,9 +48,9 @@ def loop_kind(request: pytest.FixtureRequest) -> None:
     LOOPS[0] = request.param
 
 
-def run(scene: Coroutine[Any, Any, T]) -> T:
+def run(scenario: Coroutine[Any, Any, T]) -> T:
     with asyncio.Runner(loop_factory=LOOPS[0]) as runner:
-        return runner.run(scene)
+        return runner.run(scenario)
 
 
 @pytest.fixture
@@ -112,8 +112,8 @@ async def pair(folder: str, seen: list[Request] | None = None):
 
 
 @pytest.mark.parametrize("size", [0, 1, 1000, 16383, 16384, 70_000, 300_000, 3_000_000])
-def test_a_payload_of_any_size_comes_back_equal(folder: str, size: int) -> None:
-    async def scene() -> None:
+def test_payload_of_any_size_round_trips(folder: str, size: int) -> None:
+    async def scenario() -> None:
         async with pair(folder) as (_, client, _path):
             payload = os.urandom(size)
             half = size // 2
@@ -124,11 +124,11 @@ def test_a_payload_of_any_size_comes_back_equal(folder: str, size: int) -> None:
                 assert reply.header == b"h%d" % index
                 assert reply.payload == payload
 
-    run(scene())
+    run(scenario())
 
 
-def test_answers_find_their_calls_out_of_order(folder: str) -> None:
-    async def scene() -> None:
+def test_out_of_order_responses_are_matched_to_their_calls(folder: str) -> None:
+    async def scenario() -> None:
         async with pair(folder) as (_, client, _path):
             slow = client.call(SLOW, b"")
             fast = await client.call(ECHO, b"fast")
@@ -136,11 +136,11 @@ def test_answers_find_their_calls_out_of_order(folder: str) -> None:
             assert not slow.done()
             assert (await slow).header == b"late"
 
-    run(scene())
+    run(scenario())
 
 
 def test_errors_arrive_with_their_code(folder: str, caplog: pytest.LogCaptureFixture) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with pair(folder) as (_, client, _path):
             for verb, code in (
                 (FAIL, 77),
@@ -151,12 +151,12 @@ def test_errors_arrive_with_their_code(folder: str, caplog: pytest.LogCaptureFix
                     await client.call(verb, b"")
                 assert caught.value.code == code
 
-    run(scene())
+    run(scenario())
     assert "an RPC handler failed" in caplog.text
 
 
-def test_a_call_past_its_time_is_lost_and_cancelled_at_the_peer(folder: str) -> None:
-    async def scene() -> None:
+def test_timed_out_call_fails_and_is_canceled_at_the_peer(folder: str) -> None:
+    async def scenario() -> None:
         seen: list[Request] = []
         cancelled = []
         async with pair(folder, seen) as (_, client, _path):
@@ -170,11 +170,11 @@ def test_a_call_past_its_time_is_lost_and_cancelled_at_the_peer(folder: str) -> 
             seen[0].reply(b"too late")
             assert (await client.call(ECHO, b"x")).header == b"x"
 
-    run(scene())
+    run(scenario())
 
 
 def test_cancelling_the_caller_cancels_the_task_at_the_peer(folder: str) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         seen: list[Request] = []
         async with pair(folder, seen) as (_, client, _path):
             call = client.call(TASK, b"")
@@ -185,11 +185,11 @@ def test_cancelling_the_caller_cancels_the_task_at_the_peer(folder: str) -> None
             await eventually_async(lambda: tasks[0].done())
             assert tasks[0].cancelled()
 
-    run(scene())
+    run(scenario())
 
 
 def test_a_stream_ends_and_a_closed_one_is_cancelled(folder: str) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         seen: list[Request] = []
         async with pair(folder, seen) as (_, client, _path):
             elements = [bytes(reply.header) async for reply in client.stream(COUNT, b"5")]
@@ -200,11 +200,11 @@ def test_a_stream_ends_and_a_closed_one_is_cancelled(folder: str) -> None:
             await stream.aclose()
             await eventually_async(lambda: not seen[1].open)
 
-    run(scene())
+    run(scenario())
 
 
 def test_a_consumer_that_falls_behind_loses_its_stream(folder: str) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         seen: list[Request] = []
         async with pair(folder, seen) as (_, client, _path):
             stream = client.stream(COUNT, b"9000")
@@ -214,11 +214,11 @@ def test_a_consumer_that_falls_behind_loses_its_stream(folder: str) -> None:
                 async for _ in stream:
                     pass
 
-    run(scene())
+    run(scenario())
 
 
-def test_a_broken_connection_fails_open_calls_and_comes_back(folder: str) -> None:
-    async def scene() -> None:
+def test_broken_connection_fails_pending_calls_and_reconnects(folder: str) -> None:
+    async def scenario() -> None:
         seen: list[Request] = []
         down: list[bool] = []
         async with pair(folder, seen) as (server, client, path):
@@ -238,19 +238,19 @@ def test_a_broken_connection_fails_open_calls_and_comes_back(folder: str) -> Non
             assert (await client.call(ECHO, b"x")).header == b"x"
             await again.close(drain_seconds=0)
 
-    run(scene())
+    run(scenario())
 
 
-def test_connecting_to_nobody_gives_up_in_time(folder: str) -> None:
-    async def scene() -> None:
+def test_connecting_without_a_listener_times_out(folder: str) -> None:
+    async def scenario() -> None:
         with pytest.raises(PeerUnavailable):
             await RpcClient.connect(os.path.join(folder, "none"), name="c", timeout_seconds=0.1)
 
-    run(scene())
+    run(scenario())
 
 
-def test_a_stale_socket_is_replaced_and_a_living_one_is_not(folder: str) -> None:
-    async def scene() -> None:
+def test_stale_socket_is_replaced_but_a_live_socket_is_not(folder: str) -> None:
+    async def scenario() -> None:
         path = os.path.join(folder, "s")
         stale = socket.socket(socket.AF_UNIX)
         stale.bind(path)
@@ -265,11 +265,11 @@ def test_a_stale_socket_is_replaced_and_a_living_one_is_not(folder: str) -> None
         with pytest.raises(FileExistsError):
             await RpcServer({}, name="three").listen_unix(path)
 
-    run(scene())
+    run(scenario())
 
 
-def test_a_process_takes_the_socket_of_the_one_that_it_replaces(folder: str) -> None:
-    async def scene() -> None:
+def test_process_takes_over_the_socket_of_its_predecessor(folder: str) -> None:
+    async def scenario() -> None:
         path = os.path.join(folder, "s")
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as dying:
             dying.bind(path)
@@ -281,11 +281,11 @@ def test_a_process_takes_the_socket_of_the_one_that_it_replaces(folder: str) -> 
             await client.close()
             await server.close()
 
-    run(scene())
+    run(scenario())
 
 
-def test_too_large_a_request_is_refused_and_too_large_an_answer_is_an_error(folder: str) -> None:
-    async def scene() -> None:
+def test_oversized_request_is_rejected_and_oversized_response_is_an_error(folder: str) -> None:
+    async def scenario() -> None:
         def big(request: Request) -> None:
             request.reply(b"", (bytes(17 << 20),))
 
@@ -301,7 +301,7 @@ def test_too_large_a_request_is_refused_and_too_large_an_answer_is_an_error(fold
         await client.close()
         await server.close(drain_seconds=0)
 
-    run(scene())
+    run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -315,7 +315,7 @@ def test_too_large_a_request_is_refused_and_too_large_an_answer_is_an_error(fold
     ],
 )
 def test_a_peer_that_does_not_speak_the_protocol_is_cut_off(folder: str, garbage: bytes) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with pair(folder) as (_, client, path):
             reader, writer = await asyncio.open_unix_connection(path)
             writer.write(garbage)
@@ -327,11 +327,11 @@ def test_a_peer_that_does_not_speak_the_protocol_is_cut_off(folder: str, garbage
                 await writer.wait_closed()
             assert (await client.call(ECHO, b"still here")).header == b"still here"
 
-    run(scene())
+    run(scenario())
 
 
-def test_a_peer_that_does_not_read_is_not_read_from(folder: str) -> None:
-    async def scene() -> None:
+def test_server_stops_reading_from_a_peer_that_does_not_read(folder: str) -> None:
+    async def scenario() -> None:
         async with pair(folder) as (server, _, path):
             reader, writer = await asyncio.open_unix_connection(path, limit=1 << 16)
             header, payload = encode_hello("mute")
@@ -355,7 +355,7 @@ def test_a_peer_that_does_not_read_is_not_read_from(folder: str) -> None:
             writer.close()
             await writer.wait_closed()
 
-    run(scene())
+    run(scenario())
 
 
 class _Wire(asyncio.Transport):
@@ -379,10 +379,10 @@ class _Wire(asyncio.Transport):
         pass
 
 
-def _cut(stream: bytes, pieces: list[int]) -> list[tuple[int, int, bytes, bytes]]:
+def _parse_in_pieces(stream: bytes, pieces: list[int]) -> list[tuple[int, int, bytes, bytes]]:
     """Return the frames that a receiver parses when the stream arrives in pieces of these sizes."""
 
-    async def scene() -> list[tuple[int, int, bytes, bytes]]:
+    async def scenario() -> list[tuple[int, int, bytes, bytes]]:
         frames: list[tuple[int, int, bytes, bytes]] = []
         hellos: list[Hello] = []
         protocol = FramedProtocol(
@@ -407,7 +407,7 @@ def _cut(stream: bytes, pieces: list[int]) -> list[tuple[int, int, bytes, bytes]
         assert [hello.name for hello in hellos] == ["peer"]
         return frames
 
-    return run(scene())
+    return run(scenario())
 
 
 @settings(
@@ -430,9 +430,9 @@ def test_frames_are_the_same_however_the_bytes_arrive(
         stream += head + body
         expected.append((index, 7, head, body))
     trailing = FRAME_HEADER.pack(50, 99, 7, FrameKind.CALL, 0, 0, 0)
-    assert _cut(stream + trailing, pieces) == expected
+    assert _parse_in_pieces(stream + trailing, pieces) == expected
     if len(stream) < 2000:
-        assert _cut(stream, [1]) == expected
+        assert _parse_in_pieces(stream, [1]) == expected
 
 
 def test_frame_hello_and_error_have_their_golden_bytes() -> None:
@@ -445,7 +445,7 @@ def test_frame_hello_and_error_have_their_golden_bytes() -> None:
     assert encode_error(77, "é").hex() == "4d000000c3a9"
 
 
-def test_hello_and_error_refuse_what_they_cannot_read() -> None:
+def test_malformed_hello_and_error_are_rejected() -> None:
     header, payload = encode_hello("node")
     assert decode_hello(header + b"later fields", payload).name == "node"
     for bad in (b"", header[:-1], b"X" + header[1:], header[:8] + b"\x02\x00\x03\x00" + bytes(8)):

@@ -47,9 +47,9 @@ OTHER_KEY = ClusterKey(bytes(32))
 ECHO, NEVER = 1, 2
 
 
-def run(scene: Coroutine[Any, Any, T]) -> T:
+def run(scenario: Coroutine[Any, Any, T]) -> T:
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        return runner.run(scene)
+        return runner.run(scenario)
 
 
 def frame(kind: int, header: bytes, payload: bytes = b"", size: int | None = None) -> bytes:
@@ -74,8 +74,8 @@ async def listening(seen: list[Request] | None = None, tls: ssl.SSLContext | Non
         await server.close(drain_seconds=0.05)
 
 
-def test_peers_with_the_same_key_understand_each_other() -> None:
-    async def scene() -> None:
+def test_peers_with_the_same_key_can_communicate() -> None:
+    async def scenario() -> None:
         async with listening() as (server, port):
             client = await RpcClient.connect(TcpEndpoint("127.0.0.1", port, KEY), name="gateway")
             reply = await client.call(ECHO, b"head", [bytes(3_000_000)])
@@ -84,11 +84,11 @@ def test_peers_with_the_same_key_understand_each_other() -> None:
             assert [c.peer_name for c in server.connections] == ["gateway"]
             await client.close()
 
-    run(scene())
+    run(scenario())
 
 
 def test_a_wrong_key_is_one_clear_error_on_both_ends(caplog: pytest.LogCaptureFixture) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with listening() as (server, port):
             with pytest.raises(PeerUnavailable, match="the peer has a different cluster key"):
                 await RpcClient.connect(
@@ -96,16 +96,16 @@ def test_a_wrong_key_is_one_clear_error_on_both_ends(caplog: pytest.LogCaptureFi
                 )
             await eventually_async(lambda: not server.connections)
 
-    run(scene())
-    said = [record.getMessage() for record in caplog.records]
-    assert sum("cannot connect" in words for words in said) == 1
+    run(scenario())
+    messages = [record.getMessage() for record in caplog.records]
+    assert sum("cannot connect" in words for words in messages) == 1
     assert any(
         "an unauthenticated peer closed: the peer has a different cluster key" in words
-        for words in said
+        for words in messages
     )
 
 
-def test_an_end_without_a_key_is_refused_by_both() -> None:
+def test_peer_without_a_key_is_rejected_in_both_directions() -> None:
     with pytest.raises(ProtocolError, match="does not authenticate"):
         Handshake("a", Role.LISTENS, KEY).receive_hello(*encode_hello("b"))
     with pytest.raises(ProtocolError, match="requires a cluster key"):
@@ -132,7 +132,7 @@ def test_a_proof_is_good_for_one_connection_and_one_direction() -> None:
         Handshake("l", Role.LISTENS, KEY).verify_proof(dialers_proof)
 
 
-def test_keys_of_another_length_and_odd_addresses_are_refused() -> None:
+def test_wrong_key_length_and_invalid_addresses_are_rejected() -> None:
     for wrong in (b"", bytes(31), bytes(33)):
         with pytest.raises(ValueError, match="32 bytes"):
             ClusterKey(wrong)
@@ -145,10 +145,10 @@ def test_keys_of_another_length_and_odd_addresses_are_refused() -> None:
             parse_address(odd)
 
 
-def _speak(data: bytes, caplog: pytest.LogCaptureFixture) -> str:
+def _send_unauthenticated(data: bytes, caplog: pytest.LogCaptureFixture) -> str:
     """Send `data` as an unauthenticated peer and return what the listener logs."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with listening() as (server, port):
             reader, writer = await asyncio.open_connection("127.0.0.1", port)
             writer.write(data)
@@ -160,7 +160,7 @@ def _speak(data: bytes, caplog: pytest.LogCaptureFixture) -> str:
             with suppress(ConnectionError):
                 await writer.wait_closed()
 
-    run(scene())
+    run(scenario())
     return caplog.messages[-1]
 
 
@@ -187,16 +187,16 @@ def _speak(data: bytes, caplog: pytest.LogCaptureFixture) -> str:
         ),
     ],
 )
-def test_strangers_are_turned_away_with_a_reason(
+def test_invalid_handshake_is_rejected_with_a_reason(
     data: bytes, words: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    assert words in _speak(data, caplog)
+    assert words in _send_unauthenticated(data, caplog)
 
 
 @settings(max_examples=40, deadline=None)
 @given(st.lists(st.binary(max_size=200), max_size=5), st.booleans())
-def test_no_bytes_of_a_stranger_reach_a_handler(pieces: list[bytes], greet: bool) -> None:
-    async def scene() -> None:
+def test_unauthenticated_bytes_never_reach_a_handler(pieces: list[bytes], greet: bool) -> None:
+    async def scenario() -> None:
         seen: list[Request] = []
         async with listening(seen) as (server, port):
             reader, writer = await asyncio.open_connection("127.0.0.1", port)
@@ -223,13 +223,13 @@ def test_no_bytes_of_a_stranger_reach_a_handler(pieces: list[bytes], greet: bool
             assert bytes((await client.call(ECHO, b"still here")).header) == b"still here"
             await client.close()
 
-    run(scene())
+    run(scenario())
 
 
-def test_a_peer_that_never_introduces_itself_is_cut(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_peer_that_sends_no_hello_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("placement.rpc.frame_streams.HANDSHAKE_SECONDS", 0.1)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with listening() as (server, port):
             reader, writer = await asyncio.open_connection("127.0.0.1", port)
             async with asyncio.timeout(5):
@@ -241,13 +241,13 @@ def test_a_peer_that_never_introduces_itself_is_cut(monkeypatch: pytest.MonkeyPa
                 await writer.wait_closed()
             await eventually_async(lambda: not server.connections)
 
-    run(scene())
+    run(scenario())
 
 
-def test_strangers_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unauthenticated_connections_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server_module, "UNAUTHENTICATED_MAX", 3)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with listening() as (server, port):
             streams = [await asyncio.open_connection("127.0.0.1", port) for _ in range(6)]
             await eventually_async(lambda: len(server.connections) == 3)
@@ -256,11 +256,11 @@ def test_strangers_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
                 with suppress(ConnectionError):
                     await writer.wait_closed()
 
-    run(scene())
+    run(scenario())
 
 
 def test_background_requests_leave_room_for_clients() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         seen: list[Request] = []
         async with listening(seen) as (_, port):
             client = await RpcClient.connect(TcpEndpoint("127.0.0.1", port, KEY), name="g")
@@ -285,11 +285,11 @@ def test_background_requests_leave_room_for_clients() -> None:
             await asyncio.gather(*later)
             await client.close()
 
-    run(scene())
+    run(scenario())
 
 
-def test_clients_that_follow_changes_leave_room_for_background_requests() -> None:
-    async def scene() -> None:
+def test_client_watches_leave_room_for_background_requests() -> None:
+    async def scenario() -> None:
         seen: list[Request] = []
         async with listening(seen) as (_, port):
             client = await RpcClient.connect(TcpEndpoint("127.0.0.1", port, KEY), name="g")
@@ -305,11 +305,11 @@ def test_clients_that_follow_changes_leave_room_for_background_requests() -> Non
                 each.cancel()
             await client.close()
 
-    run(scene())
+    run(scenario())
 
 
-def test_a_background_request_that_waits_beyond_its_time_never_begins() -> None:
-    async def scene() -> None:
+def test_background_request_that_times_out_in_the_queue_never_starts() -> None:
+    async def scenario() -> None:
         seen: list[Request] = []
         async with listening(seen) as (_, port):
             client = await RpcClient.connect(TcpEndpoint("127.0.0.1", port, KEY), name="g")
@@ -331,13 +331,13 @@ def test_a_background_request_that_waits_beyond_its_time_never_begins() -> None:
             assert all(bytes(request.header) != b"late" for request in seen)
             await client.close()
 
-    run(scene())
+    run(scenario())
 
 
 def test_bytes_of_open_requests_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server_module, "REQUESTS_SIZE_BYTES_MAX", 1 << 20)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         seen: list[Request] = []
         async with listening(seen) as (_, port):
             client = await RpcClient.connect(TcpEndpoint("127.0.0.1", port, KEY), name="g")
@@ -345,20 +345,20 @@ def test_bytes_of_open_requests_are_bounded(monkeypatch: pytest.MonkeyPatch) -> 
             await eventually_async(lambda: len(seen) >= 3)
             await asyncio.sleep(0.05)
             assert len(seen) <= 4
-            answered = 0
-            while answered < 20:
+            completed = 0
+            while completed < 20:
                 await eventually_async(lambda: any(request.open for request in seen))
                 for request in [r for r in seen if r.open]:
                     request.reply(b"")
-                    answered += 1
+                    completed += 1
             await asyncio.gather(*calls)
             await client.close()
 
-    run(scene())
+    run(scenario())
 
 
-def test_a_client_that_dials_ahead_connects_when_the_peer_appears() -> None:
-    async def scene() -> None:
+def test_client_started_early_connects_when_the_peer_appears() -> None:
+    async def scenario() -> None:
         async with listening() as (_, port):
             pass
         client = RpcClient.dial(TcpEndpoint("127.0.0.1", port, KEY), name="g")
@@ -371,16 +371,16 @@ def test_a_client_that_dials_ahead_connects_when_the_peer_appears() -> None:
         await client.close()
         await server.close(drain_seconds=0.05)
 
-    run(scene())
+    run(scenario())
 
 
-def test_tls_goes_under_it(tmp_path: Path) -> None:
+def test_rpc_works_over_tls(tmp_path: Path) -> None:
     certificate, key = certificate_for_loopback(tmp_path)
     serving = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     serving.load_cert_chain(certificate, key)
     dialing = ssl.create_default_context(cafile=str(certificate))
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with listening(tls=serving) as (_, port):
             client = await RpcClient.connect(TcpEndpoint("127.0.0.1", port, KEY, dialing), name="g")
             reply = await client.call(ECHO, b"", [bytes(2_000_000)])
@@ -391,10 +391,10 @@ def test_tls_goes_under_it(tmp_path: Path) -> None:
                     TcpEndpoint("127.0.0.1", port, KEY), name="g", timeout_seconds=0.3
                 )
 
-    run(scene())
+    run(scenario())
 
 
-def test_connections_whose_tls_fails_keep_nobody_out(
+def test_failed_tls_handshakes_do_not_block_other_connections(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(server_module, "UNAUTHENTICATED_MAX", 3)
@@ -403,7 +403,7 @@ def test_connections_whose_tls_fails_keep_nobody_out(
     serving.load_cert_chain(certificate, key)
     dialing = ssl.create_default_context(cafile=str(certificate))
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with listening(tls=serving) as (server, port):
             for _ in range(4):  # like a load balancer's TCP health check
                 _, writer = await asyncio.open_connection("127.0.0.1", port)
@@ -413,7 +413,7 @@ def test_connections_whose_tls_fails_keep_nobody_out(
             assert len(server.connections) == 1
             await client.close()
 
-    run(scene())
+    run(scenario())
 
 
 _SERVE = """
@@ -428,7 +428,7 @@ asyncio.run(main())
 """
 
 
-def test_a_peer_that_stands_still_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_connection_to_a_hung_peer_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(client_module, "PING_SECONDS", 0.1)
     monkeypatch.setattr(client_module, "SILENCE_SECONDS_MAX", 0.45)
     peer = subprocess.Popen(
@@ -436,7 +436,7 @@ def test_a_peer_that_stands_still_is_given_up(monkeypatch: pytest.MonkeyPatch) -
     )
     assert peer.stdout is not None
 
-    async def scene(port: int) -> None:
+    async def scenario(port: int) -> None:
         client = await RpcClient.connect(TcpEndpoint("127.0.0.1", port, KEY), name="g")
         await asyncio.sleep(0.8)
         assert client.connected
@@ -448,7 +448,7 @@ def test_a_peer_that_stands_still_is_given_up(monkeypatch: pytest.MonkeyPatch) -
         await client.close()
 
     try:
-        run(scene(int(peer.stdout.readline())))
+        run(scenario(int(peer.stdout.readline())))
     finally:
         peer.kill()
         peer.wait()

@@ -46,7 +46,7 @@ class SleeplessClock(SystemClock):
     ("calls_a_second", "pressure", "rests"),
     [(0, 0.0, False), (BUSY_CALLS_PER_SECOND / 2, 0.0, False), (500, 0.0, True), (0, 0.9, True)],
 )
-def test_background_work_rests_only_while_clients_are_served(
+def test_background_work_is_throttled_only_under_client_load(
     calls_a_second: float, pressure: float, rests: bool
 ) -> None:
     clock = SleeplessClock()
@@ -68,10 +68,10 @@ def test_background_work_rests_only_while_clients_are_served(
     assert asyncio.run(work(1)) <= PAUSE_SECONDS_MAX
 
 
-def test_a_page_of_blobs_is_looked_up_without_the_loops_connection(tmp_path: Path) -> None:
+def test_batch_lookup_does_not_use_the_event_loop_connection(tmp_path: Path) -> None:
     """Queries on the event loop's connection would delay commits."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         node = await Node.open(
             node_config(tmp_path),
             RealFiles(),
@@ -96,11 +96,11 @@ def test_a_page_of_blobs_is_looked_up_without_the_loops_connection(tmp_path: Pat
             assert {(info.drive, info.shard.blob) for info in infos} == {(d, blob) for d in drives}
         await node.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_writes_go_between_the_deletes_of_many_shards(tmp_path: Path) -> None:
-    async def scene() -> None:
+def test_writes_interleave_with_a_bulk_delete(tmp_path: Path) -> None:
+    async def scenario() -> None:
         node = await Node.open(
             node_config(tmp_path),
             RealFiles(),
@@ -119,10 +119,10 @@ def test_writes_go_between_the_deletes_of_many_shards(tmp_path: Path) -> None:
         assert await node.locate(blobs) == ((),) * len(blobs)
         await node.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_a_copy_rests_between_pages_while_processors_are_scarce(
+def test_snapshot_is_throttled_between_pages_under_cpu_pressure(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def story(store: Store) -> None:

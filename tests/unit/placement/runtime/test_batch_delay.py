@@ -27,12 +27,12 @@ from tests.support.storage.faulty_nodes import play, put
 from tests.support.waiting import eventually_async
 
 
-def run(scene: Coroutine[Any, Any, None]) -> None:
-    asyncio.run(asyncio.wait_for(scene, 10))
+def run(scenario: Coroutine[Any, Any, None]) -> None:
+    asyncio.run(asyncio.wait_for(scenario, 10))
 
 
 @pytest.fixture
-def endless_patience(monkeypatch: pytest.MonkeyPatch) -> None:
+def unlimited_batch_delay(monkeypatch: pytest.MonkeyPatch) -> None:
     # independent of the machine's speed
     monkeypatch.setattr(batch_delay, "BATCH_DELAY_SECONDS", 60)
 
@@ -50,56 +50,56 @@ class Groups:
         self.delay.record_sent(self.waiting)
         self.waiting = 0
 
-    def come(self, count: int = 1) -> None:
+    def add_writers(self, count: int = 1) -> None:
         for _ in range(count):
             self.waiting += 1
             self.delay.schedule(self.waiting)
 
-    def come_together(self, count: int) -> None:
+    def add_writers_at_once(self, count: int) -> None:
         """Add several writers at once, as happens while another group is in flight."""
         self.waiting += count
         self.delay.schedule(self.waiting)
 
 
-def test_who_is_alone_or_one_of_two_waits_for_nobody() -> None:
-    async def scene() -> None:
+def test_one_or_two_writers_are_not_delayed() -> None:
+    async def scenario() -> None:
         groups = Groups()
-        groups.come(3)
-        groups.come_together(2)
-        groups.come(2)
+        groups.add_writers(3)
+        groups.add_writers_at_once(2)
+        groups.add_writers(2)
         assert groups.sizes == [1, 1, 1, 2, 1, 1]
 
-    run(scene())
+    run(scenario())
 
 
-@pytest.mark.usefixtures("endless_patience")
-def test_a_group_waits_until_as_many_are_there_as_before() -> None:
-    async def scene() -> None:
+@pytest.mark.usefixtures("unlimited_batch_delay")
+def test_group_waits_for_as_many_writers_as_the_previous_group() -> None:
+    async def scenario() -> None:
         groups = Groups()
-        groups.come_together(4)
-        groups.come(3)
+        groups.add_writers_at_once(4)
+        groups.add_writers(3)
         assert groups.sizes == [4]
-        groups.come(5)
+        groups.add_writers(5)
         assert groups.sizes == [4, 4, 4]
 
-    run(scene())
+    run(scenario())
 
 
-def test_those_who_do_not_come_are_waited_for_briefly_and_ever_less() -> None:
-    async def scene() -> None:
+def test_wait_for_absent_writers_is_short_and_decreases() -> None:
+    async def scenario() -> None:
         groups = Groups()
-        groups.come_together(16)
+        groups.add_writers_at_once(16)
         for _ in range(3):
-            groups.come()
+            groups.add_writers()
             assert groups.waiting == 1
             await eventually_async(lambda: groups.waiting == 0)
-        groups.come()
+        groups.add_writers()
         assert groups.sizes == [16, 1, 1, 1, 1]
 
-    run(scene())
+    run(scenario())
 
 
-def test_what_is_expected_follows_growth_at_once_and_decline_by_halves() -> None:
+def test_expected_group_size_grows_immediately_and_shrinks_by_halves() -> None:
     assert next_expected_size(4, 9) == 9
     assert [next_expected_size(16, 1), next_expected_size(8, 1), next_expected_size(3, 1)] == [
         8,
@@ -109,12 +109,12 @@ def test_what_is_expected_follows_growth_at_once_and_decline_by_halves() -> None
     assert next_expected_size(1, 1) == 1
 
 
-def test_the_scarcer_processors_are_the_longer_a_group_waits() -> None:
+def test_group_waits_longer_under_higher_cpu_pressure() -> None:
     assert batch_delay_seconds(0) == batch_delay_seconds(0.05) == 0.003
     assert batch_delay_seconds(0.25) == 0.01
     assert batch_delay_seconds(0.5) == 0.02
 
-    async def scene() -> None:
+    async def scenario() -> None:
         started = asyncio.Event()
         patient = BatchDelay(started.set, lambda: 1000.0)
         patient.record_sent(8)
@@ -124,10 +124,10 @@ def test_the_scarcer_processors_are_the_longer_a_group_waits() -> None:
         patient.schedule(8)
         assert started.is_set()
 
-    run(scene())
+    run(scenario())
 
 
-def test_cpu_pressure_is_what_a_thread_waited_of_its_time_with_work(
+def test_cpu_pressure_is_the_share_of_runnable_time_spent_waiting(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(cpu_pressure, "SAMPLE_INTERVAL_SECONDS", 0)
@@ -135,14 +135,14 @@ def test_cpu_pressure_is_what_a_thread_waited_of_its_time_with_work(
     account.write_text("1000 1000 7")
     share = RunQueueDelay(account)
     assert share() == 0  # no work since the last sample
-    for look in range(1, 40):
-        account.write_text(f"{1000 + 300 * look} {1000 + 100 * look} 9")
+    for sample in range(1, 40):
+        account.write_text(f"{1000 + 300 * sample} {1000 + 100 * sample} 9")
         share()
     assert share() == pytest.approx(0.25, rel=0.001)
     assert RunQueueDelay(tmp_path / "untold")() == 0
 
 
-def test_a_thread_that_shares_its_processor_finds_it_scarce() -> None:
+def test_thread_sharing_a_cpu_measures_pressure() -> None:
     program = """if True:
         import os, time
         from placement.runtime.cpu_pressure import RunQueueDelay
@@ -160,9 +160,9 @@ def test_a_thread_that_shares_its_processor_finds_it_scarce() -> None:
     assert done.stdout == "True\n"
 
 
-@pytest.mark.usefixtures("endless_patience")
-def test_shards_of_callers_who_write_together_share_a_flush(tmp_path: Path) -> None:
-    async def scene(node: Node, drives: list[DriveId], _files: FaultyFiles) -> None:
+@pytest.mark.usefixtures("unlimited_batch_delay")
+def test_concurrent_shard_writes_share_a_flush(tmp_path: Path) -> None:
+    async def scenario(node: Node, drives: list[DriveId], _files: FaultyFiles) -> None:
         await asyncio.gather(*[put(node, drives) for _ in range(4)])
         before = node.stats()["groups"]
         three = [asyncio.create_task(put(node, drives)) for _ in range(3)]
@@ -172,14 +172,14 @@ def test_shards_of_callers_who_write_together_share_a_flush(tmp_path: Path) -> N
         await asyncio.gather(*three)
         assert node.stats()["groups"] == before + 1
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
-@pytest.mark.usefixtures("endless_patience")
+@pytest.mark.usefixtures("unlimited_batch_delay")
 def test_a_client_does_not_wait_for_the_keeper(tmp_path: Path) -> None:
     """The keeper deletes many objects at once and sends nothing more after the responses."""
 
-    async def scene(one: Scene) -> None:
+    async def scenario(one: Scene) -> None:
         log = MetadataLog(one.node, bytes(32), 2, 3)
         await one.owner.use_log(log, TermId(1, 1))
         keeper, client = (EmbeddedMetastore(str(tmp_path / "metadata"), one.rpc) for _ in range(2))
@@ -189,23 +189,25 @@ def test_a_client_does_not_wait_for_the_keeper(tmp_path: Path) -> None:
             return asyncio.create_task(store.txn(Txn(success=(Put(b"%d" % number, b""),))))
 
         batches = one.owner.batches
-        duties = [write(keeper, number) for number in range(5 * BACKGROUND_TXNS_MIN)]
-        await asyncio.wait(duties, return_when=asyncio.FIRST_COMPLETED)
+        job_writes = [write(keeper, number) for number in range(5 * BACKGROUND_TXNS_MIN)]
+        await asyncio.wait(job_writes, return_when=asyncio.FIRST_COMPLETED)
         async with asyncio.timeout(30):
             await write(client, -1)
-            assert not all(duty.done() for duty in duties), "it goes with the next batch"
-            await asyncio.gather(*duties)
+            assert not all(job_write.done() for job_write in job_writes), (
+                "it goes with the next batch"
+            )
+            await asyncio.gather(*job_writes)
             await write(client, -1)
         assert one.owner.batches - batches >= 5, "each is short"
         for store in (keeper, client):
             await store.close()
 
-    play_owner(tmp_path, scene)
+    play_owner(tmp_path, scenario)
 
 
-@pytest.mark.usefixtures("endless_patience")
-def test_transactions_wait_for_more_writers_where_they_are_told_to() -> None:
-    async def scene() -> None:
+@pytest.mark.usefixtures("unlimited_batch_delay")
+def test_transactions_wait_for_more_writers_when_configured() -> None:
+    async def scenario() -> None:
         sent: list[int] = []
 
         async def send(batch: list[QueuedWrite]) -> Sequence[str]:
@@ -214,32 +216,32 @@ def test_transactions_wait_for_more_writers_where_they_are_told_to() -> None:
 
         shared = Coalescer[QueuedWrite](take_writes, send, in_flight_max=1, batch_delay=True)
 
-        def ask(number: int) -> asyncio.Future[Any]:
+        def submit(number: int) -> asyncio.Future[Any]:
             return shared.submit(QueuedWrite(Txn(success=(Put(b"%d" % number, b""),)), b""))
 
-        await asyncio.gather(*[ask(number) for number in range(3)])
-        two = [ask(number) for number in range(2)]
+        await asyncio.gather(*[submit(number) for number in range(3)])
+        two = [submit(number) for number in range(2)]
         await asyncio.sleep(0.05)
         assert sent == [3]
-        await asyncio.gather(*two, ask(2))
+        await asyncio.gather(*two, submit(2))
         assert sent == [3, 3]
 
-    run(scene())
+    run(scenario())
 
 
-def test_nobody_waits_for_ever_after_one_who_gave_up() -> None:
-    async def scene() -> None:
+def test_canceled_writer_does_not_block_later_writers() -> None:
+    async def scenario() -> None:
         async def send(batch: list[QueuedWrite]) -> Sequence[str]:
             return ["done"] * len(batch)
 
         shared = Coalescer[QueuedWrite](take_writes, send, in_flight_max=1, batch_delay=True)
 
-        def ask(number: int) -> asyncio.Future[Any]:
+        def submit(number: int) -> asyncio.Future[Any]:
             return shared.submit(QueuedWrite(Txn(success=(Put(b"%d" % number, b""),)), b""))
 
-        await asyncio.gather(*[ask(number) for number in range(8)])
-        ask(0).cancel()
+        await asyncio.gather(*[submit(number) for number in range(8)])
+        submit(0).cancel()
         await asyncio.sleep(2 * batch_delay.BATCH_DELAY_SECONDS)
-        await ask(1)
+        await submit(1)
 
-    run(scene())
+    run(scenario())

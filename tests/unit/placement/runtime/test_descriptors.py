@@ -5,7 +5,7 @@ import resource
 from placement.runtime.descriptors import LIMIT_MAX, raise_descriptor_limit
 
 
-def test_the_limit_on_descriptors_is_raised_to_what_the_system_allows() -> None:
+def test_descriptor_limit_is_raised_to_the_system_maximum() -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(soft, 512), hard))
     try:

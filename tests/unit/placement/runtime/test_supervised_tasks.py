@@ -37,8 +37,8 @@ async def put(metastore: MemoryMetastore, key: bytes) -> None:
     await metastore.txn(Txn((), (Put(key, b""),)))
 
 
-def test_work_that_a_fault_ends_is_told_and_begins_anew(caplog: pytest.LogCaptureFixture) -> None:
-    async def scene() -> None:
+def test_failed_task_is_logged_and_restarted(caplog: pytest.LogCaptureFixture) -> None:
+    async def scenario() -> None:
         fault, hangs = Faulty(), asyncio.Event()
 
         async def work() -> None:
@@ -50,17 +50,19 @@ def test_work_that_a_fault_ends_is_told_and_begins_anew(caplog: pytest.LogCaptur
         await cancel_and_wait(task)
         assert task.cancelled()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
     ((_, level, words),) = caplog.record_tuples
     assert (level, words) == (logging.ERROR, "some work: internal error; restarting the task")
 
 
-def test_what_follows_the_metadata_outlives_a_fault() -> None:
-    async def scene() -> None:
+def test_metadata_follower_survives_an_unexpected_error() -> None:
+    async def scenario() -> None:
         clock, randomness = SystemClock(), SystemRandomness()
         metastore = MemoryMetastore(clock)
-        told, lost, seen = Faulty(), Faulty(), Faulty()
-        mirror = WatchedCache(metastore, b"a/", clock=clock, randomness=randomness, changed=told)
+        on_change, lost, seen = Faulty(), Faulty(), Faulty()
+        mirror = WatchedCache(
+            metastore, b"a/", clock=clock, randomness=randomness, changed=on_change
+        )
         watcher = PrefixWatcher(
             metastore, (b"a/",), clock=clock, randomness=randomness, changed=lost, lost=lost
         )
@@ -72,16 +74,16 @@ def test_what_follows_the_metadata_outlives_a_fault() -> None:
         await put(metastore, b"a/1")
         registrar = Registrar(metastore, node(), clock)
         await registrar.start([drive()])
-        await eventually_async(lambda: told.calls == 1 and seen.calls > 1 and lost.calls > 1)
+        await eventually_async(lambda: on_change.calls == 1 and seen.calls > 1 and lost.calls > 1)
         await put(metastore, b"a/2")
-        await eventually_async(lambda: told.calls > 1)
+        await eventually_async(lambda: on_change.calls > 1)
         for one in (registrar, view, mirror, watcher):
             await one.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_drives_are_asked_again_after_a_fault(
+def test_drive_polling_resumes_after_an_unexpected_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("gateway.objects.topology.POLL_SECONDS", 0.01)
@@ -99,7 +101,7 @@ def test_drives_are_asked_again_after_a_fault(
     run_store(one_node(tmp_path), scenario)
 
 
-def test_a_node_whose_registration_broke_leaves_all_the_same() -> None:
+def test_node_deregisters_even_if_its_registration_task_failed() -> None:
     class Breaks(MemoryMetastore):
         breaks = False
 
@@ -108,7 +110,7 @@ def test_a_node_whose_registration_broke_leaves_all_the_same() -> None:
                 raise KeyError("nobody expected this")
             return await super().lease_keep_alive(lease)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         metastore = Breaks(SystemClock())
         registrar = Registrar(metastore, node(), SystemClock())
         await registrar.start([drive()])
@@ -120,10 +122,10 @@ def test_a_node_whose_registration_broke_leaves_all_the_same() -> None:
         with pytest.raises(KeyError):
             registrar.failed.result()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_a_group_fails_only_when_all_have_ended() -> None:
+def test_task_group_raises_only_after_all_tasks_finish() -> None:
     async def scenario() -> None:
         ended = []
 

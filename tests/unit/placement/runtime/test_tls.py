@@ -30,7 +30,7 @@ from tests.support.etcd_operator import write_certificates
 Serving = Callable[[socket.socket, str, str], Any]
 
 
-def shown(port: int) -> bytes:
+def fetch_certificate(port: int) -> bytes:
     """Return the certificate that the server presents to a new connection."""
     return ssl.PEM_cert_to_DER_cert(ssl.get_server_certificate(("127.0.0.1", port), timeout=5))
 
@@ -82,7 +82,7 @@ async def node_port(listener: socket.socket, certificate: str, key: str) -> Asyn
 
 
 @pytest.mark.parametrize("serving", [s3_port, admin_port, node_port])
-def test_every_port_shows_a_renewed_certificate(tmp_path: Path, serving: Serving) -> None:
+def test_every_port_serves_a_renewed_certificate(tmp_path: Path, serving: Serving) -> None:
     """While only one of the two files has been replaced, the old certificate stays in use."""
     write_certificates(tmp_path)
     (tmp_path / "new").mkdir()
@@ -90,20 +90,20 @@ def test_every_port_shows_a_renewed_certificate(tmp_path: Path, serving: Serving
     certificate, key = tmp_path / "server.pem", tmp_path / "server.key"
     old, new = der(certificate), der(tmp_path / "new" / "server.pem")
 
-    async def scene() -> None:
+    async def scenario() -> None:
         listener = socket.create_server(("127.0.0.1", 0))
         port = listener.getsockname()[1]
         async with serving(listener, str(certificate), str(key)):
-            assert await asyncio.to_thread(shown, port) == old
+            assert await asyncio.to_thread(fetch_certificate, port) == old
             (tmp_path / "new" / "server.pem").rename(certificate)
-            assert await asyncio.to_thread(shown, port) == old
+            assert await asyncio.to_thread(fetch_certificate, port) == old
             (tmp_path / "new" / "server.key").rename(key)
-            assert await asyncio.to_thread(shown, port) == new
+            assert await asyncio.to_thread(fetch_certificate, port) == new
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_files_that_cannot_be_used_are_told_once(
+def test_unusable_certificate_files_are_logged_once(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     write_certificates(tmp_path)
@@ -133,7 +133,7 @@ def handshake(client: ssl.SSLContext, server: ssl.SSLContext, name: str = "local
                 continue
 
 
-def test_a_client_trusts_renewed_authorities(tmp_path: Path) -> None:
+def test_client_trusts_a_renewed_ca(tmp_path: Path) -> None:
     write_certificates(tmp_path)
     client = client_context(TlsFiles(str(tmp_path / "ca.pem")))
     files = str(tmp_path / "server.pem"), str(tmp_path / "server.key")
@@ -160,7 +160,7 @@ def strict(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("strict")
-def test_private_authorities_without_newer_extensions_are_trusted(tmp_path: Path) -> None:
+def test_private_ca_without_newer_extensions_is_trusted(tmp_path: Path) -> None:
     """Host names are still verified, and certificates from other CAs are rejected."""
     write_certificates(tmp_path)
     server = server_context(str(tmp_path / "server.pem"), str(tmp_path / "server.key"))
@@ -175,7 +175,7 @@ def test_private_authorities_without_newer_extensions_are_trusted(tmp_path: Path
         handshake(client_context(), server)
 
 
-def test_what_an_operator_trusts_need_not_be_a_root(tmp_path: Path) -> None:
+def test_intermediate_ca_can_be_the_trust_anchor(tmp_path: Path) -> None:
     """CA files often contain the issuing CA without its root."""
     write_certificates(tmp_path)
     server = server_context(str(tmp_path / "server.pem"), str(tmp_path / "server.key"))
@@ -186,19 +186,19 @@ def test_what_an_operator_trusts_need_not_be_a_root(tmp_path: Path) -> None:
 
 
 @pytest.mark.usefixtures("strict")
-def test_the_documented_authority_passes_the_strict_checks(tmp_path: Path) -> None:
+def test_documented_ca_passes_strict_verification(tmp_path: Path) -> None:
     documented_certificates(tmp_path)
     server = server_context(str(tmp_path / "localhost.crt"), str(tmp_path / "localhost.key"))
     handshake(ssl.create_default_context(cafile=str(tmp_path / "ca.crt")), server)
 
 
 @pytest.mark.usefixtures("strict")
-def test_a_certificate_may_vouch_for_itself(tmp_path: Path) -> None:
+def test_server_certificate_can_be_its_own_trust_anchor(tmp_path: Path) -> None:
     """The console trusts the store's own certificate under any host name."""
     write_certificates(tmp_path)
     certificate, key = str(tmp_path / "server.pem"), str(tmp_path / "server.key")
 
-    async def scene() -> None:
+    async def scenario() -> None:
         listener = socket.create_server(("127.0.0.2", 0))
         port = listener.getsockname()[1]
         async with s3_port(listener, certificate, key):
@@ -207,10 +207,10 @@ def test_a_certificate_may_vouch_for_itself(tmp_path: Path) -> None:
             with pytest.raises(ssl.SSLCertVerificationError):
                 await connect(Origin("https", "127.0.0.2", port), str(tmp_path / "client.pem"))
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_the_systems_authorities_are_found_in_file_and_folder(
+def test_system_cas_are_loaded_from_file_and_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("file", "folder"):

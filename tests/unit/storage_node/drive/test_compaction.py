@@ -30,12 +30,12 @@ async def fill_and_empty(node: Node, drive: DriveId) -> None:
     await node.delete([(drive, ShardId(BlobId(blob), 0)) for blob in blobs[:-500]])
 
 
-def test_an_index_that_compaction_cannot_read_is_made_anew(tmp_path: Path) -> None:
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+def test_index_is_rebuilt_if_compaction_cannot_read_it(tmp_path: Path) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         await fill_and_empty(node, drives[0])
 
         def damaged(key: bytes) -> bytes | None:
-            raise IndexDamaged("as told")
+            raise IndexDamaged("injected fault")
 
         node._supervisor.drives[drives[0]].index.find = damaged  # type: ignore[method-assign]
         await node.run_maintenance()
@@ -47,15 +47,15 @@ def test_an_index_that_compaction_cannot_read_is_made_anew(tmp_path: Path) -> No
 
         await until(is_back)
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
-def test_a_segment_that_tells_alone_of_a_large_shard_takes_nothing_with_it(tmp_path: Path) -> None:
+def test_compaction_preserves_a_large_shard_recorded_only_in_the_segment(tmp_path: Path) -> None:
     """If the index is full, the segment has the only record of the shard, and a kill could lose
     it.
     """
 
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         drive = node._supervisor.drives[drives[0]]
         change = drive.index._writer.execute
         await commit_files(node, drives[:1])
@@ -78,15 +78,15 @@ def test_a_segment_that_tells_alone_of_a_large_shard_takes_nothing_with_it(tmp_p
         await until(is_found)
         await node.close()
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
-def test_a_large_shard_that_was_stored_again_outlives_the_note_of_its_deletion(
+def test_rewritten_large_shard_survives_its_old_deletion_record(
     tmp_path: Path,
 ) -> None:
     """The full index still has the old entry, and an earlier segment records its deletion."""
 
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         drive = node._supervisor.drives[drives[0]]
         change = drive.index._writer.execute
         blob, _ = await commit_files(node, drives[:1])
@@ -117,16 +117,16 @@ def test_a_large_shard_that_was_stored_again_outlives_the_note_of_its_deletion(
         await until(is_found)
         await node.close()
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
 @pytest.mark.parametrize("is_quota", [False, True])
-def test_a_drive_without_any_room_removes_segments_that_hold_nothing(
+def test_completely_full_drive_removes_empty_segments(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_quota: bool
 ) -> None:
     """Compaction must not keep retrying an earlier segment whose live shards it cannot copy."""
 
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         drive, body = node._supervisor.drives[drives[0]], body_of(b"x" * 1000)
         blobs: dict[int, list[bytes]] = {}
         while len(blobs) < 3:
@@ -142,36 +142,36 @@ def test_a_drive_without_any_room_removes_segments_that_hold_nothing(
         files.folder(tmp_path / "drive1").full = True
         if is_quota:
             monkeypatch.setattr(files, "space", RealFiles().space)
-            drive.health.mark_full("as told")
+            drive.health.mark_full("injected fault")
         for _ in range(2):
             await node.run_maintenance()
         left = sorted(os.listdir(tmp_path / "drive1/segments"))
         assert left == [segment_name(one), segment_name(last)]
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
-def test_others_have_their_turn_while_a_segment_of_many_small_shards_is_compacted(
+def test_compacting_many_small_shards_yields_to_other_tasks(
     tmp_path: Path,
 ) -> None:
     """Looking up all records in one step would delay clients for seconds."""
 
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         await fill_and_empty(node, drives[0])
         index = node._supervisor.drives[drives[0]].index
-        find, looked, most = index.find, 0, 0
+        find, lookups, most = index.find, 0, 0
 
         def counted(key: bytes) -> bytes | None:
-            nonlocal looked, most
-            looked += 1
-            most = max(most, looked)
+            nonlocal lookups, most
+            lookups += 1
+            most = max(most, lookups)
             return find(key)
 
         async def others() -> None:
-            nonlocal looked
+            nonlocal lookups
             while True:
                 await asyncio.sleep(0)
-                looked = 0
+                lookups = 0
 
         index.find = counted  # type: ignore[method-assign]
         turns = asyncio.create_task(others())
@@ -181,4 +181,4 @@ def test_others_have_their_turn_while_a_segment_of_many_small_shards_is_compacte
             await turns
         assert 0 < most <= 256
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)

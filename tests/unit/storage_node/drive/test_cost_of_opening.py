@@ -28,9 +28,9 @@ def read_bytes() -> int:
     return read_of_thread("rchar:")
 
 
-def read_of_thread(fact: str) -> int:
-    facts = Path("/proc/thread-self/io").read_text().split()
-    return int(facts[facts.index(fact) + 1])
+def read_of_thread(counter: str) -> int:
+    counters = Path("/proc/thread-self/io").read_text().split()
+    return int(counters[counters.index(counter) + 1])
 
 
 def index_of(path: Path, shards: int) -> None:
@@ -54,10 +54,10 @@ def test_an_index_is_opened_without_reading_its_rows(tmp_path: Path) -> None:
     assert cost[50_000] < cost[100] + 20_000
 
 
-def test_a_drive_is_opened_without_reading_what_it_holds(tmp_path: Path) -> None:
+def test_drive_is_opened_without_reading_its_shards(tmp_path: Path) -> None:
     cost = {}
 
-    async def opened(folder: Path) -> Node:
+    async def open_node(folder: Path) -> Node:
         return await Node.open(
             node_config(folder, drives=1),
             RealFiles(),
@@ -67,30 +67,30 @@ def test_a_drive_is_opened_without_reading_what_it_holds(tmp_path: Path) -> None
             runs_maintenance=False,
         )
 
-    async def scene(shards: int) -> None:
+    async def scenario(shards: int) -> None:
         folder = tmp_path / str(shards)
         folder.mkdir()
-        node = await opened(folder)
+        node = await open_node(folder)
         (drive,) = node._supervisor.drives.values()
         keys = [shard_key(os.urandom(16), 0) for _ in range(shards)]
         drive.index.write_back(dict.fromkeys(keys, bytes(28)), {}, {})
         drive.index.reload()
         await node.close()
         before = read_bytes()
-        node = await opened(folder)
+        node = await open_node(folder)
         cost[shards] = read_bytes() - before
         assert node.reports()[0].shards == shards
         await node.close()
 
     for shards in (100, 50_000):
-        asyncio.run(scene(shards))
+        asyncio.run(scenario(shards))
     assert cost[50_000] < cost[100] + 100_000
 
 
 def test_the_metadata_is_opened_without_reading_all_of_it(tmp_path: Path) -> None:
     cost = {}
 
-    async def scene(count: int) -> None:
+    async def scenario(count: int) -> None:
         path = str(tmp_path / f"{count}.sqlite")
         owner = SqliteOwner(path, SystemClock())
         for start in range(0, count, 100):
@@ -105,7 +105,7 @@ def test_the_metadata_is_opened_without_reading_all_of_it(tmp_path: Path) -> Non
         await owner.close()
 
     for count in (100, 20_000):
-        asyncio.run(scene(count))
+        asyncio.run(scenario(count))
     assert cost[20_000] < cost[100] + 100_000
 
 
@@ -114,25 +114,25 @@ class CountedFiles(RealFiles):
 
     def __init__(self) -> None:
         self.opened: list[str] = []
-        self.looks = 0
+        self.lookups = 0
 
     def open(self, path: str, flags: int) -> int:
         self.opened.append(path)
         return super().open(path, flags)
 
     def stat(self, path: str) -> os.stat_result:
-        self.looks += 1
+        self.lookups += 1
         return super().stat(path)
 
     def listdir(self, path: str) -> list[str]:
-        self.looks += 1
+        self.lookups += 1
         return super().listdir(path)
 
 
-def test_after_a_stop_in_good_order_only_the_last_segment_is_opened(tmp_path: Path) -> None:
+def test_only_the_last_segment_is_opened_after_a_clean_shutdown(tmp_path: Path) -> None:
     config = node_config(tmp_path, drives=1)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         files = CountedFiles()
         node = await Node.open(
             config, files, SystemClock(), SystemRandomness(), runs_maintenance=False
@@ -150,14 +150,14 @@ def test_after_a_stop_in_good_order_only_the_last_segment_is_opened(tmp_path: Pa
         assert node.reports()[0].shards == held
         await node.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 SEEK_SECONDS = 0.008
 DISK_BYTES_PER_SECOND = 150e6
 
 
-class ApartOffload(InlineOffload):
+class BackgroundCountOffload(InlineOffload):
     """Runs work in the calling thread, whose reads are counted, except for background counting."""
 
     def __call__(self, work: Callable[[], T]) -> "asyncio.Future[T]":
@@ -175,7 +175,7 @@ async def seconds_to_open(folder: Path) -> float:
         files,
         SystemClock(),
         SystemRandomness(),
-        offload=ApartOffload(),
+        offload=BackgroundCountOffload(),
         boot_id="the next one",
         runs_maintenance=False,
     )
@@ -183,11 +183,11 @@ async def seconds_to_open(folder: Path) -> float:
     (report,) = node.reports()
     await node.close()
     assert report.condition is DriveCondition.RECOVERING
-    seeks = calls + len(files.opened) + files.looks
+    seeks = calls + len(files.opened) + files.lookups
     return seeks * SEEK_SECONDS + size / DISK_BYTES_PER_SECOND
 
 
-def test_after_a_power_cut_a_drive_serves_soon_whatever_it_holds(tmp_path: Path) -> None:
+def test_startup_after_a_power_cut_is_fast_regardless_of_drive_contents(tmp_path: Path) -> None:
     async def cut(folder: Path, shards: int, segments: int) -> Path:
         node = await Node.open(
             node_config(folder / "before", drives=1),
@@ -219,19 +219,19 @@ def test_after_a_power_cut_a_drive_serves_soon_whatever_it_holds(tmp_path: Path)
     assert many < 5
 
 
-def test_an_index_that_does_not_tell_its_number_is_counted_beside_the_work(
+def test_index_without_a_shard_count_is_counted_in_the_background(
     tmp_path: Path,
 ) -> None:
     """Indexes written by earlier versions have no shard count."""
     config = node_config(tmp_path, drives=1)
 
-    async def scene() -> None:
-        async def opened() -> Node:
+    async def scenario() -> None:
+        async def open_node() -> Node:
             return await Node.open(
                 config, RealFiles(), SystemClock(), SystemRandomness(), runs_maintenance=False
             )
 
-        node = await opened()
+        node = await open_node()
         (drive,) = [report.drive for report in node.reports()]
         for _ in range(9):
             await put(node, [drive])
@@ -239,14 +239,14 @@ def test_an_index_that_does_not_tell_its_number_is_counted_beside_the_work(
         index = ShardIndex(str(tmp_path / "drive1" / "index.sqlite"))
         index._run("DELETE FROM meta WHERE name = 'shards'")
         index.abandon()
-        node = await opened()
+        node = await open_node()
         assert node.reports()[0].shards > 0
         await put(node, [drive])
         await eventually_async(lambda: node.reports()[0].shards == 10, 10)
         await node.close()
-        node = await opened()
+        node = await open_node()
         assert node._supervisor.drives[drive].index.is_counted
         assert node.reports()[0].shards == 10
         await node.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

@@ -32,25 +32,25 @@ class Disk:
 @pytest.fixture
 def disk(monkeypatch: pytest.MonkeyPatch) -> Disk:
     """Let the test set the free space of the metadata disk."""
-    told = Disk()
-    monkeypatch.setattr(SpaceReserve, "free_bytes", lambda self: told.free_bytes)
+    fake_disk = Disk()
+    monkeypatch.setattr(SpaceReserve, "free_bytes", lambda self: fake_disk.free_bytes)
     monkeypatch.setattr(sqlite_reserve, "MEASURE_SECONDS", 0.0)
-    return told
+    return fake_disk
 
 
-def test_a_transaction_frees_when_it_deletes() -> None:
+def test_transaction_that_deletes_counts_as_freeing_space() -> None:
     assert may_free_space(DELETE)
     assert may_free_space(Txn((absent(b"x"),), (DELETE,)))
     assert not may_free_space(PUT)
     assert not may_free_space(Txn((absent(b"x"),), (PUT,), failure=(DeleteRange(b"a"),)))
 
 
-def test_metadata_on_a_full_disk_takes_deletes_only_until_there_is_plenty(
+def test_metastore_on_a_full_disk_accepts_only_deletes_until_space_returns(
     tmp_path: Path, disk: Disk
 ) -> None:
     path, reserve = str(tmp_path / "m.sqlite"), tmp_path / "m.sqlite.reserve"
 
-    async def scene() -> None:
+    async def scenario() -> None:
         owner = SqliteOwner(path, SystemClock())
         await owner.txn(PUT)
         await eventually_async(lambda: reserve.exists(), 10)
@@ -73,15 +73,13 @@ def test_metadata_on_a_full_disk_takes_deletes_only_until_there_is_plenty(
         await eventually_async(lambda: reserve.exists(), 10)
         await owner.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_what_is_left_when_the_metadata_is_closed_is_kept_for_the_next_start(
-    tmp_path: Path, disk: Disk
-) -> None:
+def test_space_left_at_close_is_reserved_for_the_next_start(tmp_path: Path, disk: Disk) -> None:
     path, reserve = str(tmp_path / "m.sqlite"), tmp_path / "m.sqlite.reserve"
 
-    async def scene() -> None:
+    async def scenario() -> None:
         disk.free_bytes = 0
         owner = SqliteOwner(path, SystemClock())
         disk.free_bytes = 6 << 20
@@ -90,7 +88,7 @@ def test_what_is_left_when_the_metadata_is_closed_is_kept_for_the_next_start(
         await owner.close()
         assert reserve.exists()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 class Drive1Space(RealFiles):
@@ -110,12 +108,12 @@ class Drive1Space(RealFiles):
         return super().listdir(path)
 
 
-def test_a_drive_gives_its_reserve_up_when_nothing_is_free_and_still_deletes(
+def test_full_drive_releases_its_reserve_and_still_deletes(
     tmp_path: Path,
 ) -> None:
     files, reserve = Drive1Space(), tmp_path / "drive1" / RESERVE_NAME
 
-    async def scene() -> None:
+    async def scenario() -> None:
         def opened() -> "asyncio.Task[Node]":
             config = node_config(tmp_path, drives=1)
             return asyncio.create_task(
@@ -145,13 +143,13 @@ def test_a_drive_gives_its_reserve_up_when_nothing_is_free_and_still_deletes(
         assert node.reports()[0].condition is DriveCondition.UP
         await node.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_a_drive_opened_on_a_full_disk_gives_its_reserve_up_first(tmp_path: Path) -> None:
+def test_drive_opened_on_a_full_disk_releases_its_reserve_first(tmp_path: Path) -> None:
     files, reserve = Drive1Space(), tmp_path / "drive1" / RESERVE_NAME
 
-    async def scene() -> None:
+    async def scenario() -> None:
         config = node_config(tmp_path, drives=1)
         node = await Node.open(
             config, files, SystemClock(), SystemRandomness(), runs_maintenance=False
@@ -168,4 +166,4 @@ def test_a_drive_opened_on_a_full_disk_gives_its_reserve_up_first(tmp_path: Path
         assert not any(seen)
         await node.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

@@ -29,9 +29,10 @@ from storage_node.formats.segment_record import SEGMENT_HEADER_SIZE_BYTES, encod
 from storage_node.interface import DriveCondition, DriveReport
 from storage_node.io.files import RealFiles
 from storage_node.node import Node
+from tests.support.doubles.unflushed_files import UnflushedFiles
 from tests.support.storage.nodes import CLUSTER, node_config
+from tests.support.storage.stored_copies import store
 from tests.support.waiting import eventually_async
-from tests.unit.storage_node.drive.test_shard_identity import store
 
 DRIVE = DriveId(bytes(range(16)))
 IDENTITY = DriveIdentity(CLUSTER, DRIVE, Slot(1), 1, True)
@@ -48,21 +49,13 @@ OF_FORMAT_1 = f"""{{
 """An identity file as written by version 0.1.0."""
 
 
-class UnflushedFiles(RealFiles):
-    def fdatasync(self, fd: int) -> None:
-        """Skip the flush, because these tests do not simulate power loss."""
-
-    def fsync(self, fd: int) -> None:
-        """Skip the flush, because these tests do not simulate power loss."""
-
-
 def flips(data: bytes) -> list[bytes]:
     """Return one copy of `data` per bit, with that bit flipped."""
     number = int.from_bytes(data, "big")
     return [(number ^ (1 << bit)).to_bytes(len(data), "big") for bit in range(8 * len(data))]
 
 
-def test_no_flipped_bit_makes_another_identity() -> None:
+def test_flipped_bit_never_yields_a_different_identity() -> None:
     for damaged in flips(IDENTITY.encode()):
         try:
             identity = decode_identity(damaged, "/drive")
@@ -72,7 +65,7 @@ def test_no_flipped_bit_makes_another_identity() -> None:
 
 
 @pytest.mark.parametrize("may_adopt", [True, False])
-def test_no_flipped_bit_in_a_file_of_format_1_refuses_the_store_or_makes_another_drive(
+def test_flipped_bit_in_format_1_never_rejects_the_store_or_changes_the_drive_id(
     tmp_path: Path, may_adopt: bool
 ) -> None:
     files = UnflushedFiles()
@@ -130,9 +123,7 @@ DAMAGES: dict[str, Callable[[Path], object]] = {
 
 
 @pytest.mark.parametrize("damage", DAMAGES)
-def test_a_damaged_identity_is_written_anew_from_what_the_segments_say(
-    tmp_path: Path, damage: str
-) -> None:
+def test_damaged_identity_is_restored_from_segment_headers(tmp_path: Path, damage: str) -> None:
     drives = [report.drive for report in serve(tmp_path)]
     before = read_identity(RealFiles(), str(tmp_path / "drive2"))
     DAMAGES[damage](tmp_path / "drive2" / IDENTITY_NAME)
@@ -146,7 +137,7 @@ def test_a_damaged_identity_is_written_anew_from_what_the_segments_say(
     assert read_identity(RealFiles(), str(tmp_path / "drive2")) == before
 
 
-def test_the_segments_can_tell_whose_a_drive_is_also_after_one_of_them_was_struck(
+def test_identity_is_restored_even_if_one_segment_header_is_damaged(
     tmp_path: Path,
 ) -> None:
     drives = [report.drive for report in serve(tmp_path)]
@@ -158,7 +149,7 @@ def test_the_segments_can_tell_whose_a_drive_is_also_after_one_of_them_was_struc
 
 
 @pytest.mark.parametrize("damage", ["empty", "cut", "zeros", "gone"])
-def test_an_index_that_is_made_anew_is_told_of(tmp_path: Path, damage: str) -> None:
+def test_index_rebuild_is_reported(tmp_path: Path, damage: str) -> None:
     drives = [report.drive for report in serve(tmp_path)]
     DAMAGES[damage](tmp_path / "drive2" / INDEX_NAME)
     reports = serve(tmp_path, drives)
@@ -166,7 +157,7 @@ def test_an_index_that_is_made_anew_is_told_of(tmp_path: Path, damage: str) -> N
     assert not any(report.repairs for report in serve(tmp_path, drives))
 
 
-def test_a_drive_in_use_mends_what_says_whose_it_is(
+def test_running_drive_repairs_its_identity_file_and_segment_headers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(drive_supervisor, "IDENTITY_CHECK_SECONDS", 0.0)
@@ -203,7 +194,7 @@ def test_a_drive_in_use_mends_what_says_whose_it_is(
     asyncio.run(main())
 
 
-def test_metadata_is_given_up_only_where_every_drive_was_seen_empty(tmp_path: Path) -> None:
+def test_drives_count_as_unused_only_if_all_were_seen_empty(tmp_path: Path) -> None:
     made_here, mount = (
         DriveEntry(str(tmp_path / "a"), True, 0),
         DriveEntry(str(tmp_path / "b"), False, 1),
@@ -220,7 +211,7 @@ def test_metadata_is_given_up_only_where_every_drive_was_seen_empty(tmp_path: Pa
     assert not are_drives_unused([made_here, mount], {mount.path: seen})
 
 
-def test_a_drive_that_cannot_tell_who_it_is_stays_out_alone(tmp_path: Path) -> None:
+def test_unidentifiable_drive_stays_offline_without_affecting_others(tmp_path: Path) -> None:
     drives = [report.drive for report in serve(tmp_path)]
     for segment in (tmp_path / "drive2" / SEGMENTS).iterdir():
         segment.unlink()
@@ -253,7 +244,7 @@ FOREIGN: dict[str, Callable[[Path], object]] = {
 
 
 @pytest.mark.parametrize("content", FOREIGN)
-def test_a_drive_in_whose_folder_something_else_lies_stays_out_alone(
+def test_drive_with_foreign_contents_stays_offline_without_affecting_others(
     tmp_path: Path, content: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     drives = [report.drive for report in serve(tmp_path)]
@@ -272,14 +263,14 @@ def test_a_drive_in_whose_folder_something_else_lies_stays_out_alone(
     assert sorted(drive.rglob("*")) == before
 
 
-def test_a_new_drive_in_whose_folder_something_else_lies_is_refused(tmp_path: Path) -> None:
+def test_new_drive_with_foreign_contents_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "drive2").mkdir()
     (tmp_path / "drive2" / "notes.txt").touch()
     with pytest.raises(DriveRejected, match="drive2 is not empty"):
         serve(tmp_path)
 
 
-def test_a_drive_that_is_missing_at_the_start_is_named(
+def test_drive_missing_at_startup_is_reported(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     drives = [report.drive for report in serve(tmp_path)]

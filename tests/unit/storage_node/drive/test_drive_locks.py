@@ -29,7 +29,7 @@ def identity_files(folder):
 
 
 def test_a_later_incarnation_does_not_take_drives_from_a_running_node(tmp_path):
-    async def scene():
+    async def scenario():
         first = await open_node(tmp_path, 1)
         before = [file.read_bytes() for file in identity_files(tmp_path)]
         second = await open_node(tmp_path, 2)
@@ -42,11 +42,11 @@ def test_a_later_incarnation_does_not_take_drives_from_a_running_node(tmp_path):
             await second.close()
             await first.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_the_lock_survives_replacing_the_identity_file(tmp_path):
-    async def scene():
+    async def scenario():
         first = await open_node(tmp_path, 1)
         for file in identity_files(tmp_path):
             shutil.copy(file, tmp_path / "copy")
@@ -58,11 +58,11 @@ def test_the_lock_survives_replacing_the_identity_file(tmp_path):
             await second.close()
             await first.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_a_drive_that_an_earlier_release_has_locked_is_left_alone(tmp_path):
-    async def scene():
+    async def scenario():
         await (await open_node(tmp_path, 1)).close()
         files, (file, *_) = RealFiles(), identity_files(tmp_path)
         before, lock = file.read_bytes(), files.lock(str(file))
@@ -74,4 +74,4 @@ def test_a_drive_that_an_earlier_release_has_locked_is_left_alone(tmp_path):
             files.close(lock)
             await node.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

@@ -43,8 +43,8 @@ from storage_node.rpc.local_node import LocalNodeClient
 from storage_node.rpc.server import serve_node
 from tests.support.doubles.object_store import BytesBody
 from tests.support.doubles.sweeps import ImmediateSweep
+from tests.support.doubles.unflushed_files import UnflushedFiles
 from tests.support.storage.nodes import node_config, write
-from tests.unit.storage_node.drive.test_drive_identity import UnflushedFiles
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -70,14 +70,14 @@ class Store:
         self.refs: dict[bytes, BlobRef] = {}
 
     @asynccontextmanager
-    async def opened(self) -> "AsyncIterator[Served]":
+    async def opened(self) -> "AsyncIterator[RunningStore]":
         config = node_config(self.folder, 6, self.drives or None)
         node = await Node.open(config, UnflushedFiles(), self.clock, SystemRandomness())
         server = RpcServer(serve_node(node), name="node")
         await server.listen_unix(str(self.folder / "s"))
         client = LocalNodeClient(await RpcClient.connect(str(self.folder / "s"), name="test"))
         self.drives = self.drives or [report.drive for report in node.reports()]
-        served = Served(self, client)
+        served = RunningStore(self, client)
         try:
             await served.begin()
             yield served
@@ -91,7 +91,7 @@ class Store:
         """Flip bits in one drive's files of the given kind, and return their locations."""
         drive = self.folder / f"drive{self.random.randint(1, 6)}"
         paths = sorted(path for path in drive.glob(kind) if path.stat().st_size)
-        struck = []
+        flipped = []
         for _ in range(FLIPS if paths else 0):
             path = self.random.choice(paths)
             data = path.read_bytes()
@@ -100,11 +100,11 @@ class Store:
             with path.open("r+b") as file:  # in place, because the node may have the file open
                 file.seek(at)
                 file.write(bytes([data[at] ^ 1 << self.random.randrange(8)]))
-            struck.append(f"{path.relative_to(self.folder)} {at}")
-        return struck
+            flipped.append(f"{path.relative_to(self.folder)} {at}")
+        return flipped
 
 
-class Served:
+class RunningStore:
     """A store whose node is running."""
 
     def __init__(self, store: Store, client: NodeInterface) -> None:
@@ -148,7 +148,7 @@ class Served:
         stream = await self.objects.read([(ref, 0, ref.size_bytes)])
         return b"".join([bytes(part) async for group in stream.chunks() for part in group])
 
-    async def wrong(self) -> list[bytes]:
+    async def find_corrupt_objects(self) -> list[bytes]:
         """Return the keys of objects that read back with the wrong content."""
         return [key for key, body in self.store.bodies.items() if await self.read(key) != body]
 
@@ -163,11 +163,11 @@ class Served:
         found = await self.client.stat(places, verify=True)
         return [
             place
-            for place, told in zip(places, found, strict=True)
-            if not isinstance(told, ShardInfo)
+            for place, info in zip(places, found, strict=True)
+            if not isinstance(info, ShardInfo)
         ]
 
-    async def mend(self) -> ImmediateSweep:
+    async def repair(self) -> ImmediateSweep:
         """Scrub, repair and sweep until no work remains."""
         everything = PlacementView(self.topology.placement, frozenset(self.store.drives))
         repair = Repair(
@@ -185,11 +185,11 @@ class Served:
                 await repair.work()
                 rounds += 1
             except PeerUnavailable:  # a drive is rebuilding its damaged index
-                await settled(self.client)
+                await wait_for_rebuilds(self.client)
         return sweep
 
 
-async def settled(client: NodeInterface) -> Sequence[str]:
+async def wait_for_rebuilds(client: NodeInterface) -> Sequence[str]:
     """Wait until no drive is rebuilding its index, and return the remaining problems."""
     for _ in range(500):
         reports = await client.reports()
@@ -207,37 +207,37 @@ async def trial(folder: Path, seed: int, kinds: Sequence[str]) -> None:
     async with store.opened() as served:
         for number in range(OBJECTS):
             await served.write(number)
-        assert await served.wrong() == []
+        assert await served.find_corrupt_objects() == []
     for kind in kinds:
-        struck = store.flip(kind)
-        assert struck
+        flipped = store.flip(kind)
+        assert flipped
         async with store.opened() as served:
-            await look(served, struck)
-            await look(served, store.flip(kind))
+            await verify_store(served, flipped)
+            await verify_store(served, store.flip(kind))
 
 
-async def look(served: Served, struck: list[str]) -> None:
+async def verify_store(served: RunningStore, flipped: list[str]) -> None:
     """Read every object, repair the store, and read every object again."""
     refs = list(served.store.refs.values())
-    assert not (wrong := await settled(served.client)), (wrong, struck)
-    assert await served.wrong() == [], struck
-    sweep = await served.mend()
-    assert sweep.progress.removed == 0, struck
-    assert not (wrong := await settled(served.client)), (wrong, struck)
-    assert await served.bad_shards() == [], struck
+    assert not (wrong := await wait_for_rebuilds(served.client)), (wrong, flipped)
+    assert await served.find_corrupt_objects() == [], flipped
+    sweep = await served.repair()
+    assert sweep.progress.removed == 0, flipped
+    assert not (wrong := await wait_for_rebuilds(served.client)), (wrong, flipped)
+    assert await served.bad_shards() == [], flipped
     for found in await locate_blobs(refs, served.nodes):
-        assert found.tolerance == found.ref.m, struck
-    assert await served.wrong() == [], struck
+        assert found.tolerance == found.ref.m, flipped
+    assert await served.find_corrupt_objects() == [], flipped
 
 
-def test_flipped_bits_of_one_drive_harm_nothing(
+def test_flipped_bits_on_one_drive_lose_no_data(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("ops.keeper.gc.sweep.GRACE_SECONDS", -1.0)
     asyncio.run(trial(tmp_path, 1, KINDS))
 
 
-def test_shards_that_name_another_owner_are_stored_anew_on_their_drives(
+def test_shards_with_the_wrong_owner_are_rewritten_in_place(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """This covers replicas, shards in segments and shards in separate files."""
@@ -255,8 +255,8 @@ def test_shards_that_name_another_owner_are_stored_anew_on_their_drives(
                     (body,) = await client.get([GetShard(drive, info.shard, 0, info.length)])
                     assert not isinstance(body, Outcome)
                     before[info.shard] = info.envelope
-                    told = decode_envelope(info.envelope)
-                    wrong = encode_envelope(msgspec.structs.replace(told, owner_key=b"o/other"))
+                    envelope = decode_envelope(info.envelope)
+                    wrong = encode_envelope(msgspec.structs.replace(envelope, owner_key=b"o/other"))
                     (staged,) = await client.open([(drive, info.shard)])
                     assert isinstance(staged, StagedShard)
                     write(staged.path, bytes(body))
@@ -268,7 +268,7 @@ def test_shards_that_name_another_owner_are_stored_anew_on_their_drives(
             assert (sweep.progress.removed, sweep.progress.corrected) == (0, len(before))
             after = await client.list(store.drives[0], None, 100)
             assert {info.shard: info.envelope for info in after} == before
-            assert await served.wrong() == []
+            assert await served.find_corrupt_objects() == []
             assert await served.bad_shards() == []
 
     asyncio.run(main())

@@ -24,7 +24,7 @@ def _open(folder: Path, incarnation: int) -> None:
     asyncio.run(main())
 
 
-def test_a_drive_takes_over_a_later_life_and_refuses_an_earlier_one(tmp_path: Path) -> None:
+def test_drive_adopts_a_later_incarnation_and_rejects_an_earlier_one(tmp_path: Path) -> None:
     _open(tmp_path, 1)
     paths = [drive.path for drive in node_config(tmp_path).drives]
     before = [read_identity(RealFiles(), path) for path in paths]

@@ -1,14 +1,13 @@
 """Stored bytes are served only if they identify themselves as the requested shard."""
 
 import asyncio
-import os
 import shutil
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import pytest
 
-from placement.ids import BlobId, DriveId
+from placement.ids import DriveId
 from placement.runtime.clock import SystemClock, SystemRandomness
 from storage_node.formats.layout import file_path
 from storage_node.formats.segment_record import shard_key
@@ -19,14 +18,14 @@ from storage_node.io.files import RealFiles
 from storage_node.io.offload import ThreadOffload
 from storage_node.node import Node
 from storage_node.rpc.local_node import DirectReadStats, _LocalDrive
-from tests.support.node_calls import put_shards
 from tests.support.storage.faulty_nodes import commit_files
-from tests.support.storage.nodes import body_of, copies, node_config
+from tests.support.storage.nodes import body_of, node_config
+from tests.support.storage.stored_copies import store
 
-Scene = Callable[[Node, list[DriveId]], Awaitable[None]]
+Scenario = Callable[[Node, list[DriveId]], Awaitable[None]]
 
 
-def play(folder: Path, scene: Scene) -> None:
+def run_with_node(folder: Path, scenario: Scenario) -> None:
     async def run() -> None:
         node = await Node.open(
             node_config(folder),
@@ -36,19 +35,11 @@ def play(folder: Path, scene: Scene) -> None:
             runs_maintenance=False,
         )
         try:
-            await scene(node, [report.drive for report in node.reports()])
+            await scenario(node, [report.drive for report in node.reports()])
         finally:
             await node.close()
 
     asyncio.run(run())
-
-
-async def store(node: Node, drives: list[DriveId], data: bytes) -> BlobId:
-    blob, body = BlobId(os.urandom(16)), body_of(data)
-    assert set(await put_shards(node, copies(drives, blob, body, len(data)), [body])) == {
-        Outcome.STORED
-    }
-    return blob
 
 
 def replace_entry(node: Node, drive: DriveId, shard: ShardId, **fields: int) -> None:
@@ -69,8 +60,8 @@ def flip(path: str, text: bytes, start: int) -> None:
 
 def local_read(node: Node, drive: DriveId, shard: ShardId, length: int) -> bytes | None:
     """Read the shard directly, like a gateway on the node's host."""
-    apart = BlockingCalls(ThreadOffload(1, waits=False), lambda _: None, 5.0)
-    local = _LocalDrive(node._drives[drive].root, RealFiles(), DirectReadStats(), apart)
+    blocking_calls = BlockingCalls(ThreadOffload(1, waits=False), lambda _: None, 5.0)
+    local = _LocalDrive(node._drives[drive].root, RealFiles(), DirectReadStats(), blocking_calls)
     try:
         span = local.find_plausible(GetShard(drive, shard, 0, length))
         data = None if span is None else local.read_span(span, bytearray(span.skip + span.length))
@@ -80,10 +71,10 @@ def local_read(node: Node, drive: DriveId, shard: ShardId, length: int) -> bytes
 
 
 @pytest.mark.parametrize("wrong", ["another's", "segment", "envelope", "length", "file"])
-def test_an_index_entry_that_is_wrong_is_damage_and_never_another_shard(
+def test_wrong_index_entry_reports_damage_and_never_returns_another_shard(
     tmp_path: Path, wrong: str
 ) -> None:
-    async def scene(node: Node, drives: list[DriveId]) -> None:
+    async def scenario(node: Node, drives: list[DriveId]) -> None:
         one, two = [await store(node, drives, data) for data in (b"1" * 900, b"2" * 900)]
         shard, drive = ShardId(one, 1), drives[1]
         other = node._drives[drive].find(shard_key(two, 1))
@@ -96,10 +87,10 @@ def test_an_index_entry_that_is_wrong_is_damage_and_never_another_shard(
             "file": {"segment": 0},
         }[wrong]
         replace_entry(node, drive, shard, **fields)
-        (answer,) = await node.get([GetShard(drive, shard, 0, 908)])
-        assert answer in (Outcome.DAMAGED, Outcome.MISSING)
-        (told,) = await node.stat([(drive, shard)])
-        assert told is answer
+        (result,) = await node.get([GetShard(drive, shard, 0, 908)])
+        assert result in (Outcome.DAMAGED, Outcome.MISSING)
+        (info,) = await node.stat([(drive, shard)])
+        assert info is result
         listed = {info.shard: info.envelope for info in await node.list(drive, None, 9)}
         assert listed[shard] == b""
         assert listed[ShardId(two, 1)]
@@ -110,12 +101,12 @@ def test_an_index_entry_that_is_wrong_is_damage_and_never_another_shard(
         (whole,) = await node.get([GetShard(drive, ShardId(two, 1), 0, 908)])
         assert whole == body_of(b"2" * 900)
 
-    play(tmp_path, scene)
+    run_with_node(tmp_path, scenario)
 
 
 @pytest.mark.parametrize("in_file", [False, True])
-def test_an_envelope_with_one_wrong_bit_is_told_to_nobody(tmp_path: Path, in_file: bool) -> None:
-    async def scene(node: Node, drives: list[DriveId]) -> None:
+def test_envelope_with_a_flipped_bit_is_never_returned(tmp_path: Path, in_file: bool) -> None:
+    async def scenario(node: Node, drives: list[DriveId]) -> None:
         blob = (await commit_files(node, drives))[0] if in_file else await store(node, drives, b"x")
         shard, used = ShardId(blob, 0), node._drives[drives[0]]
         entry = used.find(shard_key(blob, 0))
@@ -127,11 +118,11 @@ def test_an_envelope_with_one_wrong_bit_is_told_to_nobody(tmp_path: Path, in_fil
         assert isinstance(whole, ShardInfo)
         assert b"o/key" in whole.envelope
 
-    play(tmp_path, scene)
+    run_with_node(tmp_path, scenario)
 
 
-def test_the_file_of_another_shard_is_not_served_under_its_name(tmp_path: Path) -> None:
-    async def scene(node: Node, drives: list[DriveId]) -> None:
+def test_file_of_another_shard_is_not_served(tmp_path: Path) -> None:
+    async def scenario(node: Node, drives: list[DriveId]) -> None:
         blob, _ = await commit_files(node, drives)
         await node.list(drives[0], None, 1)  # this writes the index back
         first, second = ShardId(blob, 0), ShardId(blob, 1)
@@ -142,10 +133,10 @@ def test_the_file_of_another_shard_is_not_served_under_its_name(tmp_path: Path) 
         assert await node.get([GetShard(drives[0], first, 0, length)]) == (Outcome.DAMAGED,)
         assert local_read(node, drives[0], first, length) is None
 
-    play(tmp_path, scene)
+    run_with_node(tmp_path, scenario)
 
 
-def test_what_no_shard_can_be_is_no_place() -> None:
+def test_impossible_index_entry_is_not_a_valid_location() -> None:
     possible = IndexEntry(1, 64, 100, 1000, 0, 0)
     assert possible.is_plausible
     assert not possible._replace(length=1 << 20).is_plausible

@@ -34,7 +34,7 @@ LATE_SECONDS = 0.8
 """The maximum event loop delay. It is generous because the test machine may be busy."""
 
 
-async def never_late(work: Awaitable[object]) -> object:
+async def assert_loop_responsive(work: Awaitable[object]) -> object:
     """Await `work` and assert that the event loop stays responsive throughout."""
     loop, worst = asyncio.get_running_loop(), 0.0
 
@@ -80,21 +80,21 @@ async def stat_shard(node: Node, drives: list[DriveId], blob: BlobId) -> object:
     return outcome
 
 
-async def care(node: Node, drives: list[DriveId], blob: BlobId) -> object:
+async def run_maintenance(node: Node, drives: list[DriveId], blob: BlobId) -> object:
     with suppress(TimeoutError):  # closing the drive blocks for as long as it is stuck
         await asyncio.wait_for(node.run_maintenance(), 3)
     return FAILED
 
 
-@pytest.mark.parametrize("call", [open_file, read_small, stat_shard, care])
-def test_a_call_to_a_stuck_drive_holds_up_nobody_and_fails_the_drive(
+@pytest.mark.parametrize("call", [open_file, read_small, stat_shard, run_maintenance])
+def test_call_to_a_stuck_drive_fails_the_drive_without_blocking_others(
     tmp_path: Path, call: Call
 ) -> None:
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         blob, outcomes = await put(node, drives)
         assert outcomes == (STORED,) * 3
         files.folder(tmp_path / "drive2").stuck = threading.Event()
-        waiting = asyncio.ensure_future(never_late(call(node, drives, blob)))
+        waiting = asyncio.ensure_future(assert_loop_responsive(call(node, drives, blob)))
         await asyncio.sleep(0.05)
         assert await get(node, drives[0], blob, 0, 9) == (body_of(b"x"),)
         assert await waiting is FAILED
@@ -103,7 +103,7 @@ def test_a_call_to_a_stuck_drive_holds_up_nobody_and_fails_the_drive(
         _, outcomes = await put(node, drives)
         assert outcomes == (STORED, FAILED, STORED)
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
 def test_stuck_drives_leave_threads_to_the_others(
@@ -112,7 +112,7 @@ def test_stuck_drives_leave_threads_to_the_others(
     # the most threads that they can occupy
     monkeypatch.setattr(node_module, "OFFLOAD_THREADS", CALLS_MAX)
 
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         blob, _ = await put(node, drives)
         files.folder(tmp_path / "drive2").stuck = threading.Event()
         stuck = [asyncio.ensure_future(get(node, drives[1], blob, 1, 9)) for _ in range(CALLS_MAX)]
@@ -120,7 +120,7 @@ def test_stuck_drives_leave_threads_to_the_others(
         assert await get(node, drives[0], blob, 0, 9) == (body_of(b"x"),)
         await asyncio.gather(*stuck)
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
 def test_writes_do_not_queue_behind_reads(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -131,7 +131,7 @@ def test_writes_do_not_queue_behind_reads(tmp_path: Path, monkeypatch: pytest.Mo
         turn.wait(10)
         return real_pread(files, fd, length, offset)
 
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         blob, _ = await put(node, drives)
         monkeypatch.setattr(FaultyFiles, "pread", wait_and_read)
         reads = [asyncio.ensure_future(get(node, drives[0], blob, 0, 9)) for _ in range(9)]
@@ -142,13 +142,13 @@ def test_writes_do_not_queue_behind_reads(tmp_path: Path, monkeypatch: pytest.Mo
         await asyncio.gather(*reads, opening)
         assert done
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
-def test_large_writes_go_on_with_the_drives_that_answer(tmp_path: Path) -> None:
+def test_large_writes_continue_on_the_responsive_drives(tmp_path: Path) -> None:
     """The disk gets stuck between opening the file and committing it."""
 
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         def stuck() -> None:
             files.folder(tmp_path / "drive2").stuck = threading.Event()
 
@@ -169,13 +169,13 @@ def test_large_writes_go_on_with_the_drives_that_answer(tmp_path: Path) -> None:
         (data,) = await node.get([GetShard(drives[0], ShardId(blob, 0), 0, 9)])
         assert not isinstance(data, Outcome)
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
-def test_files_that_were_opened_for_somebody_who_gave_up_are_dropped(tmp_path: Path) -> None:
+def test_files_staged_for_a_canceled_call_are_removed(tmp_path: Path) -> None:
     """One drive blocks the call, so the caller times out without the other drives' tokens."""
 
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         stuck = files.folder(tmp_path / "drive2").stuck = threading.Event()
         blob = BlobId(bytes(16))
         opening = asyncio.ensure_future(node.open_shards([(d, ShardId(blob, 0)) for d in drives]))
@@ -190,13 +190,13 @@ def test_files_that_were_opened_for_somebody_who_gave_up_are_dropped(tmp_path: P
             await asyncio.sleep(0.01)
         raise AssertionError("files are left")
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
 def test_a_stuck_drive_holds_few_threads() -> None:
     """Forty concurrent calls to a stuck drive still leave threads for other drives."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         offload = ThreadOffload(2 * CALLS_MAX)
         stuck = threading.Event()
         stalled: list[str] = []
@@ -213,44 +213,47 @@ def test_a_stuck_drive_holds_few_threads() -> None:
         stuck.set()
         offload.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_a_busy_drive_is_not_taken_for_a_stuck_one() -> None:
+def test_busy_drive_is_not_mistaken_for_stuck() -> None:
     """The last call waits in the queue for longer than the timeout of a single call."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         offload = ThreadOffload(CALLS_MAX)
         stalled: list[str] = []
-        apart = BlockingCalls(offload, stalled.append, 0.5)
-        calls = [asyncio.create_task(apart("a read", lambda: time.sleep(0.05))) for _ in range(60)]
+        blocking_calls = BlockingCalls(offload, stalled.append, 0.5)
+        calls = [
+            asyncio.create_task(blocking_calls("a read", lambda: time.sleep(0.05)))
+            for _ in range(60)
+        ]
         await asyncio.sleep(0.05)
         calls.pop().cancel()
         await asyncio.gather(*calls)
         assert not stalled
-        assert await apart("a read", lambda: 7) == 7
+        assert await blocking_calls("a read", lambda: 7) == 7
         offload.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_what_comes_too_late_is_disposed_of() -> None:
-    async def scene() -> None:
+def test_result_that_arrives_after_the_timeout_is_cleaned_up() -> None:
+    async def scenario() -> None:
         offload, stuck = ThreadOffload(1), threading.Event()
         unwanted: list[bool] = []
-        apart = BlockingCalls(offload, lambda reason: None, 0.1)
+        blocking_calls = BlockingCalls(offload, lambda reason: None, 0.1)
         with pytest.raises(TimeoutError):
-            await apart("opening", lambda: stuck.wait(30), unwanted.append)
+            await blocking_calls("opening", lambda: stuck.wait(30), unwanted.append)
         stuck.set()
         async with asyncio.timeout(20):
             while not unwanted:  # noqa: ASYNC110 - a test may poll
                 await asyncio.sleep(0.01)
         offload.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_a_stuck_drive_keeps_no_other_from_getting_scarce_space_back(
+def test_stuck_drive_does_not_block_compaction_of_other_drives(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Only one drive at a time compacts mostly live segments, and a stuck drive may never
@@ -263,7 +266,7 @@ def test_a_stuck_drive_keeps_no_other_from_getting_scarce_space_back(
         await asyncio.sleep(3600 if len(shares) == 1 else 0)
         return False
 
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         monkeypatch.setattr(drive_supervisor, "compact_one", compact)
         first, second, _ = node._supervisor.drives.values()
         for place in node._supervisor._drive_slots:
@@ -272,9 +275,9 @@ def test_a_stuck_drive_keeps_no_other_from_getting_scarce_space_back(
             node._supervisor._compact(node._supervisor._drive_slots[0], first)
         )
         await asyncio.sleep(0)
-        first.health.fail("as told")
+        first.health.fail("injected fault")
         await node._supervisor._compact(node._supervisor._drive_slots[1], second)
         assert shares == {first: SCARCE_DEAD_SHARE, second: SCARCE_DEAD_SHARE}
         stuck.cancel()
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)

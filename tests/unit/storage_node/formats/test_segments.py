@@ -49,7 +49,7 @@ def scan(folder: Path, data: bytes, segment: int = 7, start: int = 64) -> list[S
         os.close(fd)
 
 
-def test_a_record_has_these_bytes() -> None:
+def test_record_matches_its_golden_bytes() -> None:
     data = record(64, b"data")
     assert data[:48] == bytes.fromhex(GOLDEN)
     assert data[48:56] == xxhash.xxh3_64_intdigest(b"data").to_bytes(8, "little")
@@ -57,7 +57,7 @@ def test_a_record_has_these_bytes() -> None:
     assert data[64:] == b"envdata\0"
 
 
-def test_a_segment_header_reads_back_and_decay_is_noticed() -> None:
+def test_segment_header_round_trips_and_corruption_is_detected() -> None:
     header = encode_segment_header(DriveId(bytes(range(16))), 9)
     assert len(header) == SEGMENT_HEADER_SIZE_BYTES
     assert decode_segment_header(header + b"more") == (bytes(range(16)), 9)
@@ -68,7 +68,7 @@ def test_a_segment_header_reads_back_and_decay_is_noticed() -> None:
         assert decode_segment_header(header[:at]) is None
 
 
-def test_no_flipped_bit_of_header_or_envelope_passes_and_one_of_the_payload_is_told() -> None:
+def test_flipped_bit_invalidates_header_or_envelope_and_is_reported_in_payload() -> None:
     data = record(64, b"data" * 5)
     for at in range(len(data)):
         found = parse_record(data[:at] + bytes([data[at] ^ 16]) + data[at + 1 :], 0, 7, 64)
@@ -79,7 +79,7 @@ def test_no_flipped_bit_of_header_or_envelope_passes_and_one_of_the_payload_is_t
             assert not found.intact
 
 
-def test_a_record_of_another_place_or_segment_is_not_taken() -> None:
+def test_record_from_another_offset_or_segment_is_rejected() -> None:
     data = record(64, b"data")
     assert parse_record(data, 0, 7, 64) is not None
     assert parse_record(data, 0, 8, 64) is None
@@ -108,7 +108,7 @@ def test_scanning_finds_every_record_but_the_broken_one(
     assert found == places[:broken] + places[broken + 1 :]
 
 
-def test_scanning_goes_on_over_the_windows_edge(tmp_path: Path) -> None:
+def test_scan_continues_across_the_window_boundary(tmp_path: Path) -> None:
     image, places = bytearray(64), []
     payload = os.urandom(100_000)
     while len(image) < 9 << 20:

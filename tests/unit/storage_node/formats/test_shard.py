@@ -34,13 +34,13 @@ def body_of(envelope: ShardEnvelope) -> bytes:
     return body
 
 
-def test_an_envelope_has_these_bytes() -> None:
+def test_envelope_matches_its_golden_bytes() -> None:
     assert encode_envelope(ENVELOPE).hex() == GOLDEN
     assert decode_envelope(bytes.fromhex(GOLDEN)) == ENVELOPE
 
 
 @given(st.binary(max_size=255), st.binary(max_size=255), st.integers(0, 127), st.binary())
-def test_envelopes_of_one_blob_are_encoded_as_each_alone(
+def test_bulk_envelope_encoding_matches_single_encoding(
     group: bytes, blob: bytes, index: int, record: bytes
 ) -> None:
     first = msgspec.structs.replace(ENVELOPE, group=group, blob=blob, index=0, record=record)
@@ -51,12 +51,12 @@ def test_envelopes_of_one_blob_are_encoded_as_each_alone(
 @pytest.mark.parametrize(
     "data", [b"", b"\x01", b"\x02" + encode_envelope(ENVELOPE)[1:], b"\x01\xc0"]
 )
-def test_what_is_no_envelope_is_refused(data: bytes) -> None:
+def test_malformed_envelope_is_rejected(data: bytes) -> None:
     with pytest.raises(ValueError, match="envelope"):
         decode_envelope(data)
 
 
-def test_a_cut_envelope_is_refused_and_so_are_trailing_bytes() -> None:
+def test_truncated_envelope_and_trailing_bytes_are_rejected() -> None:
     data = encode_envelope(ENVELOPE)
     for cut in range(len(data)):
         with pytest.raises(ValueError, match="envelope"):

@@ -28,7 +28,7 @@ from tests.support.storage.nodes import body_of, node_config, until
 from tests.support.waiting import eventually
 
 
-async def opened(folder: Path) -> Node:
+async def open_node(folder: Path) -> Node:
     config, files = node_config(folder), RealFiles()
     return await Node.open(config, files, SystemClock(), SystemRandomness(), runs_maintenance=False)
 
@@ -38,7 +38,7 @@ def lose_indexes(folder: Path) -> None:
         path.unlink()
 
 
-def test_a_delete_meanwhile_takes_no_segment_with_it(
+def test_delete_during_a_rebuild_does_not_remove_the_segment(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A segment that the rebuild has not finished reading must not be treated as empty."""
@@ -49,14 +49,14 @@ def test_a_delete_meanwhile_takes_no_segment_with_it(
         goes_on.wait(10)
         return found
 
-    async def scene() -> None:
-        node = await opened(tmp_path)
+    async def scenario() -> None:
+        node = await open_node(tmp_path)
         drives = [report.drive for report in node.reports()]
         blobs = [(await put(node, drives))[0] for _ in range(5)]
         await node.close()
         lose_indexes(tmp_path)
         monkeypatch.setattr(drive_supervisor, "rebuild_index", held)
-        node = await opened(tmp_path)
+        node = await open_node(tmp_path)
 
         async def found() -> bool:
             return bool(node._supervisor.drives[drives[0]].index.list_after(b"", 9))
@@ -76,10 +76,10 @@ def test_a_delete_meanwhile_takes_no_segment_with_it(
         assert await node.stat([(drives[0], deleted)]) == (Outcome.MISSING,)
         await node.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_a_store_whose_metadata_is_gone_does_not_begin_anew_before_drives_know_what_they_hold(
+def test_store_with_lost_metadata_is_not_recreated_during_an_index_rebuild(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A power cut can destroy the metadata disk and force the drives to rebuild their indexes.
@@ -92,24 +92,24 @@ def test_a_store_whose_metadata_is_gone_does_not_begin_anew_before_drives_know_w
         goes_on.wait(10)
         return rebuild_index(*arguments)
 
-    async def scene() -> None:
-        node = await opened(tmp_path)
+    async def scenario() -> None:
+        node = await open_node(tmp_path)
         _reject_lost_metadata(None, node.reports())  # the very first start
         await put(node, [report.drive for report in node.reports()])
         await node.close()
         lose_indexes(tmp_path)
         monkeypatch.setattr(drive_supervisor, "rebuild_index", held)
-        node = await opened(tmp_path)
+        node = await open_node(tmp_path)
         assert not any(report.shards for report in node.reports())
         with pytest.raises(OperationFailed, match="the drives hold data"):
             _reject_lost_metadata(None, node.reports())
         goes_on.set()
         await node.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_new_shards_leave_the_room_that_an_index_needs_to_be_made_anew(
+def test_new_shards_leave_space_for_an_index_rebuild(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If shards used the old index's space, a full drive could never rebuild its index."""
@@ -119,10 +119,10 @@ def test_new_shards_leave_the_room_that_an_index_needs_to_be_made_anew(
         goes_on.wait(10)
         return rebuild_index(*arguments)
 
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         await put(node, drives)
         await node._supervisor.drives[drives[0]].index_writer.write_back()
-        node._supervisor.drives[drives[0]].health.fail("as told", IndexRisk.WRITES_LOST)
+        node._supervisor.drives[drives[0]].health.fail("injected fault", IndexRisk.WRITES_LOST)
         await node._supervisor._close_slot(node._supervisor._drive_slots[0])
         with (tmp_path / "drive1" / INDEX_NAME).open("ab") as index:
             index.truncate(4 << 20)
@@ -144,30 +144,30 @@ def test_new_shards_leave_the_room_that_an_index_needs_to_be_made_anew(
         goes_on.set()
         await until(takes_shards)
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
-def test_a_node_that_stops_meanwhile_fails_no_drive_and_the_next_start_finds_all(
+def test_stopping_during_a_rebuild_fails_no_drive_and_loses_no_shard(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     def held(drive: Drive, segments: list[int], stopping: Callable[[], bool]) -> Any:
         eventually(stopping, 10)
         return rebuild_index(drive, segments, stopping)
 
-    async def scene() -> None:
-        node = await opened(tmp_path)
+    async def scenario() -> None:
+        node = await open_node(tmp_path)
         drives = [report.drive for report in node.reports()]
         blobs = [(await put(node, drives))[0]]
         await node.close()
         lose_indexes(tmp_path)
         with monkeypatch.context() as patch:
             patch.setattr(drive_supervisor, "rebuild_index", held)
-            node = await opened(tmp_path)
+            node = await open_node(tmp_path)
             blobs.append((await put(node, drives))[0])
             await node.close()
         assert [(report.errors, report.reason) for report in node.reports()] == [(0, "")] * 3
         assert "failed" not in caplog.text
-        node = await opened(tmp_path)
+        node = await open_node(tmp_path)
 
         async def served() -> bool:
             return {report.condition for report in node.reports()} == {DriveCondition.UP}
@@ -177,13 +177,13 @@ def test_a_node_that_stops_meanwhile_fails_no_drive_and_the_next_start_finds_all
             assert {info.shard.blob for info in await node.list(drive, None, 9)} == set(blobs)
         await node.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_the_index_of_a_drive_that_was_away_is_not_believed(tmp_path: Path) -> None:
+def test_index_of_a_disconnected_drive_is_not_trusted(tmp_path: Path) -> None:
     """A disconnected disk loses its page cache, including the latest index writes."""
 
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         blobs = [(await put(node, drives))[0] for _ in range(3)]
         await node.list(drives[0], None, 1)  # this writes the index back
         folder = tmp_path / "drive1"
@@ -202,10 +202,10 @@ def test_the_index_of_a_drive_that_was_away_is_not_believed(tmp_path: Path) -> N
         await until(is_back)
         assert {info.shard.blob for info in await node.list(drives[0], None, 9)} == set(blobs)
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
-def test_an_index_is_believed_after_a_kill_only_on_the_device_it_was_written_to() -> None:
+def test_index_is_trusted_after_a_kill_only_on_the_same_device() -> None:
     assert _is_same_boot("boot-a 7", "boot-a 7")
     assert _is_same_boot("boot-a", "boot-a 7")  # as version 0.1.0 wrote it
     assert not _is_same_boot("boot-a 7", "boot-a 8")

@@ -71,7 +71,7 @@ def no_space(monkeypatch: pytest.MonkeyPatch, pages: int) -> Iterator[None]:
         yield
 
 
-def test_an_index_that_cannot_be_brought_up_to_date_for_lack_of_space_is_kept(
+def test_index_that_cannot_catch_up_on_a_full_disk_is_kept(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     root = killed_drive(tmp_path)
@@ -80,7 +80,7 @@ def test_an_index_that_cannot_be_brought_up_to_date_for_lack_of_space_is_kept(
     before.abandon()
     inode = (root / INDEX_NAME).stat().st_ino
 
-    async def scene(expected: DriveCondition) -> None:
+    async def scenario(expected: DriveCondition) -> None:
         config = node_config(tmp_path, drives=1)
         node = await Node.open(
             config, RealFiles(), SystemClock(), SystemRandomness(), runs_maintenance=False
@@ -93,19 +93,19 @@ def test_an_index_that_cannot_be_brought_up_to_date_for_lack_of_space_is_kept(
 
     with no_space(monkeypatch, pages=6):
         for _ in range(2):
-            asyncio.run(scene(DriveCondition.FULL))
+            asyncio.run(scenario(DriveCondition.FULL))
     assert (root / INDEX_NAME).stat().st_ino == inode
-    asyncio.run(scene(DriveCondition.UP))
+    asyncio.run(scenario(DriveCondition.UP))
 
 
-def test_making_an_index_without_space_says_so(
+def test_creating_an_index_on_a_full_disk_reports_no_space(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with no_space(monkeypatch, pages=1), pytest.raises(IndexFull):
         ShardIndex(str(tmp_path / "new"))
 
 
-def test_a_file_that_is_no_index_is_damaged_not_full(tmp_path: Path) -> None:
+def test_invalid_index_file_is_reported_as_damaged_not_full(tmp_path: Path) -> None:
     (tmp_path / "bad").write_bytes(b"not a database, but long enough to be read as one" * 100)
     with pytest.raises(IndexDamaged):
         ShardIndex(str(tmp_path / "bad"))

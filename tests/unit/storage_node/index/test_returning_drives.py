@@ -44,10 +44,10 @@ async def is_back(node: Node) -> bool:
 
 
 @pytest.mark.parametrize("by_write", [True, False])
-def test_a_drive_that_was_only_late_keeps_its_index(tmp_path: Path, by_write: bool) -> None:
+def test_drive_that_only_stalled_keeps_its_index(tmp_path: Path, by_write: bool) -> None:
     """A rebuild takes hours on a hard disk and would stall the drive again."""
 
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         blob, _ = await put(node, drives)
         late, faults = threading.Event(), files.folder(tmp_path / "drive1")
         if by_write:
@@ -66,15 +66,15 @@ def test_a_drive_that_was_only_late_keeps_its_index(tmp_path: Path, by_write: bo
         (got,) = await node.get([GetShard(drives[0], ShardId(blob, 0), 0, 9)])
         assert got == body_of(b"x")
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
-def test_a_late_drive_tells_of_no_large_shard_whose_file_got_no_name(
+def test_stalled_drive_does_not_list_a_large_shard_whose_rename_failed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A listed shard would never be rebuilt. Four renames hang, and the fifth is not attempted."""
 
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         drive, late, rename = node._supervisor.drives[drives[0]], threading.Event(), files.rename
 
         def rename_late(source: str, target: str) -> None:
@@ -99,15 +99,15 @@ def test_a_late_drive_tells_of_no_large_shard_whose_file_got_no_name(
         infos = await node.stat([(drives[0], shard) for shard in held])
         assert all(isinstance(info, ShardInfo) for info in infos)
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
-def test_a_late_drive_keeps_no_file_of_a_large_shard_that_was_deleted_before_it_got_its_name(
+def test_stalled_drive_removes_a_large_shard_deleted_before_its_rename(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The index has no entry for the shard, so nothing else would ever remove its file."""
 
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         drive, late, rename = node._supervisor.drives[drives[0]], threading.Event(), files.rename
 
         def rename_late(source: str, target: str) -> None:
@@ -132,15 +132,15 @@ def test_a_late_drive_keeps_no_file_of_a_large_shard_that_was_deleted_before_it_
         assert await node.locate([blob]) == ((),)
         assert not any((tmp_path / "drive1" / FILES).rglob("*.0"))
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
-def test_a_power_cut_that_takes_the_name_of_a_new_file_leaves_no_shard_in_the_index(
+def test_power_cut_that_undoes_a_rename_leaves_no_index_entry(
     tmp_path: Path,
 ) -> None:
     """The index may be flushed before the directory that contains the renamed file."""
 
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         await commit_files(node, drives[:1])
         drive, blob, late = (
             node._supervisor.drives[drives[0]],
@@ -170,11 +170,11 @@ def test_a_power_cut_that_takes_the_name_of_a_new_file_leaves_no_shard_in_the_in
         await node.close()
         assert found == ((),)
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
-def test_a_late_drive_that_has_not_stored_its_index_has_it_made_anew(tmp_path: Path) -> None:
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+def test_stalled_drive_with_an_unsaved_index_rebuilds_it(tmp_path: Path) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         await put(node, drives)
         await node._supervisor.drives[drives[0]].index_writer.write_back()
         late, faults = threading.Event(), files.folder(tmp_path / "drive1")
@@ -188,21 +188,21 @@ def test_a_late_drive_that_has_not_stored_its_index_has_it_made_anew(tmp_path: P
         await until(lambda: is_back(node))
         assert "index" in report_of(node, 0).repairs
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
 @pytest.mark.parametrize("is_another", [True, False])
-def test_a_drive_that_dropped_out_keeps_its_index_if_it_is_another_device_since(
+def test_failed_drive_keeps_its_index_if_it_returns_as_a_new_device(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_another: bool
 ) -> None:
     """A new device has no stale page cache that could hide lost writes."""
 
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         drive = node._supervisor.drives[drives[0]]
         first, _ = await put(node, drives)
         await drive.index_writer.write_back()
         second, _ = await put(node, drives)
-        drive.health.fail("as told", IndexRisk.WRITES_LOST)
+        drive.health.fail("injected fault", IndexRisk.WRITES_LOST)
         if is_another:
             monkeypatch.setattr(drive_supervisor, "make_boot_name", lambda *_: "boot 7")
         await until(lambda: is_back(node))
@@ -211,19 +211,19 @@ def test_a_drive_that_dropped_out_keeps_its_index_if_it_is_another_device_since(
             (got,) = await node.get([GetShard(drives[0], ShardId(blob, 0), 0, 9)])
             assert got == body_of(b"x")
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
 @pytest.mark.parametrize("is_another", [True, False])
-def test_the_next_process_knows_that_a_disk_may_not_have_taken_its_index(
+def test_possibly_lost_index_writes_are_remembered_across_a_restart(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_another: bool
 ) -> None:
     """Operators often restart the node when a drive fails."""
 
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         await put(node, drives)
         await node._supervisor.drives[drives[0]].index_writer.write_back()
-        node._supervisor.drives[drives[0]].health.fail("as told", IndexRisk.WRITES_LOST)
+        node._supervisor.drives[drives[0]].health.fail("injected fault", IndexRisk.WRITES_LOST)
         await node._supervisor._close_slot(node._supervisor._drive_slots[0])
         shutil.copytree(tmp_path, tmp_path / "next")
         if is_another:
@@ -231,56 +231,56 @@ def test_the_next_process_knows_that_a_disk_may_not_have_taken_its_index(
         node = await Node.open(
             node_config(tmp_path / "next"), RealFiles(), SystemClock(), SystemRandomness()
         )
-        is_made_anew = "index" in report_of(node, 0).repairs
+        is_rebuilt = "index" in report_of(node, 0).repairs
         await node.close()
-        assert is_made_anew is not is_another
+        assert is_rebuilt is not is_another
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
-def test_a_disk_that_fails_soon_after_a_power_cut_has_its_index_made_anew(tmp_path: Path) -> None:
+def test_disk_failure_soon_after_a_power_cut_rebuilds_the_index(tmp_path: Path) -> None:
     """While its entries are being counted, the index still records the previous boot."""
 
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         drive = node._supervisor.drives[drives[0]]
         await put(node, drives)
         await drive.index_writer.write_back()
         drive.index.set_meta("boot", f"boot 7/{drives[0].hex()}".encode())
-        drive.health.fail("as told", IndexRisk.WRITES_LOST)
+        drive.health.fail("injected fault", IndexRisk.WRITES_LOST)
         await until(lambda: is_back(node))
         assert "index" in report_of(node, 0).repairs
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
-def test_an_index_that_is_found_damaged_while_its_drive_is_closed_is_made_anew(
+def test_index_found_damaged_while_closing_the_drive_is_rebuilt(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A dying disk fails in several places at once."""
 
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
-        drive, answered = node._supervisor.drives[drives[0]], threading.Event()
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+        drive, release = node._supervisor.drives[drives[0]], threading.Event()
 
         def fail_late(*_: object) -> None:
-            answered.wait(10)
-            raise IndexDamaged("as told")
+            release.wait(10)
+            raise IndexDamaged("injected fault")
 
         monkeypatch.setattr(drive.index, "write_back", fail_late)
         await put(node, drives)
         writing = asyncio.ensure_future(drive.index_writer.write_back())
         await asyncio.sleep(0.05)
-        drive.health.fail("as told")
+        drive.health.fail("injected fault")
         closing = asyncio.ensure_future(node.run_maintenance())
         await asyncio.sleep(0.05)
-        answered.set()
+        release.set()
         await asyncio.gather(writing, closing)
         await until(lambda: is_back(node))
         assert "index" in report_of(node, 0).repairs
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
-def test_an_index_whose_damage_shows_when_it_is_counted_is_made_anew(
+def test_index_found_damaged_during_counting_is_rebuilt(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     damaged = [True]
@@ -288,18 +288,18 @@ def test_an_index_whose_damage_shows_when_it_is_counted_is_made_anew(
     def read(index: ShardIndex) -> ShardCounter:
         if damaged:
             damaged.clear()
-            raise IndexDamaged("as told")
+            raise IndexDamaged("injected fault")
         return ShardCounter(index)
 
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         drive = node._supervisor.drives[drives[0]]
         await put(node, drives)
         await drive.index_writer.write_back()
         drive.index.set_meta("boot", f"boot 7/{drives[0].hex()}".encode())
         monkeypatch.setattr("storage_node.drive.supervisor.ShardCounter", read)
-        drive.health.fail("as told")
+        drive.health.fail("injected fault")
         await until(lambda: is_back(node))
         assert not damaged
         assert "index" in report_of(node, 0).repairs
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)

@@ -22,7 +22,7 @@ def append_all(writer: DirectWriter, path: Path, pieces: list[bytes]) -> tuple[i
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_pieces_of_any_length_lie_one_after_the_other(tmp_path: Path, seed: int) -> None:
+def test_pieces_of_any_length_are_written_contiguously(tmp_path: Path, seed: int) -> None:
     chance = random.Random(seed)
     path = tmp_path / "shard"
     path.touch()
@@ -37,9 +37,7 @@ def test_pieces_of_any_length_lie_one_after_the_other(tmp_path: Path, seed: int)
     assert len(carried) < 4096
 
 
-def test_long_pieces_pass_the_page_cache_by(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_long_pieces_bypass_the_page_cache(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / "shard"
     path.touch()
     flags: list[int] = []
@@ -57,7 +55,7 @@ def test_long_pieces_pass_the_page_cache_by(
 
 
 @pytest.mark.parametrize("call", ["open", "pwritev"])
-def test_filesystems_and_devices_that_refuse_are_written_as_usual(
+def test_unsupported_direct_io_falls_back_to_buffered_writes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str
 ) -> None:
     path = tmp_path / "shard"

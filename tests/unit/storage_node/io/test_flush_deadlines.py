@@ -25,13 +25,13 @@ QUICK = DiskTimeouts(
         (3, 2, 0.25, 40 << 20, 15.0),  # a large amount of data to write
     ],
 )
-def test_the_deadline_of_the_rest(
+def test_deadline_for_remaining_flushes(
     count: int, ended: int, half_ended_seconds: float, size_bytes: int, limit: float
 ) -> None:
     assert DiskTimeouts().limit_seconds(count, ended, half_ended_seconds, size_bytes) == limit
 
 
-def test_a_flush_that_ends_is_not_expired() -> None:
+def test_completed_flush_does_not_expire() -> None:
     async def scenario() -> None:
         watch = FlushWatchdog(QUICK)
         loop = asyncio.get_running_loop()
@@ -48,7 +48,7 @@ def test_a_flush_that_ends_is_not_expired() -> None:
     asyncio.run(scenario())
 
 
-def test_one_that_is_late_while_the_others_ended_is_expired_and_stays_failed() -> None:
+def test_flush_slower_than_all_others_expires_and_stays_failed() -> None:
     async def scenario() -> None:
         watch = FlushWatchdog(QUICK)
         loop = asyncio.get_running_loop()
@@ -67,7 +67,7 @@ def test_one_that_is_late_while_the_others_ended_is_expired_and_stays_failed() -
     asyncio.run(scenario())
 
 
-def test_while_all_are_slow_nobody_is_expired() -> None:
+def test_no_flush_expires_while_all_are_slow() -> None:
     async def scenario() -> None:
         watch = FlushWatchdog(QUICK)
         loop = asyncio.get_running_loop()

@@ -29,7 +29,7 @@ class Interrupted:
         return self._real.process_events()  # type: ignore[attr-defined]
 
 
-def test_an_interrupted_system_call_is_made_again(tmp_path: Path) -> None:
+def test_interrupted_system_call_is_retried(tmp_path: Path) -> None:
     async def scenario() -> None:
         loop = asyncio.get_running_loop()
         try:

@@ -6,7 +6,7 @@ from pathlib import Path
 from storage_node.io.writeback import begin_writeback
 
 
-def test_the_bytes_of_the_file_stay_what_they_were(tmp_path: Path) -> None:
+def test_writeback_does_not_change_the_file(tmp_path: Path) -> None:
     data = os.urandom(300_000)
     path = tmp_path / "shard"
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT)
@@ -19,7 +19,7 @@ def test_the_bytes_of_the_file_stay_what_they_were(tmp_path: Path) -> None:
     assert path.read_bytes() == data
 
 
-def test_a_descriptor_that_cannot_be_written_back_is_no_error() -> None:
+def test_writeback_failure_is_ignored() -> None:
     reading, writing = os.pipe()
     try:
         begin_writeback(writing, 0, 4096)

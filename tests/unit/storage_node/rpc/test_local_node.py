@@ -37,15 +37,15 @@ ENVELOPE = b"the story of a shard"
 OFFSET = 64
 
 
-class Folder:
+class DriveDirectory:
     """A drive directory whose index and segments the test writes directly."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
         (root / SEGMENTS).mkdir()
         self.index = ShardIndex(str(root / INDEX_NAME))
-        self.apart = BlockingCalls(ThreadOffload(8, waits=False), lambda _: None, 0.5)
-        self.drive = _LocalDrive(str(root), RealFiles(), DirectReadStats(), self.apart)
+        self.blocking_calls = BlockingCalls(ThreadOffload(8, waits=False), lambda _: None, 0.5)
+        self.drive = _LocalDrive(str(root), RealFiles(), DirectReadStats(), self.blocking_calls)
 
     def path(self, segment: int) -> Path:
         return self.root / SEGMENTS / segment_name(segment)
@@ -72,55 +72,55 @@ def shard(number: int) -> ShardId:
 
 
 @pytest.fixture
-def folder(tmp_path: Path) -> Iterator[Folder]:
-    made = Folder(tmp_path)
+def folder(tmp_path: Path) -> Iterator[DriveDirectory]:
+    made = DriveDirectory(tmp_path)
     yield made
     made.close()
 
 
-def again(folder: Folder, wanted: ShardId, length: int) -> bytes | None:
+def read_cached(folder: DriveDirectory, wanted: ShardId, length: int) -> bytes | None:
     data = folder.drive.read_at_cached_location(wanted, length)
     return None if data is None else bytes(data)
 
 
-def test_a_place_is_known_once_it_was_read(folder: Folder) -> None:
+def test_shard_location_is_cached_after_a_read(folder: DriveDirectory) -> None:
     folder.put(shard(1), b"payload of one")
-    assert again(folder, shard(1), 7) is None
+    assert read_cached(folder, shard(1), 7) is None
     assert folder.drive.read(shard(1), 8, 2) == b"of"
-    assert again(folder, shard(1), 7) == b"payload"
-    assert again(folder, shard(1), 1000) == b"payload of one", "never what lies behind it"
+    assert read_cached(folder, shard(1), 7) == b"payload"
+    assert read_cached(folder, shard(1), 1000) == b"payload of one", "never what lies behind it"
 
 
-def test_a_segment_that_went_is_forgotten(folder: Folder) -> None:
+def test_location_in_a_deleted_segment_is_evicted(folder: DriveDirectory) -> None:
     folder.put(shard(1), b"payload of one")
     folder.drive.read(shard(1), 0, 14)
     folder.path(1).unlink()
     # An open descriptor may still serve it: a shard's bytes never change.
-    assert again(folder, shard(1), 14) == b"payload of one"
+    assert read_cached(folder, shard(1), 14) == b"payload of one"
     folder.drive._fds.close()
-    assert again(folder, shard(1), 14) is None
+    assert read_cached(folder, shard(1), 14) is None
     folder.put(shard(1), b"payload of one", segment=2)
     assert folder.drive.read(shard(1), 0, 14) == b"payload of one"
-    assert again(folder, shard(1), 14) == b"payload of one"
+    assert read_cached(folder, shard(1), 14) == b"payload of one"
 
 
-def test_another_shard_in_its_place_is_not_taken_for_it(folder: Folder) -> None:
+def test_different_shard_at_a_cached_location_is_not_returned(folder: DriveDirectory) -> None:
     folder.put(shard(1), b"payload of one")
     folder.drive.read(shard(1), 0, 14)
     folder.put(shard(9), b"payload of two")  # the segment number was reused
-    assert again(folder, shard(1), 14) is None
+    assert read_cached(folder, shard(1), 14) is None
     other = ShardId(shard(9).blob, 3)
     folder.drive.read(shard(9), 0, 14)
     folder.put(other, b"another index!")
-    assert again(folder, shard(9), 14) is None
+    assert read_cached(folder, shard(9), 14) is None
 
 
-def test_remembered_places_are_bounded(folder: Folder, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_location_cache_is_bounded(folder: DriveDirectory, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(local_node, "CACHED_LOCATIONS_MAX", 2)
     for number in (1, 2, 3):
         folder.put(shard(number), b"payload of one", segment=number)
         folder.drive.read(shard(number), 0, 14)
-    assert [again(folder, shard(number), 7) for number in (1, 2, 3)] == [
+    assert [read_cached(folder, shard(number), 7) for number in (1, 2, 3)] == [
         None,
         b"payload",
         b"payload",
@@ -132,13 +132,15 @@ OWNER = b"from the owner"
 
 
 @pytest.fixture
-def client(folder: Folder, monkeypatch: pytest.MonkeyPatch) -> LocalNodeClient:
+def client(folder: DriveDirectory, monkeypatch: pytest.MonkeyPatch) -> LocalNodeClient:
     """Return a client of the test drive. Reads that fall back to the node return OWNER."""
 
-    async def ask_owner(_: NodeClient, reads: Sequence[GetShard]) -> tuple[Buffer | Outcome, ...]:
+    async def read_from_owner(
+        _: NodeClient, reads: Sequence[GetShard]
+    ) -> tuple[Buffer | Outcome, ...]:
         return (OWNER,) * len(reads)
 
-    monkeypatch.setattr(NodeClient, "get", ask_owner)
+    monkeypatch.setattr(NodeClient, "get", read_from_owner)
     made = LocalNodeClient(cast("RpcClient", None))
     made._drives[DRIVE] = folder.drive
     made._needs_refresh = False
@@ -159,7 +161,9 @@ def evict(path: Path) -> None:
         os.close(fd)
 
 
-def test_what_is_in_memory_is_read_at_once(folder: Folder, client: LocalNodeClient) -> None:
+def test_cached_data_is_read_without_a_thread(
+    folder: DriveDirectory, client: LocalNodeClient
+) -> None:
     folder.put(shard(1), b"payload of one")
     for _ in range(2):  # first through the index, then from the cached location
         (data,) = client.get_now([whole(1)])
@@ -167,8 +171,8 @@ def test_what_is_in_memory_is_read_at_once(folder: Folder, client: LocalNodeClie
         assert bytes(data) == b"payload of one"
 
 
-def test_a_shard_that_was_written_anew_is_read_there_once_its_former_bytes_were_refused(
-    folder: Folder, client: LocalNodeClient
+def test_rewritten_shard_is_read_from_its_new_location_after_a_rejected_read(
+    folder: DriveDirectory, client: LocalNodeClient
 ) -> None:
     folder.put(shard(1), b"payload damage")
     client.get_now([whole(1)])
@@ -179,8 +183,8 @@ def test_a_shard_that_was_written_anew_is_read_there_once_its_former_bytes_were_
         assert client.get_now([whole(1)]) == (b"payload of one",)
 
 
-def test_what_is_on_the_disk_is_read_in_a_thread(
-    folder: Folder, client: LocalNodeClient, monkeypatch: pytest.MonkeyPatch
+def test_uncached_data_is_read_in_a_thread(
+    folder: DriveDirectory, client: LocalNodeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     readers = []
     real_preadv = os.preadv
@@ -202,8 +206,8 @@ def test_what_is_on_the_disk_is_read_in_a_thread(
     assert threading.main_thread() not in readers
 
 
-def test_a_file_whose_name_is_on_the_disk_is_opened_in_a_thread(
-    folder: Folder, client: LocalNodeClient, monkeypatch: pytest.MonkeyPatch
+def test_file_with_an_uncached_path_is_opened_in_a_thread(
+    folder: DriveDirectory, client: LocalNodeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     openers = []
     real_open = os.open
@@ -222,7 +226,7 @@ def test_a_file_whose_name_is_on_the_disk_is_opened_in_a_thread(
     assert threading.main_thread() not in openers
 
 
-def test_only_names_in_memory_are_opened_at_once(tmp_path: Path) -> None:
+def test_only_cached_paths_are_opened_without_a_thread(tmp_path: Path) -> None:
     known = tmp_path / "known"
     known.write_bytes(b"here")
     fd = open_if_cached(str(known))
@@ -233,14 +237,14 @@ def test_only_names_in_memory_are_opened_at_once(tmp_path: Path) -> None:
         assert open_if_cached(str(tmp_path / "never looked up")) == -1
 
 
-def test_a_stuck_disk_holds_up_nobody_else_and_is_left_to_its_owner(
-    folder: Folder, client: LocalNodeClient, monkeypatch: pytest.MonkeyPatch
+def test_read_from_a_stuck_disk_falls_back_to_the_node_without_blocking(
+    folder: DriveDirectory, client: LocalNodeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    answers = threading.Event()
+    release = threading.Event()
     real_preadv = os.preadv
 
     def stick(fd: int, buffers: Sequence[memoryview], offset: int, flags: int = 0) -> int:
-        answers.wait(20)
+        release.wait(20)
         return real_preadv(fd, buffers, offset, flags)
 
     folder.put(shard(1), b"payload of one")
@@ -255,19 +259,19 @@ def test_a_stuck_disk_holds_up_nobody_else_and_is_left_to_its_owner(
         return turns, reading.result()
 
     turns, got = asyncio.run(read())
-    answers.set()
+    release.set()
     assert got == (OWNER,)
-    assert turns > 5, "the loop stood still"
+    assert turns > 5, "the event loop stalled"
     assert DRIVE not in client._drives
 
 
-def test_space_of_deleted_files_is_not_held_by_who_read_them(
-    folder: Folder, client: LocalNodeClient, monkeypatch: pytest.MonkeyPatch
+def test_readers_do_not_keep_deleted_files_open(
+    folder: DriveDirectory, client: LocalNodeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def nothing_new(_: NodeClient) -> tuple[DriveReport, ...]:
         return (DriveReport(DRIVE, str(folder.root), DriveCondition.UP, 0, 0, 0, 0, 0),)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         for number in (1, 2):
             folder.put(shard(number), b"payload of one", segment=number)
             client.get_now([whole(number)])
@@ -278,4 +282,4 @@ def test_space_of_deleted_files_is_not_held_by_who_read_them(
         assert str(folder.path(2)) in open_files(folder.root)
 
     monkeypatch.setattr(NodeClient, "reports", nothing_new)
-    asyncio.run(scene())
+    asyncio.run(scenario())

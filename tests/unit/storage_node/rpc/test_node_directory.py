@@ -96,7 +96,7 @@ class Rig:
 
 
 def test_a_drive_takes_writes_only_while_its_node_is_registered() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         rig = await Rig().open()
         assert rig.topology.writable == {0, 1, 2}
         await rig.registrars["n1"].close()
@@ -110,11 +110,11 @@ def test_a_drive_takes_writes_only_while_its_node_is_registered() -> None:
         assert rig.connected == ["n0", "n1", "n2"]
         await rig.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_a_node_that_speaks_tls_from_now_on_is_dialled_anew() -> None:
-    async def scene() -> None:
+def test_node_that_enables_tls_is_reconnected() -> None:
+    async def scenario() -> None:
         rig = await Rig().open()
         await rig.registrars["n1"].close()
         await rig.register("n1", [IDS[1]], tls=True)
@@ -122,11 +122,11 @@ def test_a_node_that_speaks_tls_from_now_on_is_dialled_anew() -> None:
         await eventually_async(lambda: rig.topology.writable == {0, 1, 2}, 10)
         await rig.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_a_drive_that_moved_is_asked_for_where_it_is() -> None:
-    async def scene() -> None:
+def test_requests_for_a_moved_drive_go_to_its_new_node() -> None:
+    async def scenario() -> None:
         rig = await Rig().open()
         await rig.registrars["n1"].close()
         rig.ports["n2"].drives[IDS[1]] = rig.ports["n1"].drives.pop(IDS[1])
@@ -142,11 +142,11 @@ def test_a_drive_that_moved_is_asked_for_where_it_is() -> None:
         assert {d.node for d in rig.topology.map.drives} == {"n0", "n2"}
         await rig.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_a_name_that_nobody_registered_reaches_nobody() -> None:
-    async def scene() -> None:
+def test_unregistered_node_is_unreachable() -> None:
+    async def scenario() -> None:
         rig = await Rig().open()
         absent = rig.nodes["n9"]
         assert "n9" not in rig.nodes
@@ -155,13 +155,13 @@ def test_a_name_that_nobody_registered_reaches_nobody() -> None:
                 await call
         await rig.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_a_node_that_hangs_does_not_hold_up_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("gateway.objects.topology.POLL_SECONDS_MAX", 0.2)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         rig = await Rig().open()
 
         async def hangs() -> tuple[()]:
@@ -175,11 +175,11 @@ def test_a_node_that_hangs_does_not_hold_up_the_others(monkeypatch: pytest.Monke
         assert rig.topology.writable == {1, 2}
         await rig.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_a_changed_map_is_followed() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         rig = await Rig().open()
         before = rig.topology.map_revision
         old = rig.topology.map
@@ -191,4 +191,4 @@ def test_a_changed_map_is_followed() -> None:
         assert [len(order) for order in rig.topology.read_orders(BLOB)] == [2, 3]
         await rig.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

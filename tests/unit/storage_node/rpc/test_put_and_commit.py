@@ -31,8 +31,8 @@ from tests.support.waiting import eventually_async
 STORED, FAILED = Outcome.STORED, Outcome.DRIVE_FAILED
 
 
-def test_shards_and_record_are_there_afterwards(tmp_path: Path) -> None:
-    async def scene(one: Scene) -> None:
+def test_shards_and_record_are_both_stored(tmp_path: Path) -> None:
+    async def scenario(one: Scene) -> None:
         outcomes, result = await one.put()
         assert outcomes == (STORED,) * 3
         assert result is not None
@@ -40,11 +40,11 @@ def test_shards_and_record_are_there_afterwards(tmp_path: Path) -> None:
         assert await one.value() == b"record"
         assert [info.length for info in await one.shards()] == [len(BODY)] * 3
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
 def test_nothing_is_committed_before_the_shards_are_durable(tmp_path: Path) -> None:
-    async def scene(one: Scene) -> None:
+    async def scenario(one: Scene) -> None:
         assert one.flusher is not None
         held = one.flusher.held = []
         put = asyncio.ensure_future(one.put())
@@ -58,22 +58,22 @@ def test_nothing_is_committed_before_the_shards_are_durable(tmp_path: Path) -> N
         assert result.succeeded
         assert await one.value() == b"record"
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
 def test_without_all_shards_the_transaction_is_dropped(tmp_path: Path) -> None:
-    async def scene(one: Scene) -> None:
+    async def scenario(one: Scene) -> None:
         one.fail(1)
         outcomes, result = await one.put()
         assert outcomes == (STORED, FAILED, STORED)
         assert result is None
         assert await one.value() is None
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
-def test_a_refused_transaction_leaves_the_shards(tmp_path: Path) -> None:
-    async def scene(one: Scene) -> None:
+def test_a_rejected_transaction_leaves_the_shards(tmp_path: Path) -> None:
+    async def scenario(one: Scene) -> None:
         outcomes, result = await one.put(Txn((exists(KEY),), (Put(KEY, b"record"),)))
         assert outcomes == (STORED,) * 3
         assert result is not None
@@ -84,11 +84,11 @@ def test_a_refused_transaction_leaves_the_shards(tmp_path: Path) -> None:
         assert await one.value() is None
         assert len(await one.shards(BLOB)) == len(await one.shards(b"c" * 16)) == 3
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
-def test_an_answer_that_is_lost_leaves_both_unknown_and_may_be_asked_again(tmp_path: Path) -> None:
-    async def scene(one: Scene) -> None:
+def test_lost_response_leaves_the_outcome_unknown_and_allows_a_retry(tmp_path: Path) -> None:
+    async def scenario(one: Scene) -> None:
         assert one.flusher is not None
         held = one.flusher.held = []
         put = asyncio.ensure_future(one.put())
@@ -111,38 +111,38 @@ def test_an_answer_that_is_lost_leaves_both_unknown_and_may_be_asked_again(tmp_p
         assert await one.value() == b"record"
         assert len(await one.shards()) == 3
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
-def test_messages_that_make_no_sense_are_refused(tmp_path: Path) -> None:
-    async def scene(one: Scene) -> None:
+def test_malformed_messages_are_rejected(tmp_path: Path) -> None:
+    async def scenario(one: Scene) -> None:
         (shard, *_) = one.puts()
         beyond = msgspec.structs.replace(shard, length=len(BODY) + 1)
         with pytest.raises(ValueError, match="exceeds the payload or the size limit"):
             await one.joint.put_and_commit([beyond], [BODY], COMMIT)
         assert await one.value() is None
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
 # --- the gateway's side ---
 
 
-class Answers:
+class ScriptedStore:
     """A fake store or carrier that returns the given results, one per transaction."""
 
-    def __init__(self, *answers: TxnResult | Exception) -> None:
-        self.answers = list(answers)
+    def __init__(self, *results: TxnResult | Exception) -> None:
+        self.results = list(results)
         self.arrived = False
-        self.asked = 0
+        self.calls = 0
 
     async def txn(self, txn: Txn) -> TxnResult:
-        self.asked += 1
-        answer = self.answers.pop(0)
-        if isinstance(answer, Exception):
-            raise answer
+        self.calls += 1
+        result = self.results.pop(0)
+        if isinstance(result, Exception):
+            raise result
         self.arrived = True
-        return answer
+        return result
 
 
 DONE = TxnResult(True, 7, ())
@@ -151,7 +151,7 @@ LOST = OutcomeUnknown("no answer")
 LEFT = ShardsNotStored("a drive failed")
 
 
-def attempt(carrier: Answers, store: Answers) -> TxnOutcome:
+def attempt(carrier: ScriptedStore, store: ScriptedStore) -> TxnOutcome:
     class Soon(SystemClock):
         async def sleep(self, seconds: float) -> None:
             await asyncio.sleep(0)
@@ -160,32 +160,32 @@ def attempt(carrier: Answers, store: Answers) -> TxnOutcome:
     return asyncio.run(transactions.run(COMMIT, carrier))
 
 
-def test_until_they_have_arrived_the_shards_go_with_every_try() -> None:
-    carrier, store = Answers(LOST, LOST, DONE), Answers()
+def test_shards_are_sent_with_every_attempt_until_stored() -> None:
+    carrier, store = ScriptedStore(LOST, LOST, DONE), ScriptedStore()
     assert attempt(carrier, store) == TxnOutcome(True, True, 7)
-    assert (carrier.asked, store.asked) == (3, 0)
+    assert (carrier.calls, store.calls) == (3, 0)
 
 
-def test_once_they_have_arrived_transactions_go_alone() -> None:
-    carrier, store = Answers(), Answers(DONE)
+def test_transactions_are_sent_alone_once_the_shards_are_stored() -> None:
+    carrier, store = ScriptedStore(), ScriptedStore(DONE)
     carrier.arrived = True
     assert attempt(carrier, store) == TxnOutcome(True, True, 7)
-    assert (carrier.asked, store.asked) == (0, 1)
+    assert (carrier.calls, store.calls) == (0, 1)
 
 
-def test_shards_left_behind_at_the_first_try_are_told() -> None:
+def test_shard_failure_on_the_first_attempt_is_reported() -> None:
     with pytest.raises(ShardsNotStored):
-        attempt(Answers(LEFT), Answers())
+        attempt(ScriptedStore(LEFT), ScriptedStore())
 
 
-def test_shards_left_behind_by_a_later_try_leave_the_first_one_unknown() -> None:
+def test_shard_failure_on_a_retry_leaves_the_outcome_unknown() -> None:
     """The first attempt may have created the object, so its shards must not be deleted."""
     with pytest.raises(OutcomeUnknown):
-        attempt(Answers(LOST, LEFT), Answers())
+        attempt(ScriptedStore(LOST, LEFT), ScriptedStore())
 
 
-def test_a_refusal_after_a_lost_answer_is_not_certain() -> None:
-    assert attempt(Answers(LOST, REFUSED), Answers()) == TxnOutcome(False, False, 7)
+def test_rejection_after_a_lost_response_is_not_certain() -> None:
+    assert attempt(ScriptedStore(LOST, REFUSED), ScriptedStore()) == TxnOutcome(False, False, 7)
 
 
 class Gateway:
@@ -193,23 +193,23 @@ class Gateway:
     drives.
     """
 
-    def __init__(self, scene: Scene) -> None:
-        self.scene = scene
+    def __init__(self, scenario: Scene) -> None:
+        self.scene = scenario
         drives = tuple(
             MapDrive(Slot(n), drive, "local", f"h{n}", "zone")
-            for n, drive in enumerate(scene.drives)
+            for n, drive in enumerate(scenario.drives)
         )
         self.map = ClusterMap(Epoch(1), drives, Scheme(2, 1))
-        self.topology = Topology({"local": NodeClient(scene.rpc)}, scene.owner, SystemClock())
+        self.topology = Topology({"local": NodeClient(scenario.rpc)}, scenario.owner, SystemClock())
         self.store = ObjectStore(
-            {"local": NodeClient(scene.rpc)},
+            {"local": NodeClient(scenario.rpc)},
             self.topology,
             SystemClock(),
             SystemRandomness(),
-            joint=scene.joint,
+            joint=scenario.joint,
         )
         self.transactions = Transactions(
-            scene.owner, clock=SystemClock(), randomness=SystemRandomness()
+            scenario.owner, clock=SystemClock(), randomness=SystemRandomness()
         )
         self.carried: list[bool] = []
 
@@ -242,7 +242,7 @@ class Gateway:
         return {info.drive for info in await self.scene.shards(ref.blob)}
 
 
-def play_gateway(folder: Path, scene: Callable[[Gateway], Awaitable[None]]) -> None:
+def run_with_gateway(folder: Path, scenario: Callable[[Gateway], Awaitable[None]]) -> None:
     async def run(one: Scene) -> None:
         gateway = Gateway(one)
         puts = (
@@ -252,7 +252,7 @@ def play_gateway(folder: Path, scene: Callable[[Gateway], Awaitable[None]]) -> N
         await one.owner.txn(Txn((), puts))
         await gateway.topology.start()
         try:
-            await scene(gateway)
+            await scenario(gateway)
         finally:
             await gateway.store.close()
             await gateway.topology.close()
@@ -260,18 +260,18 @@ def play_gateway(folder: Path, scene: Callable[[Gateway], Awaitable[None]]) -> N
     play(folder, run)
 
 
-def test_a_blob_travels_with_its_record(tmp_path: Path) -> None:
-    async def scene(gateway: Gateway) -> None:
+def test_small_blob_is_sent_with_its_record(tmp_path: Path) -> None:
+    async def scenario(gateway: Gateway) -> None:
         ref = await gateway.put()
         assert gateway.carried == [True]
         assert await gateway.store.read_bytes(ref) == b"ostraka" * 100
         assert len(await gateway.drives_of(ref)) == 2
 
-    play_gateway(tmp_path, scene)
+    run_with_gateway(tmp_path, scenario)
 
 
-def test_a_drive_that_fails_on_the_way_is_replaced_and_marked(tmp_path: Path) -> None:
-    async def scene(gateway: Gateway) -> None:
+def test_drive_that_fails_during_a_put_is_replaced_and_marked(tmp_path: Path) -> None:
+    async def scenario(gateway: Gateway) -> None:
         gateway.scene.fail(0)
         refs = []
         revision = 0
@@ -291,18 +291,18 @@ def test_a_drive_that_fails_on_the_way_is_replaced_and_marked(tmp_path: Path) ->
         partition = gateway.topology.partition(BlobId(refs[-1].blob))
         assert await gateway.scene.value(keys.damage(partition, Slot(0))) is not None
 
-    play_gateway(tmp_path, scene)
+    run_with_gateway(tmp_path, scenario)
 
 
-def test_a_refused_record_leaves_no_shards(tmp_path: Path) -> None:
-    async def scene(gateway: Gateway) -> None:
+def test_a_rejected_record_leaves_no_shards(tmp_path: Path) -> None:
+    async def scenario(gateway: Gateway) -> None:
         with pytest.raises(PreconditionFailed):
             await gateway.put(previous=99)
         assert gateway.carried == [True]
         infos = [info for drive in gateway.scene.drives for info in await _all(gateway, drive)]
         assert infos == []
 
-    play_gateway(tmp_path, scene)
+    run_with_gateway(tmp_path, scenario)
 
 
 async def _all(gateway: Gateway, drive: DriveId) -> list[ShardInfo]:

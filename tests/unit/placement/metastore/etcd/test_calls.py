@@ -64,7 +64,9 @@ class Peer:
             if got.flags & frames.END_STREAM:
                 return head.stream, headers, frames.decode_message(body)
 
-    def answer(self, stream: int, message: bytes, status: str = "0", said: str = "") -> bytes:
+    def encode_response(
+        self, stream: int, message: bytes, status: str = "0", error_message: str = ""
+    ) -> bytes:
         body = frames.encode_message(message)
         size = frames.FRAME_SIZE_BYTES_DEFAULT
         return (
@@ -73,7 +75,9 @@ class Peer:
                 encode_frame(frames.DATA, 0, stream, body[at : at + size])
                 for at in range(0, len(body), size)
             )
-            + self.head(stream, [("grpc-status", status), ("grpc-message", said)], last=True)
+            + self.head(
+                stream, [("grpc-status", status), ("grpc-message", error_message)], last=True
+            )
         )
 
     def head(self, stream: int, fields: list[tuple[str, str]], *, last: bool = False) -> bytes:
@@ -85,7 +89,7 @@ Script = Callable[[Peer], Awaitable[None]]
 
 
 @asynccontextmanager
-async def served(*scripts: Script) -> AsyncIterator[UnaryGrpcClient]:
+async def scripted_server(*scripts: Script) -> AsyncIterator[UnaryGrpcClient]:
     """Yield a client of a server that runs one script per connection, in order of arrival."""
     left = list(scripts)
     running: list[asyncio.Task[None]] = []
@@ -112,28 +116,30 @@ async def served(*scripts: Script) -> AsyncIterator[UnaryGrpcClient]:
         await asyncio.gather(*running, return_exceptions=True)
 
 
-def run(scene: Callable[[], Awaitable[None]]) -> None:
+def run(scenario: Callable[[], Awaitable[None]]) -> None:
     async def whole() -> None:
         async with asyncio.timeout(20):
-            await scene()
+            await scenario()
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(whole())
 
 
-async def ask(calls: UnaryGrpcClient, message: bytes = b"question", seconds: float = 5.0) -> bytes:
+async def call_unary(
+    calls: UnaryGrpcClient, message: bytes = b"question", seconds: float = 5.0
+) -> bytes:
     return await calls.call(
         PATH, message, timeout_seconds=seconds, metadata=(("token", "t" * 300),)
     )
 
 
-async def failure(calls: UnaryGrpcClient, seconds: float = 5.0) -> CallFailed:
+async def expect_failure(calls: UnaryGrpcClient, seconds: float = 5.0) -> CallFailed:
     with pytest.raises(CallFailed) as caught:
-        await ask(calls, seconds=seconds)
+        await call_unary(calls, seconds=seconds)
     return caught.value
 
 
-def test_a_call_is_what_grpc_says_it_is() -> None:
+def test_call_follows_the_grpc_wire_format() -> None:
     async def script(peer: Peer) -> None:
         await peer.greet()
         for _ in range(3):
@@ -146,44 +152,45 @@ def test_a_call_is_what_grpc_says_it_is() -> None:
             assert headers["te"] == "trailers"
             assert headers["token"] == "t" * 300
             assert "grpc-timeout" not in headers  # etcd would cancel a request in progress
-            peer.writer.write(peer.answer(stream, message.upper()))
+            peer.writer.write(peer.encode_response(stream, message.upper()))
         await peer.next(frames.PING)
 
-    async def scene() -> None:
-        async with served(script) as calls:
+    async def scenario() -> None:
+        async with scripted_server(script) as calls:
             for text in (b"question", b"", b"x" * 10_000):
-                assert await ask(calls, text) == text.upper()
+                assert await call_unary(calls, text) == text.upper()
 
-    run(scene)
+    run(scenario)
 
 
-def test_answers_come_in_any_order_and_in_any_pieces() -> None:
+def test_responses_may_arrive_out_of_order_and_fragmented() -> None:
     async def script(peer: Peer) -> None:
         await peer.greet()
-        asked = [await peer.request() for _ in range(4)]
-        said = b"".join(
-            peer.answer(stream, message * 9000) for stream, _, message in reversed(asked)
+        requests = [await peer.request() for _ in range(4)]
+        error_message = b"".join(
+            peer.encode_response(stream, message * 9000)
+            for stream, _, message in reversed(requests)
         )
-        for at in range(0, len(said), 7919):
-            peer.writer.write(said[at : at + 7919])
+        for at in range(0, len(error_message), 7919):
+            peer.writer.write(error_message[at : at + 7919])
             await peer.writer.drain()
             await asyncio.sleep(0)
-        for byte in peer.answer((await peer.request())[0], b"slow"):
+        for byte in peer.encode_response((await peer.request())[0], b"slow"):
             peer.writer.write(bytes((byte,)))
             await asyncio.sleep(0.0005)
         await peer.next(frames.PING)
 
-    async def scene() -> None:
-        async with served(script) as calls:
-            asked = [b"a", b"bb", b"ccc", b"dddd"]
-            answers = await asyncio.gather(*(ask(calls, text) for text in asked))
-            assert answers == [text * 9000 for text in asked]
-            assert await ask(calls) == b"slow"
+    async def scenario() -> None:
+        async with scripted_server(script) as calls:
+            requests = [b"a", b"bb", b"ccc", b"dddd"]
+            responses = await asyncio.gather(*(call_unary(calls, text) for text in requests))
+            assert responses == [text * 9000 for text in requests]
+            assert await call_unary(calls) == b"slow"
 
-    run(scene)
+    run(scenario)
 
 
-def test_windows_are_kept_to() -> None:
+def test_flow_control_windows_are_respected() -> None:
     """A message can exceed both windows, and a call with a closed window does not block others."""
 
     async def script(peer: Peer) -> None:
@@ -193,7 +200,7 @@ def test_windows_are_kept_to() -> None:
         assert (got.stream, len(got.payload)) == (first, 1000)
         second, _, message = await peer.request()
         assert second != first
-        peer.writer.write(peer.answer(second, message))
+        peer.writer.write(peer.encode_response(second, message))
         body, window = got.payload, 65_535 - 1000 - 13
         while not got.flags & frames.END_STREAM:
             peer.writer.write(frames.encode_window_update(first, 30_000))
@@ -209,93 +216,95 @@ def test_windows_are_kept_to() -> None:
                 assert allowed >= 0
                 assert window >= 0
                 body += got.payload
-        peer.writer.write(peer.answer(first, b"%d" % len(frames.decode_message(body))))
+        peer.writer.write(peer.encode_response(first, b"%d" % len(frames.decode_message(body))))
         await peer.next(frames.PING)
 
-    async def scene() -> None:
-        async with served(script) as calls:
-            large = asyncio.create_task(ask(calls, bytes(400_000)))
+    async def scenario() -> None:
+        async with scripted_server(script) as calls:
+            large = asyncio.create_task(call_unary(calls, bytes(400_000)))
             await asyncio.sleep(0.05)
-            assert await ask(calls) == b"question"
+            assert await call_unary(calls) == b"question"
             assert await large == b"400000"
 
-    run(scene)
+    run(scenario)
 
 
-def test_the_connections_own_window_is_opened_again() -> None:
+def test_connection_receive_window_is_replenished() -> None:
     async def script(peer: Peer) -> None:
         await peer.greet()
         opened = frames.read_number((await peer.next(frames.WINDOW_UPDATE)).payload)
         assert opened > 1 << 29
         for _ in range(2):
             stream, _, _ = await peer.request()
-            peer.writer.write(peer.answer(stream, b"ok"))
+            peer.writer.write(peer.encode_response(stream, b"ok"))
 
-    async def scene() -> None:
-        async with served(script) as calls:
-            assert [await ask(calls), await ask(calls)] == [b"ok", b"ok"]
+    async def scenario() -> None:
+        async with scripted_server(script) as calls:
+            assert [await call_unary(calls), await call_unary(calls)] == [b"ok", b"ok"]
 
-    run(scene)
+    run(scenario)
 
 
-def test_what_etcd_refuses_is_told_with_its_words() -> None:
+def test_etcd_error_is_reported_with_its_message() -> None:
     async def script(peer: Peer) -> None:
         await peer.greet()
         stream, _, _ = await peer.request()
-        said = "etcdserver: duplicate key given in txn request"
+        error_message = "etcdserver: duplicate key given in txn request"
         only = [
             (":status", "200"),
             ("content-type", "application/grpc"),
             ("grpc-status", "3"),
-            ("grpc-message", said),
+            ("grpc-message", error_message),
         ]
         peer.writer.write(peer.head(stream, only, last=True))
         stream, _, _ = await peer.request()
         peer.writer.write(peer.head(stream, [(":status", "502")], last=True))
         stream, _, _ = await peer.request()
-        peer.writer.write(peer.answer(stream, b"", "14", "100%25 lost"))
+        peer.writer.write(peer.encode_response(stream, b"", "14", "100%25 lost"))
         await peer.next(frames.PING)
 
-    async def scene() -> None:
-        async with served(script) as calls:
-            refused = await failure(calls)
+    async def scenario() -> None:
+        async with scripted_server(script) as calls:
+            refused = await expect_failure(calls)
             assert refused.status is grpc.StatusCode.INVALID_ARGUMENT
             assert classify_failure(refused) is FailureKind.REJECTED
-            assert "502" in (await failure(calls)).details
-            lost = await failure(calls)
+            assert "502" in (await expect_failure(calls)).details
+            lost = await expect_failure(calls)
             assert (lost.status, lost.details) == (grpc.StatusCode.UNAVAILABLE, "100% lost")
 
-    run(scene)
+    run(scenario)
 
 
-def test_a_member_that_goes_away_says_what_it_has_not_begun() -> None:
+def test_goaway_marks_unstarted_calls_as_not_applied() -> None:
     async def leaving(peer: Peer) -> None:
         await peer.greet()
         first, _, _ = await peer.request()
         await peer.request()
         peer.writer.write(encode_frame(frames.GOAWAY, 0, 0, first.to_bytes(4) + bytes(4)))
-        peer.writer.write(peer.answer(first, b"begun"))
+        peer.writer.write(peer.encode_response(first, b"begun"))
         await peer.next(frames.PING)
 
     async def coming(peer: Peer) -> None:
         await peer.greet()
         stream, _, _ = await peer.request()
-        peer.writer.write(peer.answer(stream, b"new connection"))
+        peer.writer.write(peer.encode_response(stream, b"new connection"))
         await peer.next(frames.PING)
 
-    async def scene() -> None:
-        async with served(leaving, coming) as calls:
-            begun, not_begun = await asyncio.gather(ask(calls), ask(calls), return_exceptions=True)
+    async def scenario() -> None:
+        async with scripted_server(leaving, coming) as calls:
+            begun, not_begun = await asyncio.gather(
+                call_unary(calls), call_unary(calls), return_exceptions=True
+            )
             assert begun == b"begun"
             assert isinstance(not_begun, CallFailed)
             assert classify_failure(not_begun) is FailureKind.NOT_APPLIED
-            assert await ask(calls) == b"new connection"
+            assert await call_unary(calls) == b"new connection"
 
-    run(scene)
+    run(scenario)
 
 
 @pytest.mark.parametrize(
-    ("said", "verdict"),
+    ("reply", "expected_kind"),
     [
         (lambda s: encode_frame(frames.RST_STREAM, 0, s, (7).to_bytes(4)), FailureKind.NOT_APPLIED),
         (lambda s: encode_frame(frames.RST_STREAM, 0, s, (2).to_bytes(4)), FailureKind.LOST),
@@ -321,32 +330,32 @@ def test_a_member_that_goes_away_says_what_it_has_not_begun() -> None:
         (None, FailureKind.LOST),  # the peer closes the connection
     ],
 )
-def test_what_breaks_a_call_leaves_it_unknown_unless_it_surely_had_no_effect(
-    said: Callable[[int], bytes] | None, verdict: FailureKind
+def test_broken_call_has_unknown_outcome_unless_provably_not_applied(
+    reply: Callable[[int], bytes] | None, expected_kind: FailureKind
 ) -> None:
     async def bad(peer: Peer) -> None:
         await peer.greet()
         stream, _, _ = await peer.request()
-        if said is not None:
-            peer.writer.write(said(stream))
+        if reply is not None:
+            peer.writer.write(reply(stream))
             await peer.next(frames.PING)
 
     async def good(peer: Peer) -> None:
         await peer.greet()
         stream, _, _ = await peer.request()
-        peer.writer.write(peer.answer(stream, b"again"))
+        peer.writer.write(peer.encode_response(stream, b"again"))
         await peer.next(frames.PING)
 
-    async def scene() -> None:
-        async with served(bad, good) as calls:
-            assert classify_failure(await failure(calls)) is verdict
-            if said is None or said(1)[3] != frames.RST_STREAM:
-                assert await ask(calls) == b"again"
+    async def scenario() -> None:
+        async with scripted_server(bad, good) as calls:
+            assert classify_failure(await expect_failure(calls)) is expected_kind
+            if reply is None or reply(1)[3] != frames.RST_STREAM:
+                assert await call_unary(calls) == b"again"
 
-    run(scene)
+    run(scenario)
 
 
-def test_a_silent_peer_is_left_at_the_deadline() -> None:
+def test_connection_to_a_silent_peer_is_abandoned_at_the_deadline() -> None:
     async def silent(peer: Peer) -> None:
         await peer.greet()
         await peer.request()
@@ -358,24 +367,24 @@ def test_a_silent_peer_is_left_at_the_deadline() -> None:
         peer.writer.write(encode_frame(frames.PING, 0, 0, b"8 bytes."))
         assert (await peer.next(frames.PING)) == Frame(frames.PING, frames.ACK, 0, b"8 bytes.")
         await asyncio.sleep(0.3)
-        peer.writer.write(peer.answer(first, b"too late"))
+        peer.writer.write(peer.encode_response(first, b"too late"))
         stream, _, _ = await peer.request()
-        peer.writer.write(peer.answer(stream, b"in time"))
+        peer.writer.write(peer.encode_response(stream, b"in time"))
         await peer.next(frames.PING)
 
-    async def scene() -> None:
-        async with served(silent, slow) as calls:
-            first = await failure(calls, seconds=0.1)
+    async def scenario() -> None:
+        async with scripted_server(silent, slow) as calls:
+            first = await expect_failure(calls, seconds=0.1)
             assert first.status is grpc.StatusCode.DEADLINE_EXCEEDED
             assert classify_failure(first) is FailureKind.LOST
             # The peer responds on this connection, so the connection stays open.
-            assert (await failure(calls, seconds=0.2)).status is first.status
-            assert await ask(calls) == b"in time"
+            assert (await expect_failure(calls, seconds=0.2)).status is first.status
+            assert await call_unary(calls) == b"in time"
 
-    run(scene)
+    run(scenario)
 
 
-def test_what_a_member_has_begun_is_not_cancelled() -> None:
+def test_fully_sent_request_is_never_canceled() -> None:
     """Canceling a request or closing its connection makes etcd older than 3.5.5 panic."""
     seen: list[int] = []
 
@@ -385,21 +394,21 @@ def test_what_a_member_has_begun_is_not_cancelled() -> None:
         await asyncio.sleep(0.2)
         seen.extend(begun)
         for stream in begun:
-            peer.writer.write(peer.answer(stream, b"too late"))
+            peer.writer.write(peer.encode_response(stream, b"too late"))
         with pytest.raises(asyncio.IncompleteReadError):
             seen.append((await peer.next(frames.RST_STREAM)).stream)
 
-    async def stands_still(peer: Peer) -> None:
+    async def hangs(peer: Peer) -> None:
         await peer.greet()
         stream, _, _ = await peer.request()
         await asyncio.sleep(0.3)
-        peer.writer.write(peer.answer(stream, b"too late"))
+        peer.writer.write(peer.encode_response(stream, b"too late"))
         with pytest.raises(asyncio.IncompleteReadError):
             seen.append((await peer.next(frames.RST_STREAM)).stream)
 
-    async def scene() -> None:
-        async with served(script, stands_still) as calls:
-            given_up, closed = [asyncio.create_task(ask(calls)) for _ in range(2)]
+    async def scenario() -> None:
+        async with scripted_server(script, hangs) as calls:
+            given_up, closed = [asyncio.create_task(call_unary(calls)) for _ in range(2)]
             await asyncio.sleep(0.1)
             given_up.cancel()
             await asyncio.wait([given_up])
@@ -408,65 +417,67 @@ def test_what_a_member_has_begun_is_not_cancelled() -> None:
             assert seen == [1, 3]
             with pytest.raises(CallFailed, match="closed"):
                 await closed
-            assert (await failure(calls, seconds=0.1)).status is grpc.StatusCode.DEADLINE_EXCEEDED
+            assert (
+                await expect_failure(calls, seconds=0.1)
+            ).status is grpc.StatusCode.DEADLINE_EXCEEDED
             await asyncio.sleep(0.3)
         assert seen == [1, 3]
 
-    run(scene)
+    run(scenario)
 
 
-def test_what_is_not_wholly_sent_is_taken_back() -> None:
+def test_partially_sent_request_is_canceled() -> None:
     async def script(peer: Peer) -> None:
         await peer.greet({frames.INITIAL_WINDOW_SIZE: 0})
         given_up = (await peer.next(frames.HEADERS)).stream
         assert (await peer.next(frames.RST_STREAM)).stream == given_up
         peer.writer.write(frames.encode_settings({frames.INITIAL_WINDOW_SIZE: 100}))
         stream, _, _ = await peer.request()
-        peer.writer.write(peer.answer(stream, b"other"))
+        peer.writer.write(peer.encode_response(stream, b"other"))
         await peer.next(frames.PING)
 
-    async def scene() -> None:
-        async with served(script) as calls:
-            task = asyncio.create_task(ask(calls))
+    async def scenario() -> None:
+        async with scripted_server(script) as calls:
+            task = asyncio.create_task(call_unary(calls))
             await asyncio.sleep(0.05)
             task.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await task
-            assert await ask(calls) == b"other"
+            assert await call_unary(calls) == b"other"
 
-    run(scene)
+    run(scenario)
 
 
-def test_nobody_there_means_not_applied() -> None:
+def test_connection_failure_means_not_applied() -> None:
     async def hangs_up(peer: Peer) -> None:
         return
 
-    async def scene() -> None:
-        async with served(hangs_up) as calls:
-            assert classify_failure(await failure(calls)) is FailureKind.NOT_APPLIED
-        assert classify_failure(await failure(calls)) is FailureKind.NOT_APPLIED
+    async def scenario() -> None:
+        async with scripted_server(hangs_up) as calls:
+            assert classify_failure(await expect_failure(calls)) is FailureKind.NOT_APPLIED
+        assert classify_failure(await expect_failure(calls)) is FailureKind.NOT_APPLIED
 
-    run(scene)
+    run(scenario)
 
 
-def test_all_who_wait_for_a_connection_give_up_in_time() -> None:
+def test_all_callers_waiting_for_a_connection_time_out() -> None:
     """The kernel of a hung member accepts the connection, but the member never sends settings."""
 
     async def hangs(peer: Peer) -> None:
         await asyncio.sleep(10)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         loop = asyncio.get_running_loop()
-        async with served(hangs, hangs, hangs, hangs, hangs) as calls:
+        async with scripted_server(hangs, hangs, hangs, hangs, hangs) as calls:
             began = loop.time()
-            failures = await asyncio.gather(*(failure(calls, seconds=0.3) for _ in range(5)))
+            failures = await asyncio.gather(*(expect_failure(calls, seconds=0.3) for _ in range(5)))
             assert loop.time() - began < 0.9
             assert {classify_failure(one) for one in failures} == {FailureKind.NOT_APPLIED}
 
-    run(scene)
+    run(scenario)
 
 
-def test_who_gives_up_connecting_leaves_no_connection_behind() -> None:
+def test_abandoned_connection_attempt_leaks_no_connection() -> None:
     ended = asyncio.Event()
 
     async def hangs(peer: Peer) -> None:
@@ -474,9 +485,9 @@ def test_who_gives_up_connecting_leaves_no_connection_behind() -> None:
             pass
         ended.set()
 
-    async def scene() -> None:
-        async with served(hangs) as calls:
-            task = asyncio.create_task(ask(calls))
+    async def scenario() -> None:
+        async with scripted_server(hangs) as calls:
+            task = asyncio.create_task(call_unary(calls))
             await asyncio.sleep(0.05)
             task.cancel()
             with pytest.raises(asyncio.CancelledError):
@@ -484,7 +495,7 @@ def test_who_gives_up_connecting_leaves_no_connection_behind() -> None:
             async with asyncio.timeout(1):
                 await ended.wait()
 
-    run(scene)
+    run(scenario)
 
 
 FRAMES = st.lists(
@@ -500,7 +511,9 @@ FRAMES = st.lists(
 
 
 @given(FRAMES, st.lists(st.integers(1, 30), min_size=1, max_size=5))
-def test_frames_are_the_same_in_whatever_pieces(sent: list[Frame], sizes: list[int]) -> None:
+def test_frame_parsing_does_not_depend_on_chunk_boundaries(
+    sent: list[Frame], sizes: list[int]
+) -> None:
     data = b"".join(encode_frame(*one) for one in sent)
     buffer, got, at, turn = bytearray(), list[Frame](), 0, 0
     while at < len(data):
@@ -513,7 +526,7 @@ def test_frames_are_the_same_in_whatever_pieces(sent: list[Frame], sizes: list[i
 
 
 @given(st.integers(0, 255), st.binary(max_size=20), st.sampled_from([frames.DATA, frames.HEADERS]))
-def test_padding_never_leads_outside(flags: int, payload: bytes, kind: int) -> None:
+def test_padding_never_extends_beyond_the_frame(flags: int, payload: bytes, kind: int) -> None:
     try:
         inner = frames.unpadded_payload(Frame(kind, flags, 1, payload))
     except FrameError:
@@ -526,7 +539,7 @@ TEXTS = st.text(st.characters(min_codepoint=32, max_codepoint=126), max_size=200
 
 
 @given(st.lists(st.dictionaries(TEXTS.filter(bool), TEXTS, max_size=4), max_size=5))
-def test_header_blocks_are_read_in_order_with_the_table_they_build(
+def test_header_blocks_are_decoded_with_the_dynamic_table(
     blocks: list[dict[str, str]],
 ) -> None:
     encoder, reader = hpack.Encoder(), HeaderReader()
@@ -536,7 +549,7 @@ def test_header_blocks_are_read_in_order_with_the_table_they_build(
 
 
 @given(st.binary(max_size=60))
-def test_any_bytes_as_headers_are_read_or_refused(block: bytes) -> None:
+def test_arbitrary_header_bytes_are_decoded_or_rejected(block: bytes) -> None:
     reader = HeaderReader()
     try:
         reader.read(block)
@@ -545,7 +558,7 @@ def test_any_bytes_as_headers_are_read_or_refused(block: bytes) -> None:
 
 
 @given(TEXTS, TEXTS, st.booleans())
-def test_the_headers_of_a_request_are_read_back(path: str, token: str, tls: bool) -> None:
+def test_request_headers_round_trip(path: str, token: str, tls: bool) -> None:
     block = frames.encode_request_headers(path, "host:1", tls=tls, metadata=(("token", token),))
     found: list[Any] = list(hpack.Decoder().decode(block))
     assert found == [

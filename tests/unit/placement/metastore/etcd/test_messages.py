@@ -110,17 +110,17 @@ def txn_message(txn: Txn) -> rpc_pb2.TxnRequest:
 
 
 @given(TXNS)
-def test_a_transaction_is_the_message_that_the_generated_classes_make(txn: Txn) -> None:
+def test_transaction_encoding_matches_the_generated_stubs(txn: Txn) -> None:
     assert rpc_pb2.TxnRequest.FromString(encode_txn(txn)) == txn_message(txn)
 
 
 @given(RANGES)
-def test_a_range_is_the_message_that_the_generated_classes_make(request: Range) -> None:
+def test_range_encoding_matches_the_generated_stubs(request: Range) -> None:
     assert rpc_pb2.RangeRequest.FromString(encode_range(request)) == range_message(request)
 
 
 @given(st.lists(TXNS, max_size=5))
-def test_a_batch_is_one_transaction_of_transactions(members: list[Txn]) -> None:
+def test_batch_is_encoded_as_nested_transactions(members: list[Txn]) -> None:
     sent = rpc_pb2.TxnRequest.FromString(encode_batch(map(encode_txn, members), b"k"))
     # The put in the other branch makes etcd apply its quota.
     assert sent == txn_message(Txn((), tuple(members), (Put(b"k", b""),)))
@@ -132,7 +132,7 @@ def test_reads_are_one_flat_transaction_of_ranges() -> None:
     assert sent == txn_message(Txn(success=ranges))
 
 
-def test_numbers_of_the_port_are_those_of_etcd() -> None:
+def test_interface_enum_values_match_etcd() -> None:
     for target in Target:
         assert rpc_pb2.Compare.CompareTarget.Value(OPERAND[target].split("_")[0].upper()) == (
             target.value
@@ -147,7 +147,7 @@ def kv_message(key: bytes) -> kv_pb2.KeyValue:
     )
 
 
-def test_an_answer_is_read_along_the_branch_that_was_taken() -> None:
+def test_response_is_decoded_for_the_branch_that_ran() -> None:
     txn = Txn(
         (),
         (Put(b"never", b""),),
@@ -157,7 +157,7 @@ def test_an_answer_is_read_along_the_branch_that_was_taken() -> None:
         succeeded=True, responses=[rpc_pb2.ResponseOp(response_put=rpc_pb2.PutResponse())]
     )
     found = rpc_pb2.RangeResponse(kvs=[kv_message(b"a")], more=True, count=7)
-    answer = rpc_pb2.TxnResponse(
+    response = rpc_pb2.TxnResponse(
         succeeded=False,
         responses=[
             rpc_pb2.ResponseOp(response_range=found),
@@ -166,7 +166,7 @@ def test_an_answer_is_read_along_the_branch_that_was_taken() -> None:
             rpc_pb2.ResponseOp(response_put=rpc_pb2.PutResponse()),
         ],
     )
-    assert decode_txn(txn, answer, 11) == TxnResult(
+    assert decode_txn(txn, response, 11) == TxnResult(
         False,
         11,
         (
@@ -178,10 +178,10 @@ def test_an_answer_is_read_along_the_branch_that_was_taken() -> None:
     )
     # a response that does not match the request is rejected
     with pytest.raises(ValueError, match="zip"):
-        decode_txn(Txn(), rpc_pb2.TxnResponse(succeeded=True, responses=answer.responses), 1)
+        decode_txn(Txn(), rpc_pb2.TxnResponse(succeeded=True, responses=response.responses), 1)
 
 
-def test_events_tell_puts_and_deletes() -> None:
+def test_events_distinguish_puts_from_deletes() -> None:
     put = kv_pb2.Event(type=kv_pb2.Event.PUT, kv=kv_message(b"a"))
     assert decode_event(put) == Event(KeyValue(b"a", b"v", 2, 5, 3, 9), deleted=False)
     gone = kv_pb2.Event(type=kv_pb2.Event.DELETE, kv=kv_pb2.KeyValue(key=b"a", mod_revision=6))

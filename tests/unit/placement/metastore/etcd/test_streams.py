@@ -20,7 +20,7 @@ from placement.metastore.interface import DeleteRange, Txn, TxnResult
 from placement.runtime.clock import SystemClock, SystemRandomness
 
 
-class BreaksOff:
+class InterruptedStream:
     """A stream that raises CancelledError although its caller did not cancel it."""
 
     def __init__(self, **_: Any) -> None:
@@ -33,7 +33,7 @@ class BreaksOff:
         pass
 
 
-class Answers(BreaksOff):
+class RenewingStream(InterruptedStream):
     """A stream that renews every lease."""
 
     async def write(self, _: bytes) -> None:
@@ -46,10 +46,10 @@ class Answers(BreaksOff):
 class FakeChannel:
     """A channel whose streams all have the same class."""
 
-    def __init__(self, kind: type[BreaksOff]) -> None:
+    def __init__(self, kind: type[InterruptedStream]) -> None:
         self.kind = kind
 
-    def stream(self, _: StreamMethod) -> type[BreaksOff]:
+    def stream(self, _: StreamMethod) -> type[InterruptedStream]:
         return self.kind
 
     async def close(self) -> None:
@@ -74,7 +74,7 @@ asyncio.run(main())
 """
 
 
-def test_a_watch_notices_a_member_that_stands_still(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_watch_detects_a_hung_member(monkeypatch: pytest.MonkeyPatch) -> None:
     """Pings continue while a watch is idle. The test runs at 100 times the normal speed."""
     quick = [
         (name, value // 100 if name.endswith(("keepalive_time_ms", "_timeout_ms")) else value)
@@ -84,7 +84,7 @@ def test_a_watch_notices_a_member_that_stands_still(monkeypatch: pytest.MonkeyPa
     peer = subprocess.Popen([sys.executable, "-c", _SERVE], stdout=subprocess.PIPE)
     assert peer.stdout is not None
 
-    async def scene(port: int) -> None:
+    async def scenario(port: int) -> None:
         options = EtcdOptions((f"http://127.0.0.1:{port}",))
         alone = EtcdConnections(options, clock=SystemClock(), randomness=SystemRandomness())
         stream = alone.preferred.channel.stream(StreamMethod.WATCH)()
@@ -97,14 +97,14 @@ def test_a_watch_notices_a_member_that_stands_still(monkeypatch: pytest.MonkeyPa
         await alone.close()
 
     try:
-        asyncio.run(scene(int(peer.stdout.readline())))
+        asyncio.run(scenario(int(peer.stdout.readline())))
     finally:
         peer.kill()
         peer.wait()
         peer.stdout.close()
 
 
-def members(*streams: type[BreaksOff]) -> EtcdConnections:
+def members(*streams: type[InterruptedStream]) -> EtcdConnections:
     """Return connections to one member per stream class. The first member is tried first."""
     urls = tuple(f"http://127.0.0.1:{port}" for port in range(1, len(streams) + 1))
     options = EtcdOptions(urls, timeout_seconds=0.3)
@@ -117,60 +117,60 @@ def members(*streams: type[BreaksOff]) -> EtcdConnections:
     return made
 
 
-def test_a_call_that_breaks_off_is_tried_at_another_member() -> None:
-    async def scene() -> None:
-        both = members(BreaksOff, Answers)
+def test_interrupted_call_is_retried_on_another_member() -> None:
+    async def scenario() -> None:
+        both = members(InterruptedStream, RenewingStream)
         assert (await both.stream_once(StreamMethod.KEEP_ALIVE, b"")).TTL == 10
-        alone = members(BreaksOff)
+        alone = members(InterruptedStream)
         with pytest.raises(MetastoreUnavailable, match="was interrupted"):
             await alone.stream_once(StreamMethod.KEEP_ALIVE, b"")
         for one in (both, alone):
             await one.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_a_watch_that_breaks_off_says_so() -> None:
-    async def scene() -> None:
-        alone = members(BreaksOff)
+def test_interrupted_watch_raises_an_error() -> None:
+    async def scenario() -> None:
+        alone = members(InterruptedStream)
         options = EtcdOptions(("http://127.0.0.1:1",), watch_resume_seconds=0.2)
         with pytest.raises(MetastoreUnavailable, match="was interrupted"):
             async for _ in watch(alone, options, SystemClock(), WatchRange(b"a"), 1):
                 pass
         await alone.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_who_gives_up_himself_is_let_go() -> None:
-    class Hangs(BreaksOff):
+def test_cancellation_by_the_caller_propagates() -> None:
+    class Hangs(InterruptedStream):
         async def write(self, _: bytes) -> None:
             await asyncio.sleep(60)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         alone = members(Hangs)
-        asking = asyncio.create_task(alone.stream_once(StreamMethod.KEEP_ALIVE, b""))
+        call = asyncio.create_task(alone.stream_once(StreamMethod.KEEP_ALIVE, b""))
         await asyncio.sleep(0.01)
-        asking.cancel()
+        call.cancel()
         with pytest.raises(asyncio.CancelledError):
-            await asking
+            await call
         await alone.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_what_only_deletes_is_sent_alone_while_etcd_is_full(
+def test_deletes_are_sent_unbatched_while_etcd_is_full(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def write(_: UnaryMethod, message: bytes) -> pb.TxnResponse:
         """Behave like an etcd that is out of space (`costTxn` in server/storage/quota.go)."""
-        asked = pb.TxnRequest.FromString(message)
-        if any(one.HasField("request_put") for one in (*asked.success, *asked.failure)):
+        request = pb.TxnRequest.FromString(message)
+        if any(one.HasField("request_put") for one in (*request.success, *request.failure)):
             raise NoSpace("database space exceeded")
         deleted = pb.ResponseOp(response_delete_range=pb.DeleteRangeResponse(deleted=1))
         return pb.TxnResponse(succeeded=True, responses=[deleted])
 
-    async def scene() -> None:
+    async def scenario() -> None:
         options = EtcdOptions(("http://127.0.0.1:1",))
         store = EtcdMetastore(options, clock=SystemClock(), randomness=SystemRandomness())
         monkeypatch.setattr(store._members, "write", write)
@@ -183,4 +183,4 @@ def test_what_only_deletes_is_sent_alone_while_etcd_is_full(
         assert all(done.succeeded for done in await asyncio.gather(*deletions()))
         await store.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

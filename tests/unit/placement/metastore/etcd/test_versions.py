@@ -13,11 +13,13 @@ from tests.support.local_cluster import force_log_replay
 
 
 @pytest.mark.parametrize(
-    ("version", "forgets"),
+    ("version", "loses_writes"),
     [("3.4.23", False), ("3.5.0", True), ("3.5.2", True), ("3.5.3", False), ("3.5.21", False), ("3.6.1", False)],
 )  # fmt: skip
-def test_those_before_the_mend_forget(version: str, forgets: bool) -> None:
-    assert loses_writes_when_killed(version) is forgets
+def test_versions_before_the_fix_are_flagged_for_losing_writes(
+    version: str, loses_writes: bool
+) -> None:
+    assert loses_writes_when_killed(version) is loses_writes
 
 
 @pytest.mark.parametrize(
@@ -27,19 +29,19 @@ def test_those_before_the_mend_forget(version: str, forgets: bool) -> None:
         ("3.5.17", "partially"), ("3.5.28", "stale data"), ("3.6.9", "stale data"),
     ],
 )  # fmt: skip
-def test_each_fault_is_told_until_the_version_that_mends_it(first_good: str, fault: str) -> None:
+def test_each_bug_is_reported_until_the_version_that_fixes_it(first_good: str, fault: str) -> None:
     head, _, patch = first_good.rpartition(".")
     assert fault in worst_known_bug(f"{head}.{int(patch) - 1}")
     assert fault not in worst_known_bug(first_good)
 
 
-def test_nothing_is_said_of_what_is_good_or_unknown() -> None:
+def test_good_or_unknown_versions_cause_no_warning() -> None:
     for version in ("3.5.28", "3.6.9", "3.6.14", "3.7.0", "4.0.0", "", "3.6", "3.x.1"):
         assert worst_known_bug(version) == ""
     assert worst_known_bug("3.6.0-rc.1"), "a release before the first"
 
 
-def test_a_log_that_was_cut_short_is_not_read_again(tmp_path: Path) -> None:
+def test_truncated_log_is_not_read_again(tmp_path: Path) -> None:
     folder = tmp_path / "member" / "snap"
     folder.mkdir(parents=True)
     database = folder / "db"
@@ -54,8 +56,8 @@ def test_a_log_that_was_cut_short_is_not_read_again(tmp_path: Path) -> None:
     force_log_replay(tmp_path / "new")
 
 
-def test_a_keeper_says_so(caplog: pytest.LogCaptureFixture) -> None:
-    async def told(version: str) -> str:
+def test_keeper_warns_about_faulty_etcd_versions(caplog: pytest.LogCaptureFixture) -> None:
+    async def warnings_for(version: str) -> str:
         caplog.clear()
 
         async def status() -> Any:
@@ -64,8 +66,8 @@ def test_a_keeper_says_so(caplog: pytest.LogCaptureFixture) -> None:
         await _warn_about_etcd_version(SimpleNamespace(status=status))  # type: ignore[arg-type]
         return caplog.text
 
-    assert asyncio.run(told("3.5.28")) == ""
-    assert "etcd 3.6.5 may return stale data" in asyncio.run(told("3.6.5"))
-    assert "use 3.5.28, 3.6.9 or newer" in asyncio.run(told("3.6.5"))
-    assert "etcd 3.5.1 may lose acknowledged writes" in asyncio.run(told("3.5.1"))
-    assert "etcd 3.5.6 may panic" in asyncio.run(told("3.5.6"))
+    assert asyncio.run(warnings_for("3.5.28")) == ""
+    assert "etcd 3.6.5 may return stale data" in asyncio.run(warnings_for("3.6.5"))
+    assert "use 3.5.28, 3.6.9 or newer" in asyncio.run(warnings_for("3.6.5"))
+    assert "etcd 3.5.1 may lose acknowledged writes" in asyncio.run(warnings_for("3.5.1"))
+    assert "etcd 3.5.6 may panic" in asyncio.run(warnings_for("3.5.6"))

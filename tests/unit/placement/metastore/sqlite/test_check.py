@@ -35,7 +35,7 @@ INSERT INTO kv VALUES (x'61', x'31', 2, 3, 2, 0), (x'62', x'32', 4, 4, 1, 0), (x
 """
 
 
-async def written(path: Path, count: int) -> SqliteOwner:
+async def create_store(path: Path, count: int) -> SqliteOwner:
     store = SqliteOwner(str(path), SystemClock())
     for start in range(0, count, 100):
         puts = [Put(b"%05d" % number, b"x" * 100) for number in range(start, start + 100)]
@@ -43,13 +43,13 @@ async def written(path: Path, count: int) -> SqliteOwner:
     return store
 
 
-def test_all_keys_are_looked_at_while_others_are_written(
+def test_check_covers_all_keys_during_concurrent_writes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         monkeypatch.setattr("placement.metastore.sqlite.check.VALID_SECONDS", 0.0)
         monkeypatch.setattr("placement.metastore.sqlite.check.VALID_FACTOR", 0.0)
-        store = await written(tmp_path / "m", 3000)
+        store = await create_store(tmp_path / "m", 3000)
         chance = random.Random(1)
 
         async def write() -> None:
@@ -66,12 +66,12 @@ def test_all_keys_are_looked_at_while_others_are_written(
         await store.verify()
         await store.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_a_row_that_is_missing_stops_the_store(tmp_path: Path) -> None:
-    async def scene() -> None:
-        store = await written(tmp_path / "m", 1000)
+def test_missing_row_stops_the_store(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        store = await create_store(tmp_path / "m", 1000)
         await store.close()
         with closing(sqlite3.connect(tmp_path / "m")) as connection, connection:
             connection.execute("DELETE FROM kv WHERE key = ?", (b"00500",))
@@ -83,11 +83,11 @@ def test_a_row_that_is_missing_stops_the_store(tmp_path: Path) -> None:
         assert has_damage_marker(str(tmp_path / "m"))
         await store.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_a_file_of_format_1_gets_checksums(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         monkeypatch.setattr("placement.metastore.sqlite.upgrade.UPGRADE_BATCH_ROWS", 2)
         path = tmp_path / "m"
         with closing(sqlite3.connect(path)) as connection:
@@ -107,22 +107,22 @@ def test_a_file_of_format_1_gets_checksums(tmp_path: Path, monkeypatch: pytest.M
             with pytest.raises(RowDamaged):
                 check_rows(connection)
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_a_file_that_is_older_than_its_last_commit_is_noticed(tmp_path: Path) -> None:
     """This happens when an older file is restored under a running store."""
 
-    async def scene() -> None:
-        store = await written(tmp_path / "m", 300)
+    async def scenario() -> None:
+        store = await create_store(tmp_path / "m", 300)
         await store.verify()
         with closing(sqlite3.connect(tmp_path / "m")) as connection, connection:
-            facts = read_header(connection)
-            assert facts is not None
-            write_header(connection, facts._replace(revision=facts.revision - 1))
+            header = read_header(connection)
+            assert header is not None
+            write_header(connection, header._replace(revision=header.revision - 1))
         await store.verify()  # the file was checked a moment ago
         with pytest.raises(MetastoreUnavailable, match="older than its last commit"):
             await store.verify(afresh=True)
         await store.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

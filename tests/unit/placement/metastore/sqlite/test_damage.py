@@ -32,7 +32,7 @@ def read(path: Path) -> None:
         reads.read([Range(b"0", b"9")])
 
 
-def test_who_meets_damage_leaves_word_for_the_next_start(path: Path) -> None:
+def test_reader_marks_damage_for_the_next_start(path: Path) -> None:
     read(path)
     assert not confirm_damage(str(path))
     whole = path.read_bytes()
@@ -45,14 +45,14 @@ def test_who_meets_damage_leaves_word_for_the_next_start(path: Path) -> None:
     assert not Path(f"{path}{DAMAGE_MARKER_SUFFIX}").exists()
 
 
-def test_tables_whose_names_are_no_text_any_more_are_damage_like_any(path: Path) -> None:
+def test_undecodable_table_names_count_as_damage(path: Path) -> None:
     path.write_bytes(path.read_bytes().replace(b"kv_lease", b"kv\xcclease", 1))
     with pytest.raises(MetastoreUnavailable, match="damaged"):
         read(path)
     assert confirm_damage(str(path))
 
 
-def test_what_is_written_anew_takes_its_place_and_the_former_is_kept(path: Path) -> None:
+def test_rebuilt_file_replaces_the_damaged_file_which_is_kept(path: Path) -> None:
     before = path.read_bytes()
     Path(f"{path}{DAMAGE_MARKER_SUFFIX}").touch()
     Path(f"{path}-wal").write_bytes(b"of the former file")
@@ -70,7 +70,7 @@ def test_what_is_written_anew_takes_its_place_and_the_former_is_kept(path: Path)
     assert found.kvs == (KeyValue(b"c", b"4", 7, 7, 1),)
 
 
-def test_a_reader_of_the_former_file_does_not_blame_the_new_one(path: Path) -> None:
+def test_reader_of_the_old_file_does_not_mark_the_new_file_damaged(path: Path) -> None:
     with closing(CommittedReader(str(path))) as reads:
         draft = MetadataDraft(str(path), bytes(16))
         draft.apply([(b"a", b"new")], 9)
@@ -84,7 +84,7 @@ def test_a_reader_of_the_former_file_does_not_blame_the_new_one(path: Path) -> N
         assert found.value == b"new"
 
 
-def is_told_truly(path: Path) -> bool:
+def reads_back_correctly(path: Path) -> bool:
     """Return whether every read method returns the written rows, or raise MetastoreUnavailable."""
     with closing(CommittedReader(str(path))) as reads:
         for number in range(0, ROWS, 7):
@@ -101,7 +101,7 @@ def is_told_truly(path: Path) -> bool:
     return True
 
 
-def test_the_look_at_a_damaged_row_finds_what_its_readers_did(
+def test_damage_confirmation_agrees_with_readers(
     path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Otherwise the row stays unreadable forever. The flipped bits are in the row's header."""
@@ -135,7 +135,7 @@ def test_no_flipped_bit_changes_what_is_read(
         at, bit = chance.randrange(len(whole)), 1 << chance.randrange(8)
         path.write_bytes(whole[:at] + bytes([whole[at] ^ bit]) + whole[at + 1 :])
         try:
-            if not is_told_truly(path):
+            if not reads_back_correctly(path):
                 missed.append((at, bit))
         except MetastoreUnavailable:
             noticed += 1

@@ -80,18 +80,22 @@ async def outcome(store: MemoryMetastore | SqliteOwner, txn: Txn) -> object:
 
 @settings(max_examples=60, deadline=None)
 @given(st.lists(txns(st.recursive(leaves, txns, max_leaves=6)), min_size=1, max_size=12), st.data())
-def test_memory_and_sqlite_answer_alike(scene: list[Txn], data: st.DataObject) -> None:
+def test_memory_and_sqlite_return_the_same_results(
+    transactions: list[Txn], data: st.DataObject
+) -> None:
     together = data.draw(st.booleans(), label="in one batch")
 
-    async def play() -> None:
+    async def scenario() -> None:
         with tempfile.TemporaryDirectory(prefix="meta") as folder:
             reference = MemoryMetastore(SystemClock())
             store = SqliteOwner(os.path.join(folder, "m"), SystemClock())
-            expected = [await outcome(reference, txn) for txn in scene]
+            expected = [await outcome(reference, txn) for txn in transactions]
             if together:
-                assert await asyncio.gather(*(outcome(store, txn) for txn in scene)) == expected
+                assert (
+                    await asyncio.gather(*(outcome(store, txn) for txn in transactions)) == expected
+                )
             else:
-                assert [await outcome(store, txn) for txn in scene] == expected
+                assert [await outcome(store, txn) for txn in transactions] == expected
             for revision in range(store.revision + 1):
                 whole = Range(b"\x00", b"\x00", revision=revision)
                 assert await store.range(whole) == await reference.range(whole)
@@ -106,10 +110,10 @@ def test_memory_and_sqlite_answer_alike(scene: list[Txn], data: st.DataObject) -
             await store.close()
             await reference.close()
 
-    asyncio.run(play())
+    asyncio.run(scenario())
 
 
-def test_a_restart_keeps_keys_revision_and_leases_but_not_the_past(path: str) -> None:
+def test_restart_keeps_keys_revision_and_leases_but_not_history(path: str) -> None:
     async def first() -> tuple[int, int]:
         store = SqliteOwner(path, SystemClock(), cluster_id=b"c" * 16)
         lease = await store.lease_grant(60)
@@ -139,8 +143,8 @@ def test_a_restart_keeps_keys_revision_and_leases_but_not_the_past(path: str) ->
     asyncio.run(second(*asyncio.run(first())))
 
 
-def test_a_second_owner_another_cluster_and_a_newer_format_are_refused(path: str) -> None:
-    async def scene() -> None:
+def test_a_second_owner_another_cluster_and_a_newer_format_are_rejected(path: str) -> None:
+    async def scenario() -> None:
         store = SqliteOwner(path, SystemClock(), cluster_id=b"one")
         with pytest.raises(MetastoreUnavailable, match="another process"):
             SqliteOwner(path, SystemClock())
@@ -155,7 +159,7 @@ def test_a_second_owner_another_cluster_and_a_newer_format_are_refused(path: str
         with pytest.raises(MetastoreUnavailable, match="format 9"):
             CommittedReader(path)
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 class FailingConnection:
@@ -178,8 +182,8 @@ class FailingConnection:
         return getattr(self.real, name)
 
 
-def test_a_failed_commit_fails_its_whole_group_and_all_that_follow(path: str) -> None:
-    async def scene() -> None:
+def test_failed_commit_fails_its_group_and_all_later_transactions(path: str) -> None:
+    async def scenario() -> None:
         store = SqliteOwner(path, SystemClock())
         await store.txn(Txn(success=(Put(b"k", b"1"),)))
         watch = store.watch(b"k")
@@ -197,11 +201,11 @@ def test_a_failed_commit_fails_its_whole_group_and_all_that_follow(path: str) ->
         assert (await again.txn(Txn((exists(b"k"),)))).succeeded
         await again.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_a_batch_that_cannot_be_applied_is_taken_back_and_the_store_goes_on(path: str) -> None:
-    async def scene() -> None:
+def test_failed_batch_is_rolled_back_and_the_store_continues(path: str) -> None:
+    async def scenario() -> None:
         store = SqliteOwner(path, SystemClock())
         first = await store.txn(Txn(success=(Put(b"k", b"1"),)))
         store._database.connection = FailingConnection(store._database.connection, "UPDATE meta")  # type: ignore[assignment]
@@ -214,10 +218,10 @@ def test_a_batch_that_cannot_be_applied_is_taken_back_and_the_store_goes_on(path
         assert (await store.get_many((b"k",)))[0] == KeyValue(b"k", b"3", 2, 3, 2)
         await store.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_nobody_waits_for_a_checkpoint(path: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_checkpoint_does_not_block_transactions(path: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("placement.metastore.sqlite.checkpoints.CHECKPOINT_ROWS", 5)
     began, may_end = threading.Event(), threading.Event()
     work = Checkpointer._checkpoint_in_background
@@ -229,7 +233,7 @@ def test_nobody_waits_for_a_checkpoint(path: str, monkeypatch: pytest.MonkeyPatc
 
     monkeypatch.setattr(Checkpointer, "_checkpoint_in_background", slow)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         store = SqliteOwner(path, SystemClock())
         for number in range(20):
             await asyncio.wait_for(store.txn(Txn(success=(Put(b"%d" % number, b""),))), 5)
@@ -237,14 +241,14 @@ def test_nobody_waits_for_a_checkpoint(path: str, monkeypatch: pytest.MonkeyPatc
         may_end.set()
         await store.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_checkpoints_bound_the_wal(path: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("placement.metastore.sqlite.checkpoints.CHECKPOINT_ROWS", 50)
     monkeypatch.setattr("placement.metastore.sqlite.checkpoints.WAL_PAGES_MAX", 100)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         store = SqliteOwner(path, SystemClock())
         for round_ in range(60):
             await asyncio.gather(
@@ -258,10 +262,10 @@ def test_checkpoints_bound_the_wal(path: str, monkeypatch: pytest.MonkeyPatch) -
         assert (await store.range(Range(b"\x00", b"\x00", count_only=True))).count == 1200
         await store.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_the_past_is_bounded_by_count_and_by_bytes() -> None:
+def test_history_is_bounded_by_count_and_bytes() -> None:
     history = History(1, changes_max=10, size_bytes_max=10_000)
     for revision in range(2, 30):
         kv = KeyValue(b"k", b"v", revision, revision, 1)
@@ -278,19 +282,19 @@ def test_the_past_is_bounded_by_count_and_by_bytes() -> None:
     assert history.floor == 30, "who begins to watch now misses nothing"
 
 
-def test_who_watches_learns_of_a_change_that_was_too_large_to_be_kept() -> None:
-    async def scene() -> None:
+def test_watcher_is_notified_of_a_change_too_large_for_the_history() -> None:
+    async def scenario() -> None:
         store = MemoryMetastore(SystemClock(), history=History(1, changes_max=2))
         watch = store.watch(b"a")
         assert not (await anext(watch)).events
-        told = asyncio.ensure_future(anext(watch))
+        next_batch = asyncio.ensure_future(anext(watch))
         await asyncio.sleep(0)
         await store.txn(Txn(success=tuple(Put(key, b"") for key in (b"a", b"b", b"c"))))
         with pytest.raises(Compacted):
-            await asyncio.wait_for(told, 5)
+            await asyncio.wait_for(next_batch, 5)
         await store.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 _WRITER = """
@@ -315,10 +319,10 @@ asyncio.run(main())
 """
 
 
-def test_what_was_acknowledged_survives_kill_minus_nine(path: str) -> None:
+def test_acknowledged_writes_survive_sigkill(path: str) -> None:
     acknowledged: set[bytes] = set()
 
-    async def one_life(start: int) -> None:
+    async def run_and_kill(start: int) -> None:
         process = await asyncio.create_subprocess_exec(
             sys.executable, "-c", _WRITER, path, str(start), stdout=asyncio.subprocess.PIPE
         )
@@ -332,9 +336,9 @@ def test_what_was_acknowledged_survives_kill_minus_nine(path: str) -> None:
             acknowledged.add(b"%d/%d" % struct.unpack_from("<II", rest, position))
         await process.wait()
 
-    async def scene() -> None:
+    async def scenario() -> None:
         for life in range(8):
-            await one_life(life * 100_003)
+            await run_and_kill(life * 100_003)
             store = SqliteOwner(path, SystemClock())
             stored = {kv.key for kv in (await store.range(Range(b"\x00", b"\x00"))).kvs}
             assert acknowledged <= stored
@@ -343,10 +347,10 @@ def test_what_was_acknowledged_survives_kill_minus_nine(path: str) -> None:
             assert store.revision == 1 + len(singles)
             await store.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_a_full_disk_refuses_writes_and_they_succeed_again_with_space(path: str) -> None:
+def test_a_full_disk_rejects_writes_and_they_succeed_again_with_space(path: str) -> None:
     async def scenario() -> None:
         owner = SqliteOwner(path, SystemClock(), cluster_id=bytes(16))
         try:

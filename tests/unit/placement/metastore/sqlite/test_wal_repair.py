@@ -14,7 +14,7 @@ from placement.metastore.sqlite.wal_repair import HEADER_SIZE_BYTES, WalRepairRe
 FRAME = 24 + 4096
 
 
-class Written(NamedTuple):
+class DatabaseFiles(NamedTuple):
     """The contents of a database file and of its write-ahead log."""
 
     database: bytes
@@ -22,7 +22,7 @@ class Written(NamedTuple):
 
 
 @pytest.fixture(scope="module")
-def written(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Written]:
+def written(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DatabaseFiles]:
     """Yield a database with 60 transactions in its write-ahead log."""
     path = tmp_path_factory.mktemp("log") / "db"
     connection = sqlite3.connect(path, isolation_level=None)
@@ -33,11 +33,11 @@ def written(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Written]:
     for _ in range(60):
         row = (chance.randbytes(9), chance.randbytes(700))
         connection.execute("INSERT INTO t VALUES (?, ?)", row)
-    yield Written(path.read_bytes(), Path(f"{path}-wal").read_bytes())
+    yield DatabaseFiles(path.read_bytes(), Path(f"{path}-wal").read_bytes())
     connection.close()
 
 
-def rows_in(folder: Path, written: Written) -> list[tuple[bytes, bytes]]:
+def rows_in(folder: Path, written: DatabaseFiles) -> list[tuple[bytes, bytes]]:
     """Return the rows that SQLite reads from the given database and log."""
     (folder / "read").write_bytes(written.database)
     (folder / "read-wal").write_bytes(written.log)
@@ -46,7 +46,7 @@ def rows_in(folder: Path, written: Written) -> list[tuple[bytes, bytes]]:
         return connection.execute("SELECT a, b FROM t ORDER BY a").fetchall()
 
 
-def mended(folder: Path, written: Written) -> tuple[WalRepairResult, bytes]:
+def run_repair(folder: Path, written: DatabaseFiles) -> tuple[WalRepairResult, bytes]:
     (folder / "db").write_bytes(written.database)
     path = folder / "db-wal"
     path.write_bytes(written.log)
@@ -54,55 +54,57 @@ def mended(folder: Path, written: Written) -> tuple[WalRepairResult, bytes]:
     return health, path.read_bytes()
 
 
-def flipped(written: Written, at: int, bit: int = 0) -> Written:
+def flip_bit(written: DatabaseFiles, at: int, bit: int = 0) -> DatabaseFiles:
     log = bytearray(written.log)
     log[at] ^= 1 << bit
     return written._replace(log=bytes(log))
 
 
-def test_a_sound_log_stays_as_it_is(tmp_path: Path, written: Written) -> None:
-    assert mended(tmp_path, written) == (WalRepairResult(), written.log)
-    assert mended(tmp_path, written._replace(log=b"")) == (WalRepairResult(), b"")
+def test_intact_log_is_unchanged(tmp_path: Path, written: DatabaseFiles) -> None:
+    assert run_repair(tmp_path, written) == (WalRepairResult(), written.log)
+    assert run_repair(tmp_path, written._replace(log=b"")) == (WalRepairResult(), b"")
     assert repair_wal(str(tmp_path / "none")) == WalRepairResult()
 
 
-def test_one_flipped_bit_costs_no_row(tmp_path: Path, written: Written) -> None:
+def test_single_flipped_bit_loses_no_row(tmp_path: Path, written: DatabaseFiles) -> None:
     """In rare cases repair is impossible: several bits fit and no other copy of the page exists."""
     rows, chance, cut = rows_in(tmp_path, written), random.Random(7), 0
     assert len(rows) == 60
     second, end = HEADER_SIZE_BYTES + 2 * FRAME, len(written.log)
     heads = [*range(HEADER_SIZE_BYTES), *range(second, second + 24), second + 24 + 4095]
     for at in [*heads, *(chance.randrange(HEADER_SIZE_BYTES, end) for _ in range(30))]:
-        health, log = mended(tmp_path, flipped(written, at, chance.randrange(8)))
+        health, log = run_repair(tmp_path, flip_bit(written, at, chance.randrange(8)))
         if health.repaired_bits:
             assert rows_in(tmp_path, written._replace(log=log)) == rows, at
         cut += not health.repaired_bits
     assert cut <= 5
 
 
-def test_several_frames_may_have_one_each(tmp_path: Path, written: Written) -> None:
+def test_one_flipped_bit_in_each_of_several_frames_is_repaired(
+    tmp_path: Path, written: DatabaseFiles
+) -> None:
     damaged = written
     for number in (1, 2, 3, 9, 20):
-        damaged = flipped(damaged, HEADER_SIZE_BYTES + number * FRAME + 500 + 4 * number)
-    assert mended(tmp_path, damaged) == (WalRepairResult(repaired_bits=5), written.log)
+        damaged = flip_bit(damaged, HEADER_SIZE_BYTES + number * FRAME + 500 + 4 * number)
+    assert run_repair(tmp_path, damaged) == (WalRepairResult(repaired_bits=5), written.log)
 
 
-def test_more_damage_is_told_where_commits_stand_behind_it(
-    tmp_path: Path, written: Written
+def test_unrepairable_damage_is_reported_if_commits_follow_it(
+    tmp_path: Path, written: DatabaseFiles
 ) -> None:
     at = HEADER_SIZE_BYTES + 5 * FRAME + 1000
     damaged = written.log[:at] + b"damaged!" * 64 + written.log[at + 512 :]
-    assert mended(tmp_path, written._replace(log=damaged)) == (
+    assert run_repair(tmp_path, written._replace(log=damaged)) == (
         WalRepairResult(has_lost_commits=True),
         damaged,
     )
 
 
-def test_a_torn_end_is_no_damage(tmp_path: Path, written: Written) -> None:
+def test_torn_tail_is_not_damage(tmp_path: Path, written: DatabaseFiles) -> None:
     whole = written.log
     ends = [whole[: len(whole) - cut] for cut in (100, FRAME)]
     ends.append(whole[: -FRAME + 600] + b"nothing!" * ((FRAME - 600) // 8))
     # Frames left from an earlier generation of the log have different salts.
     ends.append(whole + whole[HEADER_SIZE_BYTES:].replace(whole[16:24], b"earlier."))
     for log in ends:
-        assert mended(tmp_path, written._replace(log=log)) == (WalRepairResult(), log)
+        assert run_repair(tmp_path, written._replace(log=log)) == (WalRepairResult(), log)

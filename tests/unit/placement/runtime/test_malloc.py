@@ -13,7 +13,7 @@ from placement.runtime.malloc import SAMPLES, HeapTrimmer
 MIB = 1 << 20
 
 
-def kept_of(tops: Sequence[int]) -> list[int]:
+def retained_sizes(tops: Sequence[int]) -> list[int]:
     """Return the bytes retained by each trim, given the free heap top at each sample."""
     kept: list[int] = []
     left = iter(tops)
@@ -23,22 +23,22 @@ def kept_of(tops: Sequence[int]) -> list[int]:
     return kept
 
 
-def test_what_every_look_finds_free_is_given_back() -> None:
-    assert kept_of([9 * MIB] * SAMPLES) == [0]
-    assert kept_of([9 * MIB] * (SAMPLES - 1)) == []
-    assert kept_of([9 * MIB] * 2 * SAMPLES) == [0, 0]
+def test_memory_free_in_every_sample_is_released() -> None:
+    assert retained_sizes([9 * MIB] * SAMPLES) == [0]
+    assert retained_sizes([9 * MIB] * (SAMPLES - 1)) == []
+    assert retained_sizes([9 * MIB] * 2 * SAMPLES) == [0, 0]
 
 
-def test_what_comes_and_goes_is_kept() -> None:
-    assert kept_of([16 * MIB] * (SAMPLES - 3) + [5 * MIB, 7 * MIB, 14 * MIB]) == [9 * MIB]
-    assert kept_of([16 * MIB, 0] * 2 * SAMPLES) == []
+def test_memory_in_intermittent_use_is_retained() -> None:
+    assert retained_sizes([16 * MIB] * (SAMPLES - 3) + [5 * MIB, 7 * MIB, 14 * MIB]) == [9 * MIB]
+    assert retained_sizes([16 * MIB, 0] * 2 * SAMPLES) == []
 
 
-def test_little_is_not_worth_it() -> None:
-    assert kept_of([malloc.RELEASE_SIZE_BYTES_MIN - 1] * 9 * SAMPLES) == []
+def test_small_amounts_are_not_released() -> None:
+    assert retained_sizes([malloc.RELEASE_SIZE_BYTES_MIN - 1] * 9 * SAMPLES) == []
 
 
-def test_a_loop_looks_again_and_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_trimmer_samples_periodically(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(malloc, "SAMPLE_INTERVAL_SECONDS", 0.001)
 
     async def scenario() -> None:
@@ -70,7 +70,7 @@ print(full - resident())
 """
 
 
-def test_the_kernel_gets_a_real_heaps_top() -> None:
+def test_trimming_a_real_heap_reduces_resident_memory() -> None:
     done = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
     assert int(done.stdout) > 8_000_000

@@ -11,7 +11,7 @@ from tests.support.doubles.object_store import LARGE, STRIPE, Fixture, run, thre
 
 
 @pytest.mark.parametrize("is_placed", [False, True])
-def test_under_a_map_that_version_0_1_0_reads_it_can_read_large_blobs_too(is_placed: bool) -> None:
+def test_fragment_checksums_cover_the_position_only_if_the_map_enables_it(is_placed: bool) -> None:
     fixture = three_nodes()
     now = dataclasses.replace(fixture.map, balanced=True, binds_fragments=is_placed)
     fixture.metastore.put(keys.map_epoch(Epoch(1)), now.encode())

@@ -48,7 +48,7 @@ def entries(count: int) -> dict[bytes, bytes]:
 
 
 @pytest.mark.parametrize(("quota", "expected"), [(True, IndexFull), (False, IndexDamaged)])
-def test_an_index_that_a_quota_stops_is_full_and_any_other_failed_write_is_damage(
+def test_index_write_error_means_full_for_a_quota_and_damaged_otherwise(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     quota: bool,
@@ -69,7 +69,7 @@ def test_an_index_that_a_quota_stops_is_full_and_any_other_failed_write_is_damag
 
 
 @pytest.mark.parametrize("number", [errno.EDQUOT, errno.ENOSPC, errno.EIO])
-def test_a_trial_write_tells_what_an_error_of_sqlite_means(
+def test_probe_write_classifies_sqlite_io_errors(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int
 ) -> None:
     error = sqlite3.OperationalError("disk I/O error")
@@ -78,19 +78,19 @@ def test_a_trial_write_tells_what_an_error_of_sqlite_means(
     assert not is_out_of_space(error, database)
 
     def refuse(descriptor: int) -> None:
-        raise OSError(number, "as told")
+        raise OSError(number, "injected fault")
 
     monkeypatch.setattr(os, "fsync", refuse)
     assert is_out_of_space(error, database) == (number != errno.EIO)
     assert os.listdir(tmp_path) == []
 
 
-def test_metadata_whose_quota_is_used_up_still_takes_deletes(
+def test_metastore_over_quota_still_accepts_deletes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path, reserve = tmp_path / "m.sqlite", tmp_path / "m.sqlite.reserve"
 
-    async def scene() -> None:
+    async def scenario() -> None:
         owner = SqliteOwner(str(path), SystemClock())
         await owner.txn(Txn((), (Put(b"a", b"1"),)))
         monkeypatch.setattr(sqlite_errors, "_has_space", lambda folder: False)
@@ -107,10 +107,10 @@ def test_metadata_whose_quota_is_used_up_still_takes_deletes(
         assert await owner.get_many([b"a", b"b"]) == (None, None)
         await owner.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_metadata_whose_quota_is_used_up_is_opened_and_takes_deletes(
+def test_metastore_over_quota_opens_and_accepts_deletes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path, reserve = tmp_path / "m.sqlite", tmp_path / "m.sqlite.reserve"
@@ -122,7 +122,7 @@ def test_metadata_whose_quota_is_used_up_is_opened_and_takes_deletes(
             raise OSError(errno.EDQUOT, "Disk quota exceeded")
         os.truncate(descriptor, start + size)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         owner = SqliteOwner(str(path), SystemClock())
         await owner.txn(Txn((), (Put(b"a", b"1"),)))
         await owner.close()
@@ -136,7 +136,7 @@ def test_metadata_whose_quota_is_used_up_is_opened_and_takes_deletes(
         assert not reserve.exists(), "it is what deletes live on"
         await owner.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 class Quota(RealFiles):
@@ -150,12 +150,12 @@ class Quota(RealFiles):
         super().pwritev(fd, buffers, offset)
 
 
-def test_a_drive_whose_quota_is_used_up_is_full_and_gives_its_reserve_to_deletes(
+def test_drive_over_quota_is_full_and_releases_its_reserve_for_deletes(
     tmp_path: Path,
 ) -> None:
     files, reserve = Quota(), tmp_path / "drive1" / RESERVE_NAME
 
-    async def scene() -> None:
+    async def scenario() -> None:
         node = await Node.open(
             node_config(tmp_path, drives=1),
             files,
@@ -183,13 +183,13 @@ def test_a_drive_whose_quota_is_used_up_is_full_and_gives_its_reserve_to_deletes
         assert reserve.exists()
         await node.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_a_drive_that_had_failed_is_read_again_though_its_quota_is_used_up(tmp_path: Path) -> None:
+def test_failed_drive_becomes_readable_again_while_over_quota(tmp_path: Path) -> None:
     files = Quota()
 
-    async def scene() -> None:
+    async def scenario() -> None:
         config = node_config(tmp_path, drives=1)
         node = await Node.open(
             config, files, SystemClock(), SystemRandomness(), runs_maintenance=False
@@ -197,11 +197,11 @@ def test_a_drive_that_had_failed_is_read_again_though_its_quota_is_used_up(tmp_p
         (drive,) = [report.drive for report in node.reports()]
         blob, _ = await put(node, [drive])
         files.used_up = True
-        node._supervisor.drives[drive].health.fail("as told")
+        node._supervisor.drives[drive].health.fail("injected fault")
         await node.run_maintenance()
         node._supervisor._drive_slots[0].reopen_at = 0.0
         await node.run_maintenance()
         assert await node.get([GetShard(drive, ShardId(blob, 0), 0, 9)]) == (body_of(b"x"),)
         await node.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

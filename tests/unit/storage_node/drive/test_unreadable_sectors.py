@@ -19,7 +19,7 @@ from tests.support.storage.nodes import body_of, until, write
 DAMAGED = Outcome.DAMAGED
 
 
-def spoil(node: Node, files: FaultyFiles, drive_id: DriveId, shard: ShardId) -> None:
+def make_unreadable(node: Node, files: FaultyFiles, drive_id: DriveId, shard: ShardId) -> None:
     """Make reads fail at the start of the given shard."""
     drive = node._supervisor.drives[drive_id]
     entry = drive.find(shard_key(shard.blob, shard.index))
@@ -28,9 +28,9 @@ def spoil(node: Node, files: FaultyFiles, drive_id: DriveId, shard: ShardId) -> 
     files.unreadable[drive.reader.path_of(shard, entry)] = range(block, block + 4096)
 
 
-async def rebuilt(node: Node, drive_id: DriveId) -> None:
+async def force_index_rebuild(node: Node, drive_id: DriveId) -> None:
     """Fail the drive and wait until it is back with a rebuilt index."""
-    node._supervisor.drives[drive_id].health.fail("as told", IndexRisk.WRITES_LOST)
+    node._supervisor.drives[drive_id].health.fail("injected fault", IndexRisk.WRITES_LOST)
 
     async def is_back() -> bool:
         await node.run_maintenance()
@@ -40,15 +40,15 @@ async def rebuilt(node: Node, drive_id: DriveId) -> None:
 
 
 @pytest.mark.parametrize("is_large", [False, True])
-def test_a_shard_that_cannot_be_read_is_set_aside_and_its_drive_stays(
+def test_unreadable_shard_is_quarantined_and_its_drive_stays_online(
     tmp_path: Path, is_large: bool
 ) -> None:
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         other, _ = await put(node, drives, os.urandom(9000))
         await put(node, drives, os.urandom(9000))  # shards in the same block are lost together
         blob, _ = await (commit_files(node, drives) if is_large else put(node, drives))
         shard = ShardId(blob, 0)
-        spoil(node, files, drives[0], shard)
+        make_unreadable(node, files, drives[0], shard)
         assert await node.get([GetShard(drives[0], shard, 0, 9)]) == (DAMAGED,)
         assert await node.stat([(drives[0], shard)], verify=True) == (DAMAGED,)
         if not is_large:
@@ -60,41 +60,41 @@ def test_a_shard_that_cannot_be_read_is_set_aside_and_its_drive_stays(
         (info,) = await node.stat([(drives[0], ShardId(other, 0))], verify=True)
         assert isinstance(info, ShardInfo)
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
-def test_an_index_is_made_anew_around_what_cannot_be_read(tmp_path: Path) -> None:
+def test_index_rebuild_skips_unreadable_sectors(tmp_path: Path) -> None:
     """One bad sector must not make the rest of the drive unavailable."""
 
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         first, _ = await put(node, drives, os.urandom(9000))
         await put(node, drives, os.urandom(9000))
         blob, _ = await put(node, drives, os.urandom(9000))
         last, _ = await put(node, drives)
         large, _ = await commit_files(node, drives)
         spoiled, _ = await commit_files(node, drives)
-        spoil(node, files, drives[0], ShardId(blob, 0))
+        make_unreadable(node, files, drives[0], ShardId(blob, 0))
         path = file_path(str(tmp_path / "drive1"), ShardId(spoiled, 0))
         files.unreadable[path] = range(200_008, 1 << 20)  # envelope and footer
-        await rebuilt(node, drives[0])
+        await force_index_rebuild(node, drives[0])
         wanted = [(drives[0], ShardId(BlobId(one), 0)) for one in (first, last, large)]
         assert all(isinstance(info, ShardInfo) for info in await node.stat(wanted, verify=True))
         got = await node.get([GetShard(drives[0], ShardId(last, 0), 0, 9)])
         assert got == (body_of(b"x"),)
         assert (drives[0], ShardId(spoiled, 0)) in await node.damaged(9)
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
-def test_a_file_that_cannot_be_read_at_a_start_is_to_be_rebuilt(tmp_path: Path) -> None:
+def test_file_unreadable_at_startup_is_marked_for_rebuild(tmp_path: Path) -> None:
     """The file was stored just before the process died, and must not be left untracked."""
 
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         blob, _ = await commit_files(node, drives)
         shard = ShardId(blob, 0)
         path = file_path(str(tmp_path / "drive1"), shard)
         files.unreadable[path] = range(200_008, 1 << 20)
-        node._supervisor.drives[drives[0]].health.fail("as told")
+        node._supervisor.drives[drives[0]].health.fail("injected fault")
 
         async def is_back() -> bool:
             await node.run_maintenance()
@@ -105,11 +105,11 @@ def test_a_file_that_cannot_be_read_at_a_start_is_to_be_rebuilt(tmp_path: Path) 
         await node._supervisor.drives[drives[0]].index_writer.write_back()
         assert not any((tmp_path / "drive1" / FILES).rglob("*.0"))
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
-def test_compaction_goes_around_what_cannot_be_read(tmp_path: Path) -> None:
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+def test_compaction_skips_unreadable_sectors(tmp_path: Path) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         large, drive = os.urandom(60_000), node._supervisor.drives[drives[0]]
         blob, _ = await put(node, drives, large)
         whole, _ = await put(node, drives, large)
@@ -128,13 +128,13 @@ def test_compaction_goes_around_what_cannot_be_read(tmp_path: Path) -> None:
         assert damaged is DAMAGED
         assert isinstance(info, ShardInfo)
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
-def test_a_damaged_shard_is_known_also_after_a_power_cut(tmp_path: Path) -> None:
+def test_damaged_shard_is_still_reported_after_a_power_cut(tmp_path: Path) -> None:
     """Quarantining the file is permanent, so the record of the damage must be durable too."""
 
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         blob, _ = await commit_files(node, drives)
         drive, shard = node._supervisor.drives[drives[0]], ShardId(blob, 0)
         write(file_path(drive.root, shard), b"decayed")
@@ -144,4 +144,4 @@ def test_a_damaged_shard_is_known_also_after_a_power_cut(tmp_path: Path) -> None
         await node.report_damage(drives[0], shard)
         assert ("fdatasync", path) in files.calls
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)

@@ -17,12 +17,12 @@ from tests.support.storage.faulty_nodes import play, put, report_of
 from tests.support.storage.nodes import body_of, until
 
 
-def test_a_listing_that_is_given_up_takes_no_shard_from_the_index(
+def test_canceled_listing_removes_no_shard_from_the_index(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Cancellation must neither drop pending index entries nor mark the index as damaged."""
 
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         drive = node._supervisor.drives[drives[0]]
         write_back, begun, late = drive.index.write_back, threading.Event(), threading.Event()
 
@@ -43,15 +43,15 @@ def test_a_listing_that_is_given_up_takes_no_shard_from_the_index(
         assert [info.shard for info in await node.list(drives[0], None, 9)] == [ShardId(blob, 0)]
         assert report_of(node, 0).condition is DriveCondition.UP
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
-def test_a_term_begins_only_after_deletes_that_their_sender_gave_up(tmp_path: Path) -> None:
+def test_new_term_waits_for_canceled_deletes_to_finish(tmp_path: Path) -> None:
     """Otherwise a new keeper could rely on a shard that its predecessor's delete is about to
     remove.
     """
 
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         blob, _ = await put(node, drives[:1])
         shards = [(drives[0], ShardId(blob, 0))]
         late = files.folder(tmp_path / "drive2").stalled = threading.Event()
@@ -66,15 +66,13 @@ def test_a_term_begins_only_after_deletes_that_their_sender_gave_up(tmp_path: Pa
         assert await node.stat(shards) == (Outcome.MISSING,)
         await writing
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
 
 
-def test_a_drive_that_was_released_is_kept_busy_by_nobody(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_released_drive_has_no_open_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A file that a reader keeps open would prevent unmounting the disk."""
 
-    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+    async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         blob, _ = await put(node, drives)
         drive, late, pread = node._supervisor.drives[drives[0]], threading.Event(), files.pread
 
@@ -95,4 +93,4 @@ def test_a_drive_that_was_released_is_kept_busy_by_nobody(
 
         await until(is_free)
 
-    play(tmp_path, scene)
+    play(tmp_path, scenario)
