@@ -18,7 +18,7 @@ from storage_node.metadata_log import log as metadata_log
 from storage_node.metadata_log import recovery as log_recovery
 from storage_node.metadata_log.log import MetadataLog
 from tests.sim.log_life import ROOTS, SECRET, World, live, move
-from tests.unit.placement.metastore.sqlite.test_metastore_sqlite import FailingConnection
+from tests.support.doubles.failing_connection import FailingConnection
 
 Patch = pytest.MonkeyPatch
 

@@ -403,14 +403,14 @@ def test_threads_flush_files_and_directories_and_report_errors_per_file(tmp_path
         files = FaultyFiles()
         flusher = ThreadFlusher(files)
         fds = [files.open(str(tmp_path / str(n)), os.O_RDWR | os.O_CREAT) for n in range(3)]
-        folder = files.open(str(tmp_path), os.O_RDONLY | os.O_DIRECTORY)
+        directory = files.open(str(tmp_path), os.O_RDONLY | os.O_DIRECTORY)
         files.folder(tmp_path / "1").errors["fdatasync"] = errno.EIO
-        flush = flusher.flush(fds, [folder])
+        flush = flusher.flush(fds, [directory])
         await flush.done
         found = [None if error is None else error.errno for error in flush.errors]
         assert found == [None, errno.EIO, None, None]
         assert sorted(call for call, _ in files.calls) == ["fdatasync", "fdatasync", "fsync"]
-        for fd in (*fds, folder):
+        for fd in (*fds, directory):
             files.close(fd)
         flusher.close()
 
@@ -452,12 +452,12 @@ def test_flushes_that_aio_does_not_take_are_done_by_threads(tmp_path: Path) -> N
                 return int(submit(*operations[: self.accepts])) if self.accepts else 0
 
         fds = [files.open(str(tmp_path / str(n)), os.O_RDWR | os.O_CREAT) for n in range(3)]
-        folder = files.open(str(tmp_path), os.O_RDONLY | os.O_DIRECTORY)
+        directory = files.open(str(tmp_path), os.O_RDONLY | os.O_DIRECTORY)
         real = flusher._context
         for accepts in (-1, 0, 1, 3):
             files.calls.clear()
             flusher._context = Reluctant(accepts)
-            flush: FlushGroup = flusher.flush(fds, [folder])
+            flush: FlushGroup = flusher.flush(fds, [directory])
             flusher._context = real
             async with asyncio.timeout(5):
                 await flush.done
@@ -465,7 +465,7 @@ def test_flushes_that_aio_does_not_take_are_done_by_threads(tmp_path: Path) -> N
             taken = max(accepts, 0)
             assert len(files.calls) == 4 - taken
             assert ("fsync", str(tmp_path)) in files.calls
-        for fd in (*fds, folder):
+        for fd in (*fds, directory):
             files.close(fd)
         flusher.close()
 

@@ -14,9 +14,13 @@ from tests.support.storage.nodes import body_of, envelope_of, node_config
 SIZE = 200_000
 
 
-async def open_node(folder: Path) -> Node:
+async def open_node(directory: Path) -> Node:
     return await Node.open(
-        node_config(folder), RealFiles(), SystemClock(), SystemRandomness(), runs_maintenance=False
+        node_config(directory),
+        RealFiles(),
+        SystemClock(),
+        SystemRandomness(),
+        runs_maintenance=False,
     )
 
 

@@ -23,8 +23,8 @@ PUT = Txn(success=(Put(b"k", b"v"),))
 
 
 def test_losing_the_owner_leaves_outcomes_unknown_and_ends_watches_but_not_reads() -> None:
-    async def scenario(folder: str) -> None:
-        path, socket = os.path.join(folder, "m"), os.path.join(folder, "s")
+    async def scenario(directory: str) -> None:
+        path, socket = os.path.join(directory, "m"), os.path.join(directory, "s")
         owner = SqliteOwner(path, SystemClock())
         received = asyncio.Event()
 
@@ -61,13 +61,13 @@ def test_losing_the_owner_leaves_outcomes_unknown_and_ends_watches_but_not_reads
         await server.close(drain_seconds=0)
         await owner.close()
 
-    with tempfile.TemporaryDirectory(prefix="meta") as folder:
-        asyncio.run(scenario(folder))
+    with tempfile.TemporaryDirectory(prefix="meta") as directory:
+        asyncio.run(scenario(directory))
 
 
 def test_closed_watch_is_removed_and_malformed_requests_are_rejected() -> None:
-    async def scenario(folder: str) -> None:
-        path, socket = os.path.join(folder, "m"), os.path.join(folder, "s")
+    async def scenario(directory: str) -> None:
+        path, socket = os.path.join(directory, "m"), os.path.join(directory, "s")
         owner = SqliteOwner(path, SystemClock())
         server = RpcServer(serve_metastore(owner), name="owner")
         await server.listen_unix(socket)
@@ -89,13 +89,13 @@ def test_closed_watch_is_removed_and_malformed_requests_are_rejected() -> None:
         await server.close(drain_seconds=0)
         await owner.close()
 
-    with tempfile.TemporaryDirectory(prefix="meta") as folder:
-        asyncio.run(scenario(folder))
+    with tempfile.TemporaryDirectory(prefix="meta") as directory:
+        asyncio.run(scenario(directory))
 
 
 def test_commit_is_immediately_visible_to_another_process() -> None:
-    async def scenario(folder: str) -> None:
-        path, socket = os.path.join(folder, "m"), os.path.join(folder, "s")
+    async def scenario(directory: str) -> None:
+        path, socket = os.path.join(directory, "m"), os.path.join(directory, "s")
         owner = SqliteOwner(path, SystemClock())
         server = RpcServer(serve_metastore(owner), name="owner")
         await server.listen_unix(socket)
@@ -115,8 +115,8 @@ def test_commit_is_immediately_visible_to_another_process() -> None:
         await server.close(drain_seconds=0)
         await owner.close()
 
-    with tempfile.TemporaryDirectory(prefix="meta") as folder:
-        asyncio.run(scenario(folder))
+    with tempfile.TemporaryDirectory(prefix="meta") as directory:
+        asyncio.run(scenario(directory))
 
 
 def test_watch_with_previous_values_receives_changes_in_batches(
@@ -171,8 +171,8 @@ def test_watch_with_previous_values_does_not_fall_behind(monkeypatch: pytest.Mon
 def run_with_owner(scenario: Callable[[EmbeddedMetastore], Awaitable[None]]) -> None:
     """Run the scenario with a store that is connected to an owner over a socket."""
 
-    async def run(folder: str) -> None:
-        path, socket = os.path.join(folder, "m"), os.path.join(folder, "s")
+    async def run(directory: str) -> None:
+        path, socket = os.path.join(directory, "m"), os.path.join(directory, "s")
         owner = SqliteOwner(path, SystemClock())
         server = RpcServer(serve_metastore(owner), name="owner")
         await server.listen_unix(socket)
@@ -186,5 +186,5 @@ def run_with_owner(scenario: Callable[[EmbeddedMetastore], Awaitable[None]]) -> 
             await server.close(drain_seconds=0)
             await owner.close()
 
-    with tempfile.TemporaryDirectory() as folder:
-        asyncio.run(run(folder))
+    with tempfile.TemporaryDirectory() as directory:
+        asyncio.run(run(directory))

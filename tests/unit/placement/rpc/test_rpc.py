@@ -54,7 +54,7 @@ def run(scenario: Coroutine[Any, Any, T]) -> T:
 
 
 @pytest.fixture
-def folder() -> Iterator[str]:
+def directory() -> Iterator[str]:
     with tempfile.TemporaryDirectory(prefix="rpc") as path:
         yield path
 
@@ -99,8 +99,8 @@ def handlers(seen: list[Request]) -> dict[int, Callable[[Request], Awaitable[Non
 
 
 @asynccontextmanager
-async def pair(folder: str, seen: list[Request] | None = None):
-    path = os.path.join(folder, "s")
+async def pair(directory: str, seen: list[Request] | None = None):
+    path = os.path.join(directory, "s")
     server = RpcServer(handlers([] if seen is None else seen), name="server")
     await server.listen_unix(path)
     client = await RpcClient.connect(path, name="client")
@@ -112,9 +112,9 @@ async def pair(folder: str, seen: list[Request] | None = None):
 
 
 @pytest.mark.parametrize("size", [0, 1, 1000, 16383, 16384, 70_000, 300_000, 3_000_000])
-def test_payload_of_any_size_round_trips(folder: str, size: int) -> None:
+def test_payload_of_any_size_round_trips(directory: str, size: int) -> None:
     async def scenario() -> None:
-        async with pair(folder) as (_, client, _path):
+        async with pair(directory) as (_, client, _path):
             payload = os.urandom(size)
             half = size // 2
             replies = await asyncio.gather(
@@ -127,9 +127,9 @@ def test_payload_of_any_size_round_trips(folder: str, size: int) -> None:
     run(scenario())
 
 
-def test_out_of_order_responses_are_matched_to_their_calls(folder: str) -> None:
+def test_out_of_order_responses_are_matched_to_their_calls(directory: str) -> None:
     async def scenario() -> None:
-        async with pair(folder) as (_, client, _path):
+        async with pair(directory) as (_, client, _path):
             slow = client.call(SLOW, b"")
             fast = await client.call(ECHO, b"fast")
             assert fast.header == b"fast"
@@ -139,9 +139,9 @@ def test_out_of_order_responses_are_matched_to_their_calls(folder: str) -> None:
     run(scenario())
 
 
-def test_errors_arrive_with_their_code(folder: str, caplog: pytest.LogCaptureFixture) -> None:
+def test_errors_arrive_with_their_code(directory: str, caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
-        async with pair(folder) as (_, client, _path):
+        async with pair(directory) as (_, client, _path):
             for verb, code in (
                 (FAIL, 77),
                 (RAISE, ErrorCode.INTERNAL),
@@ -155,11 +155,11 @@ def test_errors_arrive_with_their_code(folder: str, caplog: pytest.LogCaptureFix
     assert "an RPC handler failed" in caplog.text
 
 
-def test_timed_out_call_fails_and_is_canceled_at_the_peer(folder: str) -> None:
+def test_timed_out_call_fails_and_is_canceled_at_the_peer(directory: str) -> None:
     async def scenario() -> None:
         seen: list[Request] = []
         cancelled = []
-        async with pair(folder, seen) as (_, client, _path):
+        async with pair(directory, seen) as (_, client, _path):
             call = client.call(NEVER, b"", timeout_seconds=0.08)
             await eventually_async(lambda: bool(seen))
             seen[0].on_cancel = lambda: cancelled.append(True)
@@ -173,10 +173,10 @@ def test_timed_out_call_fails_and_is_canceled_at_the_peer(folder: str) -> None:
     run(scenario())
 
 
-def test_cancelling_the_caller_cancels_the_task_at_the_peer(folder: str) -> None:
+def test_cancelling_the_caller_cancels_the_task_at_the_peer(directory: str) -> None:
     async def scenario() -> None:
         seen: list[Request] = []
-        async with pair(folder, seen) as (_, client, _path):
+        async with pair(directory, seen) as (_, client, _path):
             call = client.call(TASK, b"")
             await eventually_async(lambda: bool(seen))
             tasks = seen[0].connection.tasks
@@ -188,10 +188,10 @@ def test_cancelling_the_caller_cancels_the_task_at_the_peer(folder: str) -> None
     run(scenario())
 
 
-def test_a_stream_ends_and_a_closed_one_is_cancelled(folder: str) -> None:
+def test_a_stream_ends_and_a_closed_one_is_cancelled(directory: str) -> None:
     async def scenario() -> None:
         seen: list[Request] = []
-        async with pair(folder, seen) as (_, client, _path):
+        async with pair(directory, seen) as (_, client, _path):
             elements = [bytes(reply.header) async for reply in client.stream(COUNT, b"5")]
             assert elements == [b"0", b"1", b"2", b"3", b"4"]
             stream = client.stream(COUNT, b"3", (b"open",))
@@ -203,10 +203,10 @@ def test_a_stream_ends_and_a_closed_one_is_cancelled(folder: str) -> None:
     run(scenario())
 
 
-def test_a_consumer_that_falls_behind_loses_its_stream(folder: str) -> None:
+def test_a_consumer_that_falls_behind_loses_its_stream(directory: str) -> None:
     async def scenario() -> None:
         seen: list[Request] = []
-        async with pair(folder, seen) as (_, client, _path):
+        async with pair(directory, seen) as (_, client, _path):
             stream = client.stream(COUNT, b"9000")
             await anext(stream)
             await asyncio.sleep(0.2)
@@ -217,11 +217,11 @@ def test_a_consumer_that_falls_behind_loses_its_stream(folder: str) -> None:
     run(scenario())
 
 
-def test_broken_connection_fails_pending_calls_and_reconnects(folder: str) -> None:
+def test_broken_connection_fails_pending_calls_and_reconnects(directory: str) -> None:
     async def scenario() -> None:
         seen: list[Request] = []
         down: list[bool] = []
-        async with pair(folder, seen) as (server, client, path):
+        async with pair(directory, seen) as (server, client, path):
             client.on_disconnect.append(lambda: down.append(True))
             call = client.call(NEVER, b"")
             await eventually_async(lambda: bool(seen))
@@ -241,17 +241,17 @@ def test_broken_connection_fails_pending_calls_and_reconnects(folder: str) -> No
     run(scenario())
 
 
-def test_connecting_without_a_listener_times_out(folder: str) -> None:
+def test_connecting_without_a_listener_times_out(directory: str) -> None:
     async def scenario() -> None:
         with pytest.raises(PeerUnavailable):
-            await RpcClient.connect(os.path.join(folder, "none"), name="c", timeout_seconds=0.1)
+            await RpcClient.connect(os.path.join(directory, "none"), name="c", timeout_seconds=0.1)
 
     run(scenario())
 
 
-def test_stale_socket_is_replaced_but_a_live_socket_is_not(folder: str) -> None:
+def test_stale_socket_is_replaced_but_a_live_socket_is_not(directory: str) -> None:
     async def scenario() -> None:
-        path = os.path.join(folder, "s")
+        path = os.path.join(directory, "s")
         stale = socket.socket(socket.AF_UNIX)
         stale.bind(path)
         stale.close()
@@ -268,9 +268,9 @@ def test_stale_socket_is_replaced_but_a_live_socket_is_not(folder: str) -> None:
     run(scenario())
 
 
-def test_process_takes_over_the_socket_of_its_predecessor(folder: str) -> None:
+def test_process_takes_over_the_socket_of_its_predecessor(directory: str) -> None:
     async def scenario() -> None:
-        path = os.path.join(folder, "s")
+        path = os.path.join(directory, "s")
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as dying:
             dying.bind(path)
             dying.listen()  # while the kernel still holds the socket open
@@ -284,12 +284,12 @@ def test_process_takes_over_the_socket_of_its_predecessor(folder: str) -> None:
     run(scenario())
 
 
-def test_oversized_request_is_rejected_and_oversized_response_is_an_error(folder: str) -> None:
+def test_oversized_request_is_rejected_and_oversized_response_is_an_error(directory: str) -> None:
     async def scenario() -> None:
         def big(request: Request) -> None:
             request.reply(b"", (bytes(17 << 20),))
 
-        path = os.path.join(folder, "s")
+        path = os.path.join(directory, "s")
         server = RpcServer({1: big}, name="server")
         await server.listen_unix(path)
         client = await RpcClient.connect(path, name="client")
@@ -314,9 +314,9 @@ def test_oversized_request_is_rejected_and_oversized_response_is_an_error(folder
         FRAME_HEADER.pack(3, 0, 0, FrameKind.HELLO, 0, 9, 0) + bytes(9),
     ],
 )
-def test_a_peer_that_does_not_speak_the_protocol_is_cut_off(folder: str, garbage: bytes) -> None:
+def test_a_peer_that_does_not_speak_the_protocol_is_cut_off(directory: str, garbage: bytes) -> None:
     async def scenario() -> None:
-        async with pair(folder) as (_, client, path):
+        async with pair(directory) as (_, client, path):
             reader, writer = await asyncio.open_unix_connection(path)
             writer.write(garbage)
             async with asyncio.timeout(5):
@@ -330,9 +330,9 @@ def test_a_peer_that_does_not_speak_the_protocol_is_cut_off(folder: str, garbage
     run(scenario())
 
 
-def test_server_stops_reading_from_a_peer_that_does_not_read(folder: str) -> None:
+def test_server_stops_reading_from_a_peer_that_does_not_read(directory: str) -> None:
     async def scenario() -> None:
-        async with pair(folder) as (server, _, path):
+        async with pair(directory) as (server, _, path):
             reader, writer = await asyncio.open_unix_connection(path, limit=1 << 16)
             header, payload = encode_hello("mute")
             size = len(header) + len(payload)

@@ -213,10 +213,10 @@ def test_server_certificate_can_be_its_own_trust_anchor(tmp_path: Path) -> None:
 def test_system_cas_are_loaded_from_file_and_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for name in ("file", "folder"):
+    for name in ("file", "directory"):
         (tmp_path / name).mkdir()
         write_certificates(tmp_path / name)
-    in_file, in_folder = tmp_path / "file" / "ca.pem", tmp_path / "folder" / "ca.pem"
+    in_file, in_folder = tmp_path / "file" / "ca.pem", tmp_path / "directory" / "ca.pem"
     subprocess.run(["openssl", "rehash", str(in_folder.parent)], check=True, capture_output=True)
     monkeypatch.setenv("SSL_CERT_FILE", str(in_file))
     monkeypatch.setenv("SSL_CERT_DIR", str(in_folder.parent))

@@ -57,9 +57,9 @@ def test_an_index_is_opened_without_reading_its_rows(tmp_path: Path) -> None:
 def test_drive_is_opened_without_reading_its_shards(tmp_path: Path) -> None:
     cost = {}
 
-    async def open_node(folder: Path) -> Node:
+    async def open_node(directory: Path) -> Node:
         return await Node.open(
-            node_config(folder, drives=1),
+            node_config(directory, drives=1),
             RealFiles(),
             SystemClock(),
             SystemRandomness(),
@@ -68,16 +68,16 @@ def test_drive_is_opened_without_reading_its_shards(tmp_path: Path) -> None:
         )
 
     async def scenario(shards: int) -> None:
-        folder = tmp_path / str(shards)
-        folder.mkdir()
-        node = await open_node(folder)
+        directory = tmp_path / str(shards)
+        directory.mkdir()
+        node = await open_node(directory)
         (drive,) = node._supervisor.drives.values()
         keys = [shard_key(os.urandom(16), 0) for _ in range(shards)]
         drive.index.write_back(dict.fromkeys(keys, bytes(28)), {}, {})
         drive.index.reload()
         await node.close()
         before = read_bytes()
-        node = await open_node(folder)
+        node = await open_node(directory)
         cost[shards] = read_bytes() - before
         assert node.reports()[0].shards == shards
         await node.close()
@@ -166,12 +166,12 @@ class BackgroundCountOffload(InlineOffload):
         return super().__call__(work)
 
 
-async def seconds_to_open(folder: Path) -> float:
+async def seconds_to_open(directory: Path) -> float:
     """Return the time to open a drive after a power cut if every call cost one hard disk seek."""
     files = CountedFiles()
     calls, size = read_of_thread("syscr:"), read_of_thread("rchar:")
     node = await Node.open(
-        node_config(folder, drives=1),
+        node_config(directory, drives=1),
         files,
         SystemClock(),
         SystemRandomness(),
@@ -188,9 +188,9 @@ async def seconds_to_open(folder: Path) -> float:
 
 
 def test_startup_after_a_power_cut_is_fast_regardless_of_drive_contents(tmp_path: Path) -> None:
-    async def cut(folder: Path, shards: int, segments: int) -> Path:
+    async def cut(directory: Path, shards: int, segments: int) -> Path:
         node = await Node.open(
-            node_config(folder / "before", drives=1),
+            node_config(directory / "before", drives=1),
             RealFiles(),
             SystemClock(),
             SystemRandomness(),
@@ -205,14 +205,14 @@ def test_startup_after_a_power_cut_is_fast_regardless_of_drive_contents(tmp_path
         # SQLite reads its log (at most 32 MB) sequentially, so those reads are not seeks.
         drive.index._run("PRAGMA wal_checkpoint(TRUNCATE)")
         await put(node, [drive.id])
-        shutil.copytree(drive.root, folder / "after" / "drive1")
+        shutil.copytree(drive.root, directory / "after" / "drive1")
         await node.close()
-        return folder / "after"
+        return directory / "after"
 
     async def seconds(shards: int, segments: int) -> float:
-        folder = tmp_path / str(shards)
-        (folder / "before").mkdir(parents=True)
-        return await seconds_to_open(await cut(folder, shards, segments))
+        directory = tmp_path / str(shards)
+        (directory / "before").mkdir(parents=True)
+        return await seconds_to_open(await cut(directory, shards, segments))
 
     few, many = asyncio.run(seconds(100, 2)), asyncio.run(seconds(50_000, 12))
     assert many < few + 0.1

@@ -71,13 +71,13 @@ def test_flipped_bit_in_format_1_never_rejects_the_store_or_changes_the_drive_id
     files = UnflushedFiles()
     (tmp_path / SEGMENTS).mkdir()
     (tmp_path / SEGMENTS / segment_name(3)).write_bytes(encode_segment_header(DRIVE, 3))
-    folder = DriveDirectory(str(tmp_path), Slot(1), CLUSTER, 1, DRIVE, may_adopt)
+    directory = DriveDirectory(str(tmp_path), Slot(1), CLUSTER, 1, DRIVE, may_adopt)
     path = tmp_path / IDENTITY_NAME
     out = 0
     for damaged in [OF_FORMAT_1, *flips(OF_FORMAT_1)]:
         path.write_bytes(damaged)
         try:
-            identity = identify(files, SystemRandomness(), folder)
+            identity = identify(files, SystemRandomness(), directory)
         except IdentityDamaged:
             out += 1  # the file claims a later metadata incarnation
             continue
@@ -86,12 +86,12 @@ def test_flipped_bit_in_format_1_never_rejects_the_store_or_changes_the_drive_id
     assert out < 8
 
 
-def serve(folder: Path, expected: list[DriveId] | None = None) -> list[DriveReport]:
+def serve(directory: Path, expected: list[DriveId] | None = None) -> list[DriveReport]:
     """Open three drives, use them once their indexes are ready, and return their reports."""
 
     async def main() -> list[DriveReport]:
         node = await Node.open(
-            node_config(folder, expected=expected),
+            node_config(directory, expected=expected),
             RealFiles(),
             SystemClock(),
             SystemRandomness(),

@@ -13,8 +13,8 @@ from storage_node.node import Node
 from tests.support.storage.nodes import node_config
 
 
-async def open_node(folder, incarnation):
-    config = dataclasses.replace(node_config(folder), incarnation=incarnation)
+async def open_node(directory, incarnation):
+    config = dataclasses.replace(node_config(directory), incarnation=incarnation)
     return await Node.open(
         config, RealFiles(), SystemClock(), SystemRandomness(), runs_maintenance=False
     )
@@ -24,8 +24,8 @@ def conditions(node):
     return {report.condition for report in node.reports()}
 
 
-def identity_files(folder):
-    return [Path(drive.path, IDENTITY_NAME) for drive in node_config(folder).drives]
+def identity_files(directory):
+    return [Path(drive.path, IDENTITY_NAME) for drive in node_config(directory).drives]
 
 
 def test_a_later_incarnation_does_not_take_drives_from_a_running_node(tmp_path):

@@ -54,7 +54,7 @@ def test_index_write_error_means_full_for_a_quota_and_damaged_otherwise(
     quota: bool,
     expected: type[Exception],
 ) -> None:
-    monkeypatch.setattr(sqlite_errors, "_has_space", lambda folder: not quota)
+    monkeypatch.setattr(sqlite_errors, "_has_space", lambda directory: not quota)
     index = ShardIndex(str(tmp_path / "index"))
     index.write_back(entries(10), {}, {})
     with no_longer_than(tmp_path / "index-wal"), pytest.raises(expected) as raised:
@@ -93,7 +93,7 @@ def test_metastore_over_quota_still_accepts_deletes(
     async def scenario() -> None:
         owner = SqliteOwner(str(path), SystemClock())
         await owner.txn(Txn((), (Put(b"a", b"1"),)))
-        monkeypatch.setattr(sqlite_errors, "_has_space", lambda folder: False)
+        monkeypatch.setattr(sqlite_errors, "_has_space", lambda directory: False)
         monkeypatch.setattr(SpaceReserve, "has_plenty", lambda self: False)
         with no_longer_than(tmp_path / "m.sqlite-wal"), pytest.raises(MetastoreUnavailable):
             await owner.txn(Txn((), (Put(b"b", bytes(100_000)),)))

@@ -60,8 +60,8 @@ KINDS = ("index.sqlite", "segments/*.seg", "files/*/*", IDENTITY_NAME)
 class Store:
     """Six drives under one directory, with in-memory metadata."""
 
-    def __init__(self, folder: Path, seed: int) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path, seed: int) -> None:
+        self.directory = directory
         self.random = random.Random(seed)
         self.clock = SystemClock()
         self.metastore = MemoryMetastore(self.clock)
@@ -71,11 +71,11 @@ class Store:
 
     @asynccontextmanager
     async def opened(self) -> "AsyncIterator[RunningStore]":
-        config = node_config(self.folder, 6, self.drives or None)
+        config = node_config(self.directory, 6, self.drives or None)
         node = await Node.open(config, UnflushedFiles(), self.clock, SystemRandomness())
         server = RpcServer(serve_node(node), name="node")
-        await server.listen_unix(str(self.folder / "s"))
-        client = LocalNodeClient(await RpcClient.connect(str(self.folder / "s"), name="test"))
+        await server.listen_unix(str(self.directory / "s"))
+        client = LocalNodeClient(await RpcClient.connect(str(self.directory / "s"), name="test"))
         self.drives = self.drives or [report.drive for report in node.reports()]
         served = RunningStore(self, client)
         try:
@@ -89,7 +89,7 @@ class Store:
 
     def flip(self, kind: str) -> list[str]:
         """Flip bits in one drive's files of the given kind, and return their locations."""
-        drive = self.folder / f"drive{self.random.randint(1, 6)}"
+        drive = self.directory / f"drive{self.random.randint(1, 6)}"
         paths = sorted(path for path in drive.glob(kind) if path.stat().st_size)
         flipped = []
         for _ in range(FLIPS if paths else 0):
@@ -100,7 +100,7 @@ class Store:
             with path.open("r+b") as file:  # in place, because the node may have the file open
                 file.seek(at)
                 file.write(bytes([data[at] ^ 1 << self.random.randrange(8)]))
-            flipped.append(f"{path.relative_to(self.folder)} {at}")
+            flipped.append(f"{path.relative_to(self.directory)} {at}")
         return flipped
 
 
@@ -199,11 +199,11 @@ async def wait_for_rebuilds(client: NodeInterface) -> Sequence[str]:
     return [f"{report.path}: {report.reason}" for report in reports if report.reason]
 
 
-async def trial(folder: Path, seed: int, kinds: Sequence[str]) -> None:
+async def trial(directory: Path, seed: int, kinds: Sequence[str]) -> None:
     """Write objects, flip bits in each kind of file before and after a start, and verify the
     store.
     """
-    store = Store(folder, seed)
+    store = Store(directory, seed)
     async with store.opened() as served:
         for number in range(OBJECTS):
             await served.write(number)

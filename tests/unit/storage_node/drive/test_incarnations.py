@@ -13,9 +13,9 @@ from storage_node.node import Node
 from tests.support.storage.nodes import node_config
 
 
-def _open(folder: Path, incarnation: int) -> None:
+def _open(directory: Path, incarnation: int) -> None:
     async def main() -> None:
-        config = dataclasses.replace(node_config(folder), incarnation=incarnation)
+        config = dataclasses.replace(node_config(directory), incarnation=incarnation)
         node = await Node.open(
             config, RealFiles(), SystemClock(), SystemRandomness(), runs_maintenance=False
         )

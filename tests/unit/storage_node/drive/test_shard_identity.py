@@ -25,10 +25,10 @@ from tests.support.storage.stored_copies import store
 Scenario = Callable[[Node, list[DriveId]], Awaitable[None]]
 
 
-def run_with_node(folder: Path, scenario: Scenario) -> None:
+def run_with_node(directory: Path, scenario: Scenario) -> None:
     async def run() -> None:
         node = await Node.open(
-            node_config(folder),
+            node_config(directory),
             RealFiles(),
             SystemClock(),
             SystemRandomness(),

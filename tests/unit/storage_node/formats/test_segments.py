@@ -39,8 +39,8 @@ def record(offset: int, payload: bytes, envelope: bytes = b"env", segment: int =
     return data + PADDING[record_size_bytes(len(envelope), len(payload)) - len(data)]
 
 
-def scan(folder: Path, data: bytes, segment: int = 7, start: int = 64) -> list[ScannedRecord]:
-    path = folder / "x.seg"
+def scan(directory: Path, data: bytes, segment: int = 7, start: int = 64) -> list[ScannedRecord]:
+    path = directory / "x.seg"
     path.write_bytes(data)
     fd = os.open(path, os.O_RDONLY)
     try:
@@ -96,7 +96,7 @@ def test_record_from_another_offset_or_segment_is_rejected() -> None:
 def test_scanning_finds_every_record_but_the_broken_one(
     tmp_path_factory: object, payloads: list[bytes], data: st.DataObject
 ) -> None:
-    folder = tmp_path_factory.mktemp("scan")  # type: ignore[attr-defined]
+    directory = tmp_path_factory.mktemp("scan")  # type: ignore[attr-defined]
     image, places = bytes(64), []
     for payload in payloads:
         places.append(len(image))
@@ -104,7 +104,7 @@ def test_scanning_finds_every_record_but_the_broken_one(
     broken = data.draw(st.integers(0, len(places) - 1))
     at = places[broken] + data.draw(st.integers(0, 66))
     image = image[:at] + bytes([image[at] ^ 1]) + image[at + 1 :] + bytes(4096)
-    found = [r.offset for r in scan(folder, image)]
+    found = [r.offset for r in scan(directory, image)]
     assert found == places[:broken] + places[broken + 1 :]
 
 

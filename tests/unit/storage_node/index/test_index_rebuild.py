@@ -28,13 +28,13 @@ from tests.support.storage.nodes import body_of, node_config, until
 from tests.support.waiting import eventually
 
 
-async def open_node(folder: Path) -> Node:
-    config, files = node_config(folder), RealFiles()
+async def open_node(directory: Path) -> Node:
+    config, files = node_config(directory), RealFiles()
     return await Node.open(config, files, SystemClock(), SystemRandomness(), runs_maintenance=False)
 
 
-def lose_indexes(folder: Path) -> None:
-    for path in folder.glob("drive*/index*"):
+def lose_indexes(directory: Path) -> None:
+    for path in directory.glob("drive*/index*"):
         path.unlink()
 
 
@@ -186,14 +186,14 @@ def test_index_of_a_disconnected_drive_is_not_trusted(tmp_path: Path) -> None:
     async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         blobs = [(await put(node, drives))[0] for _ in range(3)]
         await node.list(drives[0], None, 1)  # this writes the index back
-        folder = tmp_path / "drive1"
-        folder.rename(tmp_path / "away")
+        directory = tmp_path / "drive1"
+        directory.rename(tmp_path / "away")
         await node.run_maintenance()
         assert report_of(node, 0).condition is DriveCondition.FAILED
         with sqlite3.connect(tmp_path / "away" / "index.sqlite") as index:
             index.execute("DELETE FROM shards WHERE key > ?", (min(blobs) + b"\xff",))
         index.close()
-        (tmp_path / "away").rename(folder)
+        (tmp_path / "away").rename(directory)
 
         async def is_back() -> bool:
             await node.run_maintenance()

@@ -25,14 +25,14 @@ from tests.support.storage.nodes import body_of, copies, node_config
 SHARDS = 600
 
 
-def killed_drive(folder: Path) -> Path:
+def killed_drive(directory: Path) -> Path:
     """Return a drive as a killed process leaves it, with many shards not yet in the index."""
-    image, drive = folder / "image", folder / "drive1"
+    image, drive = directory / "image", directory / "drive1"
 
     async def run() -> None:
         files = RealFiles()
         node = await Node.open(
-            node_config(folder, drives=1),
+            node_config(directory, drives=1),
             files,
             SystemClock(),
             SystemRandomness(),

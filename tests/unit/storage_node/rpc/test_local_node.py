@@ -72,55 +72,57 @@ def shard(number: int) -> ShardId:
 
 
 @pytest.fixture
-def folder(tmp_path: Path) -> Iterator[DriveDirectory]:
+def directory(tmp_path: Path) -> Iterator[DriveDirectory]:
     made = DriveDirectory(tmp_path)
     yield made
     made.close()
 
 
-def read_cached(folder: DriveDirectory, wanted: ShardId, length: int) -> bytes | None:
-    data = folder.drive.read_at_cached_location(wanted, length)
+def read_cached(directory: DriveDirectory, wanted: ShardId, length: int) -> bytes | None:
+    data = directory.drive.read_at_cached_location(wanted, length)
     return None if data is None else bytes(data)
 
 
-def test_shard_location_is_cached_after_a_read(folder: DriveDirectory) -> None:
-    folder.put(shard(1), b"payload of one")
-    assert read_cached(folder, shard(1), 7) is None
-    assert folder.drive.read(shard(1), 8, 2) == b"of"
-    assert read_cached(folder, shard(1), 7) == b"payload"
-    assert read_cached(folder, shard(1), 1000) == b"payload of one", "never what lies behind it"
+def test_shard_location_is_cached_after_a_read(directory: DriveDirectory) -> None:
+    directory.put(shard(1), b"payload of one")
+    assert read_cached(directory, shard(1), 7) is None
+    assert directory.drive.read(shard(1), 8, 2) == b"of"
+    assert read_cached(directory, shard(1), 7) == b"payload"
+    assert read_cached(directory, shard(1), 1000) == b"payload of one", "never what lies behind it"
 
 
-def test_location_in_a_deleted_segment_is_evicted(folder: DriveDirectory) -> None:
-    folder.put(shard(1), b"payload of one")
-    folder.drive.read(shard(1), 0, 14)
-    folder.path(1).unlink()
+def test_location_in_a_deleted_segment_is_evicted(directory: DriveDirectory) -> None:
+    directory.put(shard(1), b"payload of one")
+    directory.drive.read(shard(1), 0, 14)
+    directory.path(1).unlink()
     # An open descriptor may still serve it: a shard's bytes never change.
-    assert read_cached(folder, shard(1), 14) == b"payload of one"
-    folder.drive._fds.close()
-    assert read_cached(folder, shard(1), 14) is None
-    folder.put(shard(1), b"payload of one", segment=2)
-    assert folder.drive.read(shard(1), 0, 14) == b"payload of one"
-    assert read_cached(folder, shard(1), 14) == b"payload of one"
+    assert read_cached(directory, shard(1), 14) == b"payload of one"
+    directory.drive._fds.close()
+    assert read_cached(directory, shard(1), 14) is None
+    directory.put(shard(1), b"payload of one", segment=2)
+    assert directory.drive.read(shard(1), 0, 14) == b"payload of one"
+    assert read_cached(directory, shard(1), 14) == b"payload of one"
 
 
-def test_different_shard_at_a_cached_location_is_not_returned(folder: DriveDirectory) -> None:
-    folder.put(shard(1), b"payload of one")
-    folder.drive.read(shard(1), 0, 14)
-    folder.put(shard(9), b"payload of two")  # the segment number was reused
-    assert read_cached(folder, shard(1), 14) is None
+def test_different_shard_at_a_cached_location_is_not_returned(directory: DriveDirectory) -> None:
+    directory.put(shard(1), b"payload of one")
+    directory.drive.read(shard(1), 0, 14)
+    directory.put(shard(9), b"payload of two")  # the segment number was reused
+    assert read_cached(directory, shard(1), 14) is None
     other = ShardId(shard(9).blob, 3)
-    folder.drive.read(shard(9), 0, 14)
-    folder.put(other, b"another index!")
-    assert read_cached(folder, shard(9), 14) is None
+    directory.drive.read(shard(9), 0, 14)
+    directory.put(other, b"another index!")
+    assert read_cached(directory, shard(9), 14) is None
 
 
-def test_location_cache_is_bounded(folder: DriveDirectory, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_location_cache_is_bounded(
+    directory: DriveDirectory, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(local_node, "CACHED_LOCATIONS_MAX", 2)
     for number in (1, 2, 3):
-        folder.put(shard(number), b"payload of one", segment=number)
-        folder.drive.read(shard(number), 0, 14)
-    assert [read_cached(folder, shard(number), 7) for number in (1, 2, 3)] == [
+        directory.put(shard(number), b"payload of one", segment=number)
+        directory.drive.read(shard(number), 0, 14)
+    assert [read_cached(directory, shard(number), 7) for number in (1, 2, 3)] == [
         None,
         b"payload",
         b"payload",
@@ -132,7 +134,7 @@ OWNER = b"from the owner"
 
 
 @pytest.fixture
-def client(folder: DriveDirectory, monkeypatch: pytest.MonkeyPatch) -> LocalNodeClient:
+def client(directory: DriveDirectory, monkeypatch: pytest.MonkeyPatch) -> LocalNodeClient:
     """Return a client of the test drive. Reads that fall back to the node return OWNER."""
 
     async def read_from_owner(
@@ -142,7 +144,7 @@ def client(folder: DriveDirectory, monkeypatch: pytest.MonkeyPatch) -> LocalNode
 
     monkeypatch.setattr(NodeClient, "get", read_from_owner)
     made = LocalNodeClient(cast("RpcClient", None))
-    made._drives[DRIVE] = folder.drive
+    made._drives[DRIVE] = directory.drive
     made._needs_refresh = False
     return made
 
@@ -162,9 +164,9 @@ def evict(path: Path) -> None:
 
 
 def test_cached_data_is_read_without_a_thread(
-    folder: DriveDirectory, client: LocalNodeClient
+    directory: DriveDirectory, client: LocalNodeClient
 ) -> None:
-    folder.put(shard(1), b"payload of one")
+    directory.put(shard(1), b"payload of one")
     for _ in range(2):  # first through the index, then from the cached location
         (data,) = client.get_now([whole(1)])
         assert data is not None
@@ -172,11 +174,11 @@ def test_cached_data_is_read_without_a_thread(
 
 
 def test_rewritten_shard_is_read_from_its_new_location_after_a_rejected_read(
-    folder: DriveDirectory, client: LocalNodeClient
+    directory: DriveDirectory, client: LocalNodeClient
 ) -> None:
-    folder.put(shard(1), b"payload damage")
+    directory.put(shard(1), b"payload damage")
     client.get_now([whole(1)])
-    folder.put(shard(1), b"payload of one", segment=2)
+    directory.put(shard(1), b"payload of one", segment=2)
     assert client.get_now([whole(1)]) == (b"payload damage",)
     client.forget(DRIVE, shard(1))
     for _ in range(2):
@@ -184,7 +186,7 @@ def test_rewritten_shard_is_read_from_its_new_location_after_a_rejected_read(
 
 
 def test_uncached_data_is_read_in_a_thread(
-    folder: DriveDirectory, client: LocalNodeClient, monkeypatch: pytest.MonkeyPatch
+    directory: DriveDirectory, client: LocalNodeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     readers = []
     real_preadv = os.preadv
@@ -195,9 +197,9 @@ def test_uncached_data_is_read_in_a_thread(
         return real_preadv(fd, buffers, offset, flags)
 
     payload = os.urandom(100_000)
-    folder.put(shard(1), payload)
+    directory.put(shard(1), payload)
     assert client.get_now([whole(1, len(payload))]) == (payload,)
-    evict(folder.path(1))
+    evict(directory.path(1))
     if client.get_now([whole(1, len(payload))]) != (None,):
         pytest.skip("this filesystem does not tell what is in memory")
     monkeypatch.setattr(os, "preadv", note)
@@ -207,7 +209,7 @@ def test_uncached_data_is_read_in_a_thread(
 
 
 def test_file_with_an_uncached_path_is_opened_in_a_thread(
-    folder: DriveDirectory, client: LocalNodeClient, monkeypatch: pytest.MonkeyPatch
+    directory: DriveDirectory, client: LocalNodeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     openers = []
     real_open = os.open
@@ -216,7 +218,7 @@ def test_file_with_an_uncached_path_is_opened_in_a_thread(
         openers.append(threading.current_thread())
         return real_open(path, flags, mode)
 
-    folder.put(shard(1), b"payload of one")
+    directory.put(shard(1), b"payload of one")
     monkeypatch.setattr(local_node, "open_if_cached", lambda _: -1, raising=False)
     monkeypatch.setattr(os, "open", note)
     assert client.get_now([whole(1)]) == (None,)
@@ -238,7 +240,7 @@ def test_only_cached_paths_are_opened_without_a_thread(tmp_path: Path) -> None:
 
 
 def test_read_from_a_stuck_disk_falls_back_to_the_node_without_blocking(
-    folder: DriveDirectory, client: LocalNodeClient, monkeypatch: pytest.MonkeyPatch
+    directory: DriveDirectory, client: LocalNodeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     release = threading.Event()
     real_preadv = os.preadv
@@ -247,7 +249,7 @@ def test_read_from_a_stuck_disk_falls_back_to_the_node_without_blocking(
         release.wait(20)
         return real_preadv(fd, buffers, offset, flags)
 
-    folder.put(shard(1), b"payload of one")
+    directory.put(shard(1), b"payload of one")
     monkeypatch.setattr(os, "preadv", stick)
 
     async def read() -> tuple[int, tuple[Buffer | Outcome, ...]]:
@@ -266,20 +268,22 @@ def test_read_from_a_stuck_disk_falls_back_to_the_node_without_blocking(
 
 
 def test_readers_do_not_keep_deleted_files_open(
-    folder: DriveDirectory, client: LocalNodeClient, monkeypatch: pytest.MonkeyPatch
+    directory: DriveDirectory, client: LocalNodeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def nothing_new(_: NodeClient) -> tuple[DriveReport, ...]:
-        return (DriveReport(DRIVE, str(folder.root), DriveCondition.UP, 0, 0, 0, 0, 0),)
+        return (DriveReport(DRIVE, str(directory.root), DriveCondition.UP, 0, 0, 0, 0, 0),)
 
     async def scenario() -> None:
         for number in (1, 2):
-            folder.put(shard(number), b"payload of one", segment=number)
+            directory.put(shard(number), b"payload of one", segment=number)
             client.get_now([whole(number)])
-        folder.path(1).unlink()
-        assert f"{folder.path(1)} (deleted)" in open_files(folder.root)
+        directory.path(1).unlink()
+        assert f"{directory.path(1)} (deleted)" in open_files(directory.root)
         await client.reports()
-        await eventually_async(lambda: f"{folder.path(1)} (deleted)" not in open_files(folder.root))
-        assert str(folder.path(2)) in open_files(folder.root)
+        await eventually_async(
+            lambda: f"{directory.path(1)} (deleted)" not in open_files(directory.root)
+        )
+        assert str(directory.path(2)) in open_files(directory.root)
 
     monkeypatch.setattr(NodeClient, "reports", nothing_new)
     asyncio.run(scenario())

@@ -242,7 +242,7 @@ class Gateway:
         return {info.drive for info in await self.scene.shards(ref.blob)}
 
 
-def run_with_gateway(folder: Path, scenario: Callable[[Gateway], Awaitable[None]]) -> None:
+def run_with_gateway(directory: Path, scenario: Callable[[Gateway], Awaitable[None]]) -> None:
     async def run(one: Scene) -> None:
         gateway = Gateway(one)
         puts = (
@@ -257,7 +257,7 @@ def run_with_gateway(folder: Path, scenario: Callable[[Gateway], Awaitable[None]
             await gateway.store.close()
             await gateway.topology.close()
 
-    play(folder, run)
+    play(directory, run)
 
 
 def test_small_blob_is_sent_with_its_record(tmp_path: Path) -> None:

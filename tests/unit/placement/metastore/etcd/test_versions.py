@@ -42,11 +42,11 @@ def test_good_or_unknown_versions_cause_no_warning() -> None:
 
 
 def test_truncated_log_is_not_read_again(tmp_path: Path) -> None:
-    folder = tmp_path / "member" / "snap"
-    folder.mkdir(parents=True)
-    database = folder / "db"
+    directory = tmp_path / "member" / "snap"
+    directory.mkdir(parents=True)
+    database = directory / "db"
     database.touch()
-    snapshot = folder / "0000000000000002-00000000000186a1.snap"
+    snapshot = directory / "0000000000000002-00000000000186a1.snap"
     snapshot.touch()
     force_log_replay(tmp_path)
     assert database.exists()

@@ -40,6 +40,7 @@ from placement.metastore.sqlite.reading import CommittedReader
 from placement.metastore.sqlite.store import SqliteOwner
 from placement.metastore.sqlite.tables import StoreHeader, write_header
 from placement.runtime.clock import SystemClock
+from tests.support.doubles.failing_connection import FailingConnection
 
 keys = st.sampled_from([b"a", b"b", b"c", b"ca", b"d"])
 ends = st.none() | st.sampled_from([b"b", b"cz", b"\x00"])
@@ -67,8 +68,8 @@ def txns(operations: st.SearchStrategy[object]) -> st.SearchStrategy[Txn]:
 
 @pytest.fixture
 def path() -> Iterator[str]:
-    with tempfile.TemporaryDirectory(prefix="meta") as folder:
-        yield os.path.join(folder, "metadata.sqlite")
+    with tempfile.TemporaryDirectory(prefix="meta") as directory:
+        yield os.path.join(directory, "metadata.sqlite")
 
 
 async def outcome(store: MemoryMetastore | SqliteOwner, txn: Txn) -> object:
@@ -86,9 +87,9 @@ def test_memory_and_sqlite_return_the_same_results(
     together = data.draw(st.booleans(), label="in one batch")
 
     async def scenario() -> None:
-        with tempfile.TemporaryDirectory(prefix="meta") as folder:
+        with tempfile.TemporaryDirectory(prefix="meta") as directory:
             reference = MemoryMetastore(SystemClock())
-            store = SqliteOwner(os.path.join(folder, "m"), SystemClock())
+            store = SqliteOwner(os.path.join(directory, "m"), SystemClock())
             expected = [await outcome(reference, txn) for txn in transactions]
             if together:
                 assert (
@@ -160,26 +161,6 @@ def test_a_second_owner_another_cluster_and_a_newer_format_are_rejected(path: st
             CommittedReader(path)
 
     asyncio.run(scenario())
-
-
-class FailingConnection:
-    """A connection on which the next matching statement fails with a disk I/O error."""
-
-    def __init__(self, real: sqlite3.Connection, statement: str) -> None:
-        self.real = real
-        self.statement = statement
-
-    def execute(self, sql: str, *arguments: object) -> object:
-        if self.statement and sql.startswith(self.statement):
-            self.statement = ""
-            raise sqlite3.OperationalError("disk I/O error")
-        return self.real.execute(sql, *arguments)  # type: ignore[arg-type]
-
-    def commit(self) -> None:
-        self.execute("COMMIT")
-
-    def __getattr__(self, name: str) -> object:
-        return getattr(self.real, name)
 
 
 def test_failed_commit_fails_its_group_and_all_later_transactions(path: str) -> None:

@@ -37,20 +37,20 @@ def written(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DatabaseFiles]
     connection.close()
 
 
-def rows_in(folder: Path, written: DatabaseFiles) -> list[tuple[bytes, bytes]]:
+def rows_in(directory: Path, written: DatabaseFiles) -> list[tuple[bytes, bytes]]:
     """Return the rows that SQLite reads from the given database and log."""
-    (folder / "read").write_bytes(written.database)
-    (folder / "read-wal").write_bytes(written.log)
-    with closing(sqlite3.connect(folder / "read")) as connection:
+    (directory / "read").write_bytes(written.database)
+    (directory / "read-wal").write_bytes(written.log)
+    with closing(sqlite3.connect(directory / "read")) as connection:
         assert connection.execute("PRAGMA integrity_check").fetchone() == ("ok",)
         return connection.execute("SELECT a, b FROM t ORDER BY a").fetchall()
 
 
-def run_repair(folder: Path, written: DatabaseFiles) -> tuple[WalRepairResult, bytes]:
-    (folder / "db").write_bytes(written.database)
-    path = folder / "db-wal"
+def run_repair(directory: Path, written: DatabaseFiles) -> tuple[WalRepairResult, bytes]:
+    (directory / "db").write_bytes(written.database)
+    path = directory / "db-wal"
     path.write_bytes(written.log)
-    health = repair_wal(str(folder / "db"))
+    health = repair_wal(str(directory / "db"))
     return health, path.read_bytes()
 
 
