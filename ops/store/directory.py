@@ -293,8 +293,8 @@ def _restore_marker(
         for drive in given
     )
     match = match_drives(RecordedDrives(cluster_id), given, probes)
-    secrets = read_secrets(responsive, cluster_id)
-    if secrets is None:
+    store_secrets = read_secrets(responsive, cluster_id)
+    if store_secrets is None:
         if not (path / "cluster.key").exists():
             raise StoreDirectoryError(
                 "the drives belong to a store whose directory is lost, including "
@@ -304,8 +304,8 @@ def _restore_marker(
         _read_cluster_key(path)
     last_check(len(match.drives))
     for name, data in (
-        ("cluster.key", secrets.cluster_key if secrets else None),
-        ("credentials.json", secrets.credentials if secrets else None),
+        ("cluster.key", store_secrets.cluster_key if store_secrets else None),
+        ("credentials.json", store_secrets.credentials if store_secrets else None),
     ):
         if data is not None and not (path / name).exists():
             write_durably(path / name, data)
@@ -341,8 +341,8 @@ def keep_secrets_on_drives(directory: StoreDirectory, *, wanted: bool) -> list[s
         return delete_secrets(directory.responsive_drives, directory.cluster_id)
     file = directory.path / "credentials.json"
     credentials = file.read_bytes() if file.exists() else None
-    secrets = StoreSecrets(directory.cluster_key, credentials)
-    return write_secrets(directory.responsive_drives, directory.cluster_id, secrets)
+    store_secrets = StoreSecrets(directory.cluster_key, credentials)
+    return write_secrets(directory.responsive_drives, directory.cluster_id, store_secrets)
 
 
 def _reject_mistaken_path(path: Path) -> None:
@@ -637,19 +637,19 @@ def _restore_secrets(path: Path, drives: Sequence[DriveSetting], cluster_id: byt
 
     Missing credentials are not restored: an operator deletes that file to get new root credentials.
     """
-    secrets = read_secrets(drives, cluster_id)
-    if secrets is None:
+    store_secrets = read_secrets(drives, cluster_id)
+    if store_secrets is None:
         return
     key, credentials = path / "cluster.key", path / "credentials.json"
-    if not key.exists() or key.read_bytes() != secrets.cluster_key:
+    if not key.exists() or key.read_bytes() != store_secrets.cluster_key:
         log.warning("%s was damaged or missing and is restored from the copy on the drives", key)
-        write_durably(key, secrets.cluster_key)
-    if secrets.credentials is not None and credentials.exists():
+        write_durably(key, store_secrets.cluster_key)
+    if store_secrets.credentials is not None and credentials.exists():
         try:
             read_checked_json(credentials)
         except DamagedFileError:
             log.warning("%s was damaged and is restored from the copy on the drives", credentials)
-            write_durably(credentials, secrets.credentials)
+            write_durably(credentials, store_secrets.credentials)
 
 
 def _parse_drive_entry(root: Path, entry: dict[str, Any]) -> DriveSetting:

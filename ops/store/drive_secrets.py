@@ -24,13 +24,15 @@ class StoreSecrets(NamedTuple):
 
 
 def write_secrets(
-    drives: Sequence[DriveSetting], cluster_id: bytes, secrets: StoreSecrets
+    drives: Sequence[DriveSetting], cluster_id: bytes, store_secrets: StoreSecrets
 ) -> list[str]:
     """Write the secrets to the store's drives that lack them. Return the drives that failed."""
     fields = {
         "cluster_id": cluster_id.hex(),
-        "cluster_key": secrets.cluster_key.hex(),
-        "credentials": None if secrets.credentials is None else secrets.credentials.decode(),
+        "cluster_key": store_secrets.cluster_key.hex(),
+        "credentials": None
+        if store_secrets.credentials is None
+        else store_secrets.credentials.decode(),
     }
     data = json.dumps(with_checksum(fields), indent=1).encode()
 

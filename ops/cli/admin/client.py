@@ -20,6 +20,7 @@ from ops.config.errors import ConfigError
 from ops.config.gateway import check_base_url
 from ops.store.root_credentials import load_credentials
 from ops.store.running_store import PORTS_NAME, find_running_stores, read_ports
+from placement.runtime.clock import SystemClock
 
 URL_DEFAULT: Final = "http://127.0.0.1:9001"
 TIMEOUT_SECONDS: Final = 30.0
@@ -226,4 +227,4 @@ def _error_text(status: int, content: bytes) -> str:
 
 def signature_timestamp() -> str:
     """Return the current time in the format of `x-amz-date`."""
-    return datetime.now(UTC).strftime("%Y%m%dT%H%M%SZ")
+    return datetime.fromtimestamp(SystemClock().now_ms() / 1000, UTC).strftime("%Y%m%dT%H%M%SZ")

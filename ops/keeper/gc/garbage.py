@@ -21,7 +21,7 @@ from gateway.objects.errors import ObjectsError
 from gateway.objects.interface import Objects
 from gateway.objects.manifest import decode_parts
 from ops.keeper.gc.garbage_counts import GarbageCounts
-from ops.keeper.gc.write_windows import WriteWindowManager
+from ops.keeper.gc.write_windows import WriteWindowTracker
 from placement.ids import BlobId
 from placement.metastore.interface import (
     DeleteRange,
@@ -74,7 +74,7 @@ class GarbageCollector:
         self._objects = objects
         self._nodes = nodes
         self._clock = clock
-        self._windows = WriteWindowManager(metastore, clock)
+        self._windows = WriteWindowTracker(metastore, clock)
         self._seen: dict[bytes, GarbageEntryState] = {}
         self._done = 0
         self.waiting = GarbageCounts(metastore, clock)

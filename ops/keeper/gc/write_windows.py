@@ -22,7 +22,7 @@ A commit whose window has closed is rejected, and its blob is stored again.
 """
 
 
-class WriteWindowManager:
+class WriteWindowTracker:
     """Tracks the write windows, which are the periods in which a new blob may be committed.
 
     Windows are opened and closed only while garbage is waiting for one to close.

@@ -31,7 +31,7 @@ from gateway.metadata.transactions.retry import Transactions, TxnOutcome
 from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
 from ops.keeper.gc.orphan_search import OrphanSearch
-from ops.keeper.gc.write_windows import WriteWindowManager
+from ops.keeper.gc.write_windows import WriteWindowTracker
 from ops.keeper.jobs import BackgroundJobs
 from placement.errors import OutcomeUnknown
 from placement.ids import BucketId
@@ -353,7 +353,7 @@ def groups_that_moved_on_are_not_recognised(world: World) -> None:
 def garbage_is_forgotten_at_once(world: World) -> None:
     """An entry goes with the shards."""
     ops.keeper.gc.garbage.RETENTION_SECONDS = 0.0
-    WriteWindowManager.closed_since = lambda self, revision: True
+    WriteWindowTracker.closed_since = lambda self, revision: True
 
 
 @rule("a first commit compares the write window in which its shards were stored", "late commits")
@@ -369,7 +369,7 @@ def commits_ignore_their_window(world: World) -> None:
 )
 def claims_are_forgotten_in_open_windows(world: World) -> None:
     """Ninety seconds are long enough, it says."""
-    WriteWindowManager.closed_since = lambda self, revision: True
+    WriteWindowTracker.closed_since = lambda self, revision: True
 
 
 @rule("a copy to a new key compares the garbage entry of its group", "copies")

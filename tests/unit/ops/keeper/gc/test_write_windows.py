@@ -6,7 +6,7 @@ from gateway.metadata import keys
 from gateway.metadata.transactions.blob_groups import garbage_write
 from gateway.metadata.transactions.write_windows import is_open, window_compare, window_of
 from ops.keeper.gc.garbage import GRACE_SECONDS, RETENTION_SECONDS
-from ops.keeper.gc.write_windows import WINDOW_SECONDS, WriteWindowManager
+from ops.keeper.gc.write_windows import WINDOW_SECONDS, WriteWindowTracker
 from placement.metastore.interface import (
     DeleteRange,
     Put,
@@ -34,7 +34,7 @@ def test_delayed_transaction_does_not_reopen_the_first_closed_window() -> None:
             return await apply(txn)
 
         at.metastore.txn = noting  # type: ignore[method-assign]
-        windows = WriteWindowManager(at.metastore, at.clock)
+        windows = WriteWindowTracker(at.metastore, at.clock)
         for _ in range(3):
             await windows.read()
             at.clock.at += WINDOW_SECONDS
@@ -48,7 +48,7 @@ def test_delayed_transaction_does_not_reopen_the_first_closed_window() -> None:
 def test_window_stays_open_until_two_newer_ones_exist() -> None:
     async def scene() -> None:
         at = CollectorHarness()
-        windows = WriteWindowManager(at.metastore, at.clock)
+        windows = WriteWindowTracker(at.metastore, at.clock)
         before = window_compare(await at.numbers())
         assert await at.admits(before)
         for expected in ([1], [1, 2], [2, 3], [3, 4]):
@@ -68,8 +68,8 @@ def test_new_keeper_restarts_the_wait_before_advancing_the_window() -> None:
     async def scene() -> None:
         at = CollectorHarness()
         one, other = (
-            WriteWindowManager(at.metastore, at.clock),
-            WriteWindowManager(at.metastore, at.clock),
+            WriteWindowTracker(at.metastore, at.clock),
+            WriteWindowTracker(at.metastore, at.clock),
         )
         await one.read()
         await other.read()
