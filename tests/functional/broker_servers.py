@@ -5,6 +5,7 @@ can also name the NATS program. Kafka is run with java from the directory of jar
 """
 
 import asyncio
+import json
 import os
 import shutil
 import signal
@@ -329,3 +330,14 @@ group.initial.rebalance.delay.ms=0
             while batch := await consumer.getmany(timeout_ms=1500):
                 found += [message.value for messages in batch.values() for message in messages]
         return found
+
+
+async def events_of(server: BrokerServer, count: int) -> list[dict[str, Any]]:
+    """Wait until the broker has `count` distinct events, and return all its event records."""
+    async with asyncio.timeout(120):
+        while True:
+            messages = [json.loads(each) for each in await server.received()]
+            records = [each["Records"][0] for each in messages if "Records" in each]
+            if len({each["s3"]["object"]["sequencer"] for each in records}) >= count:
+                return records
+            await asyncio.sleep(0.5)

@@ -1,6 +1,7 @@
 """Fixtures for the functional tests: a shared store, boto3 clients and fresh buckets."""
 
 import contextlib
+import datetime
 import itertools
 import os
 from collections.abc import Iterator
@@ -10,11 +11,15 @@ from typing import Any
 import httpx
 import pytest
 from botocore.exceptions import ClientError
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
 
+from tests.functional.aws_cli import Aws, run_aws
 from tests.functional.chromium import CHROMEDRIVER, CHROMIUM, Browser
 from tests.functional.console_server import console_of
 from tests.support.iam_clients import client_of, let_changes_arrive
-from tests.support.store_process import StoreProcess, served
+from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess, served
 
 PROXY = "127.0.0.2"
 _numbers = itertools.count(1)
@@ -144,3 +149,52 @@ def error_of(call: Any, **arguments: Any) -> tuple[str, int]:
 def directory(tmp_path: Path) -> Path:
     """A path at which a test can create its own store."""
     return tmp_path / "data"
+
+
+@pytest.fixture(scope="module")
+def certificate(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
+    folder = tmp_path_factory.mktemp("tls")
+    key = ec.generate_private_key(ec.SECP256R1())
+    name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "localhost")])
+    now = datetime.datetime.now(datetime.UTC)
+    builder = (
+        x509.CertificateBuilder(issuer_name=name, subject_name=name, public_key=key.public_key())
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(now - datetime.timedelta(hours=1))
+        .not_valid_after(now + datetime.timedelta(hours=1))
+        .add_extension(x509.SubjectAlternativeName([x509.DNSName("localhost")]), critical=False)
+    )
+    cert_path, key_path = folder / "cert.pem", folder / "key.pem"
+    signed = builder.sign(key, hashes.SHA256())
+    cert_path.write_bytes(signed.public_bytes(serialization.Encoding.PEM))
+    key_path.write_bytes(
+        key.private_bytes(
+            serialization.Encoding.PEM,
+            serialization.PrivateFormat.PKCS8,
+            serialization.NoEncryption(),
+        )
+    )
+    return cert_path, key_path
+
+
+@pytest.fixture
+def aws(store: StoreProcess, tmp_path: Path) -> Aws:
+    """A function that runs an aws command, requires it to succeed and returns its output."""
+    access_key, secret_key = store.credentials
+    environment = {
+        **CLEAN_ENVIRONMENT,
+        "AWS_ACCESS_KEY_ID": access_key,
+        "AWS_SECRET_ACCESS_KEY": secret_key,
+        "AWS_DEFAULT_REGION": "us-east-1",
+        "AWS_ENDPOINT_URL": store.endpoint,
+        "AWS_CONFIG_FILE": os.devnull,
+        "AWS_SHARED_CREDENTIALS_FILE": os.devnull,
+        "HOME": str(tmp_path),
+    }
+
+    def run(*arguments: str) -> str:
+        result = run_aws(arguments, environment, 300)
+        assert result.returncode == 0, result.stdout + result.stderr
+        return result.stdout
+
+    return run

@@ -16,7 +16,7 @@ from typer.testing import CliRunner
 
 from ops.cli.admin.main import admin
 from storage_node.formats.checked_fields import is_intact
-from tests.functional.every_kind import MIB, bytes_of
+from tests.functional.sample_objects import MIB, bytes_of
 from tests.functional.store_contents import contents, differences, fill
 from tests.functional.stored_files import Kind, damages, fields_of, files_of, kind_of
 from tests.support.health_oracle import check_health

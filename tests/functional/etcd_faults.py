@@ -1,13 +1,18 @@
 """Inspects and damages the etcd members of machines that `ostraka up` runs."""
 
+import asyncio
 import json
 import subprocess
 from pathlib import Path
 
 from botocore.exceptions import BotoCoreError, ClientError
 
+from ops.machine.directory import MachineDirectory
+from ops.store.cluster_settings import open_cluster_store
+from placement.metastore.etcd import EtcdMember
+from placement.runtime.clock import SystemClock, SystemRandomness
 from tests.support.local_cluster import etcd_binary
-from tests.support.machines import PORT
+from tests.support.machines import PORT, Machine
 from tests.support.waiting import eventually
 
 ETCD_PORT = PORT + 14
@@ -94,3 +99,17 @@ def status_of(request, **arguments):
 def await_success(request, seconds, **arguments):
     """Repeat an S3 request until it succeeds."""
     eventually(lambda: status_of(request, **arguments) in (200, 204), seconds)
+
+
+def members_at(machine: Machine) -> list[EtcdMember]:
+    """Return the etcd members as seen from a machine."""
+
+    async def list_members() -> list[EtcdMember]:
+        settings = MachineDirectory(machine.state).cluster_settings()
+        store = await open_cluster_store(settings, SystemClock(), SystemRandomness())
+        try:
+            return await store.member_api.all()
+        finally:
+            await store.close()
+
+    return asyncio.run(list_members())

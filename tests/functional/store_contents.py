@@ -7,8 +7,8 @@ from typing import Any
 
 from botocore.exceptions import ClientError
 
-from tests.functional import every_kind
-from tests.functional.every_kind import MIB, bytes_of
+from tests.functional import sample_objects
+from tests.functional.sample_objects import MIB, bytes_of
 from tests.support.iam_clients import client_of, policy, trust
 from tests.support.store_process import StoreProcess
 
@@ -29,7 +29,7 @@ def fill(store: StoreProcess) -> tuple[str, str]:
     entities. Return the access key of a user with full S3 access.
     """
     s3 = store.client()
-    every_kind.fill(s3)
+    sample_objects.fill(s3)
     s3.put_object(
         Bucket="plain", Key=f"{CUSTOMER_PREFIX}sealed", Body=bytes_of("customer", 900), **CUSTOMER_KEY
     )  # fmt: skip

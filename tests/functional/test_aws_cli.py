@@ -6,40 +6,14 @@ import os
 import random
 import sysconfig
 import urllib.request
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.functional.aws_cli import run_aws
-from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess
+from tests.functional.aws_cli import Aws
+from tests.support.store_process import StoreProcess
 from tests.support.waiting import eventually
-
-Aws = Callable[..., str]
-
-
-@pytest.fixture
-def aws(store: StoreProcess, tmp_path: Path) -> Aws:
-    """A function that runs an aws command, requires it to succeed and returns its output."""
-    access_key, secret_key = store.credentials
-    environment = {
-        **CLEAN_ENVIRONMENT,
-        "AWS_ACCESS_KEY_ID": access_key,
-        "AWS_SECRET_ACCESS_KEY": secret_key,
-        "AWS_DEFAULT_REGION": "us-east-1",
-        "AWS_ENDPOINT_URL": store.endpoint,
-        "AWS_CONFIG_FILE": os.devnull,
-        "AWS_SHARED_CREDENTIALS_FILE": os.devnull,
-        "HOME": str(tmp_path),
-    }
-
-    def run(*arguments: str) -> str:
-        result = run_aws(arguments, environment, 300)
-        assert result.returncode == 0, result.stdout + result.stderr
-        return result.stdout
-
-    return run
 
 
 def differences(compared: "filecmp.dircmp[str]") -> list[str]:

@@ -12,9 +12,9 @@ from tests.functional.broker_servers import (
     NatsServer,
     RabbitServer,
     RedisServer,
+    events_of,
     program,
 )
-from tests.functional.test_brokers import events_of
 from tests.support.store_process import served
 from tests.support.waiting import eventually
 from tests.support.webhook_server import notify

@@ -1,7 +1,6 @@
 """Event notifications through real message brokers, where they are installed."""
 
 import asyncio
-import json
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -16,23 +15,13 @@ from tests.functional.broker_servers import (
     NatsServer,
     RabbitServer,
     RedisServer,
+    events_of,
 )
 from tests.support.store_process import served
 from tests.support.webhook_server import notify
 
 KEYS, VERSIONS = 50, 10
 CREDENTIALS = {RedisServer: "olive", NatsServer: "ann:olive", RabbitServer: "guest:guest"}
-
-
-async def events_of(server: BrokerServer, count: int) -> list[dict[str, Any]]:
-    """Wait until the broker has `count` distinct events, and return all its event records."""
-    async with asyncio.timeout(120):
-        while True:
-            messages = [json.loads(each) for each in await server.received()]
-            records = [each["Records"][0] for each in messages if "Records" in each]
-            if len({each["s3"]["object"]["sequencer"] for each in records}) >= count:
-                return records
-            await asyncio.sleep(0.5)
 
 
 def assert_in_order(records: list[dict[str, Any]]) -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.functional.test_cluster import BUCKET, SIZES, client_of
+from tests.support.cluster_clients import BUCKET, SIZES, client_of
 from tests.support.doubles.certificates import certificate_for_loopback, documented_certificates
 from tests.support.etcd_process import EtcdCluster
 from tests.support.local_cluster import LocalCluster

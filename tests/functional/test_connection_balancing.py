@@ -20,12 +20,7 @@ from gateway.http.connection_balancing import (
 )
 from gateway.http.message import HttpRequest
 from gateway.s3.message import S3Response
-from tests.functional.test_http_protocol import (  # noqa: F401 - the certificate is a fixture
-    Server,
-    certificate,
-    close,
-    serving,
-)
+from tests.support.http_server import Server, close, serving
 from tests.support.waiting import eventually_async
 
 REQUEST = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -100,7 +95,7 @@ def test_connections_accepted_by_one_worker_are_balanced(tmp_path: Path) -> None
 
 def test_tls_connections_are_balanced(
     tmp_path: Path,
-    certificate: tuple[Path, Path],  # noqa: F811
+    certificate: tuple[Path, Path],
 ) -> None:
     async def scenario() -> None:
         async with workers(tmp_path, certificate) as (one, _):

@@ -113,7 +113,7 @@ def test_cross_site_form_posts_are_rejected(browser: httpx.Client) -> None:
     assert page.headers["referrer-policy"] == "same-origin"
 
 
-def test_flash_message_is_shown_once_and_cannot_be_forged(browser: httpx.Client) -> None:
+def test_flash_message_appears_once_and_cannot_be_forged(browser: httpx.Client) -> None:
     form = {"bucket": "pictures", "key": quote("<b>\r\n;é")}
     assert "Deleted &lt;b&gt;\r\n;é." in browser.post("/objects/delete", data=form).text
     assert "Deleted &lt;" not in browser.get("/objects?bucket=pictures").text

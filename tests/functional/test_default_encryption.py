@@ -7,12 +7,11 @@ from typing import Any
 import httpx
 import pytest
 
+from tests.functional.aws_cli import Aws
 from tests.functional.conftest import error_of
-from tests.functional.test_aws_cli import Aws, aws
 from tests.support.store_process import StoreProcess, served
 from tests.support.waiting import eventually
 
-__all__ = ["aws"]
 SSE = "ServerSideEncryption"
 RULE = {
     "ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"},

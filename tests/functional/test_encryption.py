@@ -15,7 +15,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from tests.functional.conftest import error_of
-from tests.functional.test_bodies import put as put_chunked
+from tests.support.chunked_uploads import put_chunked
 from tests.support.doubles.vault_double import TOKEN, FakeVault
 from tests.support.store_process import StoreProcess
 

@@ -10,8 +10,8 @@ import pytest
 
 from ops.health.problems import Code
 from ops.health.result import State
-from tests.functional.test_cluster import client_of
 from tests.support import health_oracle
+from tests.support.cluster_clients import client_of
 from tests.support.health_oracle import HealthOracle, taken_away
 from tests.support.local_cluster import LocalCluster
 from tests.support.machines import killed_at_the_end, new_machines, start_cluster

@@ -2,41 +2,25 @@
 
 import asyncio
 import contextlib
-import datetime
 import os
 import resource
 import socket
 import ssl
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
+from collections.abc import AsyncIterator, Coroutine, Sequence
 from pathlib import Path
 from typing import Any
 
 import pytest
 import uvloop
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
 
 from gateway.http.access_log import AccessLog
-from gateway.http.connection_balancing import ConnectionBalancer
-from gateway.http.message import FinishedCallback, HttpRequest
-from gateway.http.server import serve_http
-from gateway.http.settings import HttpSettings
+from gateway.http.message import HttpRequest
 from gateway.s3.errors import ClientDisconnected
 from gateway.s3.message import S3Response
 from placement.buffer import Buffer
-from placement.runtime.clock import SystemClock, SystemRandomness
+from placement.runtime.clock import SystemClock
+from tests.support.http_server import close, serving
 
-Application = Callable[[HttpRequest], Awaitable[S3Response]]
-
-QUICK = HttpSettings(
-    head_seconds=1,
-    idle_seconds=1.5,
-    body_stall_seconds=1,
-    write_stall_seconds=1,
-    drain_seconds=1,
-    linger_seconds=1,
-)
 GET = b"GET /b/k HTTP/1.1\r\nHost: h\r\n\r\n"
 
 
@@ -45,104 +29,12 @@ def run(scenario: Coroutine[Any, Any, None]) -> None:
         runner.run(scenario)
 
 
-class Server:
-    """A running server, with its port and its shutdown event."""
-
-    def __init__(self, port: int, shutdown: asyncio.Event, task: asyncio.Task[None]) -> None:
-        self.port, self.shutdown, self.task = port, shutdown, task
-
-    async def connect(
-        self, context: ssl.SSLContext | None = None
-    ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        name = "localhost" if context else None
-        return await asyncio.open_connection(
-            "127.0.0.1", self.port, ssl=context, server_hostname=name, limit=1 << 26
-        )
-
-    async def exchange(self, data: bytes, context: ssl.SSLContext | None = None) -> bytes:
-        """Send bytes and return everything received until the server closes the connection."""
-        reader, writer = await self.connect(context)
-        writer.write(data)
-        response = await asyncio.wait_for(reader.read(), 10)
-        await close(writer)
-        return response
-
-
-async def close(writer: asyncio.StreamWriter) -> None:
-    writer.close()
-    with contextlib.suppress(OSError):
-        await writer.wait_closed()
-
-
-@contextlib.asynccontextmanager
-async def serving(
-    application: Application,
-    *,
-    settings: HttpSettings = QUICK,
-    tls: tuple[Path, Path] | None = None,
-    finished: FinishedCallback | None = None,
-    drain_seconds: float = 1,
-    balancer: ConnectionBalancer | None = None,
-) -> AsyncIterator[Server]:
-    listener = socket.create_server(("127.0.0.1", 0))
-    port = listener.getsockname()[1]
-    shutdown, started = asyncio.Event(), asyncio.Event()
-    task = asyncio.create_task(
-        serve_http(
-            listener,
-            application,
-            tls_cert=str(tls[0]) if tls else None,
-            tls_key=str(tls[1]) if tls else None,
-            shutdown=shutdown,
-            drain_seconds=drain_seconds,
-            settings=settings,
-            clock=SystemClock(),
-            randomness=SystemRandomness(),
-            finished=finished,
-            balancer=balancer,
-            started=started,
-        )
-    )
-    await asyncio.wait_for(started.wait(), 5)
-    try:
-        yield Server(port, shutdown, task)
-    finally:
-        shutdown.set()
-        await asyncio.wait_for(task, 10)
-
-
 async def echo(request: HttpRequest) -> S3Response:
     return S3Response(200, body=await request.body.read_all(1 << 26))
 
 
 async def hello(request: HttpRequest) -> S3Response:
     return S3Response(200, [("ETag", '"e"')], body=b"hello")
-
-
-@pytest.fixture(scope="module")
-def certificate(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
-    folder = tmp_path_factory.mktemp("tls")
-    key = ec.generate_private_key(ec.SECP256R1())
-    name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "localhost")])
-    now = datetime.datetime.now(datetime.UTC)
-    builder = (
-        x509.CertificateBuilder(issuer_name=name, subject_name=name, public_key=key.public_key())
-        .serial_number(x509.random_serial_number())
-        .not_valid_before(now - datetime.timedelta(hours=1))
-        .not_valid_after(now + datetime.timedelta(hours=1))
-        .add_extension(x509.SubjectAlternativeName([x509.DNSName("localhost")]), critical=False)
-    )
-    cert_path, key_path = folder / "cert.pem", folder / "key.pem"
-    signed = builder.sign(key, hashes.SHA256())
-    cert_path.write_bytes(signed.public_bytes(serialization.Encoding.PEM))
-    key_path.write_bytes(
-        key.private_bytes(
-            serialization.Encoding.PEM,
-            serialization.PrivateFormat.PKCS8,
-            serialization.NoEncryption(),
-        )
-    )
-    return cert_path, key_path
 
 
 def test_http_1_0_gets_a_response_and_the_connection_closes() -> None:

@@ -11,11 +11,10 @@ import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 
 from ops.config.environment import HUNG_SECONDS
-from tests.functional.test_serve import processes_of
 from tests.support.health_oracle import check_health
 from tests.support.local_cluster import descendants
 from tests.support.machines import START_SECONDS, killed_at_the_end, new_machines
-from tests.support.store_process import StoreProcess
+from tests.support.store_process import StoreProcess, processes_of
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]

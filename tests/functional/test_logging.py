@@ -11,9 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.functional.test_serve import processes_of
 from tests.support.machines import START_SECONDS, killed_at_the_end, new_machines
-from tests.support.store_process import StoreProcess
+from tests.support.store_process import StoreProcess, processes_of
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.slow

@@ -1,6 +1,5 @@
 """One machine of `ostraka up` loses the data of its etcd member."""
 
-import asyncio
 import contextlib
 import shutil
 from collections.abc import Iterator
@@ -11,10 +10,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 from typer.testing import CliRunner
 
 from ops.cli.admin.main import admin
-from ops.machine.directory import MachineDirectory
-from ops.store.cluster_settings import open_cluster_store
-from placement.metastore.etcd import EtcdMember
-from placement.runtime.clock import SystemClock, SystemRandomness
+from tests.functional.etcd_faults import members_at
 from tests.support.health_oracle import HealthOracle
 from tests.support.machines import Machine, killed_at_the_end, new_machines, start_cluster
 from tests.support.waiting import eventually
@@ -26,20 +22,6 @@ pytestmark = pytest.mark.slow
 def machines(tmp_path: Path) -> Iterator[list[Machine]]:
     with killed_at_the_end(new_machines(tmp_path, 3)) as made:
         yield made
-
-
-def members_at(machine: Machine) -> list[EtcdMember]:
-    """Return the etcd members as seen from a machine."""
-
-    async def list_members() -> list[EtcdMember]:
-        settings = MachineDirectory(machine.state).cluster_settings()
-        store = await open_cluster_store(settings, SystemClock(), SystemRandomness())
-        try:
-            return await store.member_api.all()
-        finally:
-            await store.close()
-
-    return asyncio.run(list_members())
 
 
 @pytest.mark.soak

@@ -1,7 +1,6 @@
 """`ostraka admin object lost` lists exactly the unreadable objects, and the drives that would
 restore them."""
 
-import random
 import shutil
 import time
 from typing import Any
@@ -11,40 +10,10 @@ from botocore.exceptions import ClientError
 from typer.testing import CliRunner
 
 from ops.cli.admin.main import admin
+from tests.support.drive_loss import await_drives_up, fill
 from tests.support.store_process import StoreProcess
 
 LOST_DRIVES = (1, 3, 6)
-
-
-def fill(s3: Any) -> None:
-    """Fill two buckets with replicated and erasure-coded objects, several versions of a key, a
-    multipart object, an empty object and a delete marker.
-    """
-    rng = random.Random(7)
-    s3.create_bucket(Bucket="pots")
-    s3.create_bucket(Bucket="sherds")
-    for number in range(40):
-        s3.put_object(Bucket="pots", Key=f"small/{number}", Body=rng.randbytes(2_000))
-    for number in range(5):
-        s3.put_object(Bucket="pots", Key=f"large/{number}", Body=rng.randbytes(200_000))
-    s3.put_object(Bucket="pots", Key="nothing", Body=b"")
-    s3.put_bucket_versioning(Bucket="sherds", VersioningConfiguration={"Status": "Enabled"})
-    for _ in range(6):
-        s3.put_object(Bucket="sherds", Key="a/versioned \x07", Body=rng.randbytes(1_000))
-    s3.put_object(Bucket="sherds", Key="a/deleted", Body=rng.randbytes(300_000))
-    s3.delete_object(Bucket="sherds", Key="a/deleted")
-    upload = s3.create_multipart_upload(Bucket="sherds", Key="parts")["UploadId"]
-    parts = [rng.randbytes(5 << 20), rng.randbytes(70_000)]
-    done = [
-        s3.upload_part(Bucket="sherds", Key="parts", UploadId=upload, PartNumber=n, Body=part)
-        for n, part in enumerate(parts, 1)
-    ]
-    s3.complete_multipart_upload(
-        Bucket="sherds", Key="parts", UploadId=upload,
-        MultipartUpload={
-            "Parts": [{"PartNumber": n, "ETag": d["ETag"]} for n, d in enumerate(done, 1)]
-        },
-    )  # fmt: skip
 
 
 def unreadable(s3: Any) -> set[tuple[str, str, str]]:
@@ -79,13 +48,6 @@ def await_accurate_list(store: StoreProcess) -> dict[str, Any]:
         time.sleep(0.5)
 
 
-def wait_up(store: StoreProcess, drives: int) -> None:
-    end = time.monotonic() + 60
-    while sum(d["state"] == "up" for d in store.admin("status")["drives"]) != drives:
-        assert time.monotonic() < end, store.admin("status")
-        time.sleep(0.2)
-
-
 def lost_output(store: StoreProcess, *arguments: str) -> str:
     where = ("--url", store.admin_url, "--dir", str(store.directory))
     result = CliRunner().invoke(admin, ["object", "lost", *arguments, *where])
@@ -107,7 +69,7 @@ def test_unreadable_objects_are_listed_until_a_drive_returns(
     assert lost_output(store).strip().endswith(f"{every} objects and versions checked, 0 lost")
     for number in LOST_DRIVES:
         (store.directory / f"drive{number}").rename(store.directory / f"away{number}")
-    wait_up(store, 3)
+    await_drives_up(store, 3)
 
     listed = await_accurate_list(store)
     assert listed["examined"] == every
@@ -143,11 +105,11 @@ def test_unreadable_objects_are_listed_until_a_drive_returns(
 
     # One returning drive is enough to make every object readable again.
     (store.directory / "away3").rename(store.directory / "drive3")
-    wait_up(store, 4)
+    await_drives_up(store, 4)
     assert store.admin("object", "lost")["objects"] == []
     for number in (1, 6):
         (store.directory / f"away{number}").rename(store.directory / f"drive{number}")
-    wait_up(store, 6)
+    await_drives_up(store, 6)
     assert await_accurate_list(store)["lost"] == 0
 
 
@@ -158,12 +120,12 @@ def test_permanently_lost_objects_stay_listed_until_deleted(own_store: StoreProc
     fill(s3)
     for number in LOST_DRIVES:
         shutil.rmtree(store.directory / f"drive{number}")
-    wait_up(store, 3)
+    await_drives_up(store, 3)
     before = await_accurate_list(store)
     assert before["lost"] > 6
     for number in LOST_DRIVES:
         (store.directory / f"drive{number}").mkdir()
-    wait_up(store, 6)
+    await_drives_up(store, 6)
     listed = store.admin("object", "lost")
     assert names(listed) == names(before)
     assert all(each["drives"] == [] for each in listed["objects"])

@@ -6,8 +6,7 @@ import signal
 from functools import partial
 from pathlib import Path
 
-from tests.functional.test_serve import processes_of
-from tests.support.store_process import StoreProcess
+from tests.support.store_process import StoreProcess, processes_of
 from tests.support.waiting import eventually
 
 PROCESSES = ("storage", "keeper", "worker-0", "worker-1", "worker-2")

@@ -9,10 +9,11 @@ from pathlib import Path
 import pytest
 from botocore.exceptions import ClientError
 
-from tests.functional import dying_commands
-from tests.functional.every_kind import fill
-from tests.functional.test_cluster import admin
+from tests.functional import crashing_commands
+from tests.functional.crashing_commands import CRASHING_MIGRATION
+from tests.functional.sample_objects import fill
 from tests.support import warm_start
+from tests.support.cluster_clients import admin
 from tests.support.local_cluster import (
     OSTRAKA,
     LocalCluster,
@@ -22,28 +23,6 @@ from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
-
-DYING = """
-import os, signal
-import ops.rebuild.migration as migration
-from ops.cli.main import main
-migration.BATCH_KEYS = 20
-put, finish = migration._Migration._put, migration._Migration._finish
-
-async def dying_put(self, before, after, puts):
-    await put(self, before, after, puts)
-    if {at} <= after.keys:
-        os.kill(os.getpid(), signal.SIGKILL)
-
-async def dying_finish(self, now):
-    await finish(self, now)
-    os.kill(os.getpid(), signal.SIGKILL)
-
-migration._Migration._put = dying_put
-migration._Migration._finish = dying_finish
-main()
-"""
-"""A program that runs the real command and kills it once `at` keys, or all keys, are copied."""
 
 
 @pytest.fixture
@@ -79,7 +58,7 @@ def migrate(
     environment = {**CLEAN_ENVIRONMENT, "OSTRAKA_ETCD": cluster.etcd_urls[0]}
     if program is None:
         return warm_start.run(argv, environment, 300)
-    return dying_commands.run(program, argv, environment)
+    return crashing_commands.run(program, argv, environment)
 
 
 def start_the_rest(cluster: LocalCluster, store: StoreProcess) -> None:
@@ -118,13 +97,13 @@ def test_migration_resumes_after_kills(store: StoreProcess, cluster: LocalCluste
     assert running.returncode == 1
     assert "in use" in running.stderr
     assert store.stop() == 0
-    killed = migrate(cluster, store, program=DYING.format(at=60))
+    killed = migrate(cluster, store, program=CRASHING_MIGRATION.format(at=60))
     assert killed.returncode == -9
     status, output = store.run_to_end()
     assert status != 0
     assert "being moved to a cluster" in output
     # Kill it after everything is copied and verified, but before DIR records that.
-    killed = migrate(cluster, store, program=DYING.format(at=10**9))
+    killed = migrate(cluster, store, program=CRASHING_MIGRATION.format(at=10**9))
     assert killed.returncode == -9
     assert "resuming after" in killed.stderr
     failed = migrate(cluster, store, "--cancel")
@@ -169,7 +148,7 @@ def test_canceled_migration_leaves_the_store_unchanged(
 ) -> None:
     check = fill(store.client())
     store.stop()
-    killed = migrate(cluster, store, program=DYING.format(at=20))
+    killed = migrate(cluster, store, program=CRASHING_MIGRATION.format(at=20))
     assert killed.returncode == -9
     given_up = migrate(cluster, store, "--cancel")
     assert given_up.returncode == 0, given_up.stderr

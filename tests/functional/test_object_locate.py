@@ -8,7 +8,7 @@ import pytest
 from typer.testing import CliRunner
 
 from ops.cli.admin.main import admin
-from tests.functional.test_lost_objects import fill, wait_up
+from tests.support.drive_loss import await_drives_up, fill
 from tests.support.store_process import StoreProcess
 
 
@@ -70,7 +70,7 @@ def test_locate_reports_the_drive_and_health_of_every_shard(own_store: StoreProc
     assert len(blobs) == len(versions) == 6
 
     (store.directory / "drive5").rename(store.directory / "away5")
-    wait_up(store, 5)
+    await_drives_up(store, 5)
     (blob,) = locate(store, "large/1")
     assert blob["tolerance"] == 1
     assert healths(blob)["drive5"] == "unreachable"

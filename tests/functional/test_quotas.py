@@ -12,12 +12,11 @@ from typer.testing import CliRunner
 
 from ops.cli.admin.client import call
 from ops.cli.admin.main import admin
+from tests.functional.aws_cli import Aws
 from tests.functional.conftest import empty_and_delete, error_of
-from tests.functional.test_aws_cli import Aws, aws
 from tests.support.store_process import StoreProcess, served
 from tests.support.waiting import eventually
 
-__all__ = ["aws"]
 KIB, MIB = 1 << 10, 1 << 20
 QUOTA_EXCEEDED = ("QuotaExceeded", 403)
 NOTICED_SECONDS = 20

@@ -18,7 +18,7 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 
 from ops.config.environment import SNAPSHOT_SECONDS
-from tests.functional.every_kind import MIB, bytes_of, fill
+from tests.functional.sample_objects import MIB, bytes_of, fill
 from tests.support import warm_start
 from tests.support.aws_session import SESSION
 from tests.support.local_cluster import LocalCluster

@@ -37,7 +37,7 @@ from placement.runtime.clock import SystemClock
 from tests.functional.conftest import error_of
 from tests.support import warm_start
 from tests.support.iam_clients import client_of
-from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess, served
+from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess, processes_of, served
 from tests.support.waiting import eventually
 
 
@@ -411,22 +411,6 @@ def has_printed(store: StoreProcess, text: str) -> bool:
     """Return whether the store's output contains a text."""
     store.read(0)
     return text in store.output
-
-
-def processes_of(store: StoreProcess, role: str) -> list[int]:
-    """Return the PIDs of the store's processes with this role."""
-    assert store.process is not None
-    found = []
-    for entry in Path("/proc").iterdir():
-        if entry.name.isdigit():
-            try:
-                name = (entry / "cmdline").read_text()
-                parent = int((entry / "stat").read_text().rpartition(")")[2].split()[1])
-            except OSError:
-                continue
-            if parent == store.process.pid and name.startswith(f"ostraka {role}"):
-                found.append(int(entry.name))
-    return sorted(found)
 
 
 @pytest.mark.filterwarnings("ignore:Unverified HTTPS request")

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.functional.conftest import empty_and_delete, error_of
-from tests.functional.test_post_object import upload
+from tests.support.form_uploads import upload
 from tests.support.store_process import StoreProcess, served
 from tests.support.waiting import eventually
 

@@ -9,7 +9,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 from ops.machine.directory import MachineDirectory, MachineSettings
 from ops.machine.set_up import create_cluster
-from tests.functional.test_lost_etcd_data import members_at
+from tests.functional.etcd_faults import members_at
 from tests.support.health_oracle import HealthOracle
 from tests.support.machines import (
     START_SECONDS,

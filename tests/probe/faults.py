@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterable
 from types import TracebackType
 
-from tests.functional.test_cluster import is_responding
+from tests.support.cluster_clients import is_responding
 from tests.support.health_oracle import check_health
 from tests.support.local_cluster import LocalCluster, Member
 from tests.support.waiting import eventually

@@ -21,7 +21,7 @@ from ops.admin.drives.views import cluster_reports
 from ops.admin.object_locate import ShardLocator
 from ops.keeper.job_status import RepairStatus, read_job_statuses
 from ops.store.clients import Clients as ClusterClients
-from tests.functional.test_cluster import (
+from tests.support.cluster_clients import (
     BUCKET,
     Clients,
     check,

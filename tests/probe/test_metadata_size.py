@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from ops.monitoring.metadata_headroom import OBJECT_SIZE_BYTES
-from tests.functional.test_cluster import client_of
+from tests.support.cluster_clients import client_of
 from tests.support.local_cluster import LocalCluster
 
 OBJECTS = int(os.environ.get("SIZED_OBJECTS", "1000"))

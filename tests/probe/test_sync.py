@@ -17,8 +17,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.functional.test_cluster import client_of, fetch, is_responding
 from tests.probe.faults import Killer, in_turn
+from tests.support.cluster_clients import client_of, fetch, is_responding
 from tests.support.load_balancers import balancer_of
 from tests.support.local_cluster import LocalCluster, Member, free_ports
 from tests.support.store_process import CLEAN_ENVIRONMENT

@@ -215,3 +215,19 @@ def served(
         assert running.stop() == 0, running.output
     finally:
         running.kill()
+
+
+def processes_of(store: StoreProcess, role: str) -> list[int]:
+    """Return the PIDs of the store's processes with this role."""
+    assert store.process is not None
+    found = []
+    for entry in Path("/proc").iterdir():
+        if entry.name.isdigit():
+            try:
+                name = (entry / "cmdline").read_text()
+                parent = int((entry / "stat").read_text().rpartition(")")[2].split()[1])
+            except OSError:
+                continue
+            if parent == store.process.pid and name.startswith(f"ostraka {role}"):
+                found.append(int(entry.name))
+    return sorted(found)

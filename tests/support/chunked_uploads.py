@@ -1,10 +1,7 @@
-"""Request bodies as other SDKs send them: aws-chunked inside chunked encoding, with no length."""
+"""Uploads objects with aws-chunked encoding inside HTTP chunked encoding."""
 
-import base64
 import http.client
-import zlib
 from collections.abc import Iterator
-from typing import Any
 from urllib.parse import urlsplit
 
 from botocore.auth import S3SigV4Auth
@@ -14,7 +11,7 @@ from botocore.credentials import Credentials
 from tests.support.store_process import StoreProcess
 
 
-def put(store: StoreProcess, path: str, data: bytes, checksum: str) -> tuple[int, bytes]:
+def put_chunked(store: StoreProcess, path: str, data: bytes, checksum: str) -> tuple[int, bytes]:
     """Send a chunked PUT with a CRC32 trailer, and return the response's status and body."""
     pieces = [data[start : start + 65_536] for start in range(0, len(data), 65_536)]
 
@@ -44,18 +41,3 @@ def put(store: StoreProcess, path: str, data: bytes, checksum: str) -> tuple[int
         return response.status, response.read()
     finally:
         connection.close()
-
-
-def test_a_body_without_length_is_stored_and_its_trailer_verified(
-    store: StoreProcess, s3: Any, bucket: str
-) -> None:
-    data = bytes(range(256)) * 8192  # 2 MiB
-    right = base64.b64encode(zlib.crc32(data).to_bytes(4, "big")).decode()
-    status, body = put(store, f"/{bucket}/chunked", data, right)
-    assert status == 200, body
-    assert s3.get_object(Bucket=bucket, Key="chunked")["Body"].read() == data
-    wrong = base64.b64encode(bytes(4)).decode()
-    status, body = put(store, f"/{bucket}/other", data, wrong)
-    assert status == 400
-    assert b"BadDigest" in body
-    assert s3.list_objects_v2(Bucket=bucket)["KeyCount"] == 1

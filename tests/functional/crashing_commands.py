@@ -19,6 +19,28 @@ from pathlib import Path
 from tests.functional.killed_starts import PR_SET_CHILD_SUBREAPER
 from tests.support.store_process import CLEAN_ENVIRONMENT
 
+CRASHING_MIGRATION = """
+import os, signal
+import ops.rebuild.migration as migration
+from ops.cli.main import main
+migration.BATCH_KEYS = 20
+put, finish = migration._Migration._put, migration._Migration._finish
+
+async def dying_put(self, before, after, puts):
+    await put(self, before, after, puts)
+    if {at} <= after.keys:
+        os.kill(os.getpid(), signal.SIGKILL)
+
+async def dying_finish(self, now):
+    await finish(self, now)
+    os.kill(os.getpid(), signal.SIGKILL)
+
+migration._Migration._put = dying_put
+migration._Migration._finish = dying_finish
+main()
+"""
+"""A program that runs the real command and kills it once `at` keys, or all keys, are copied."""
+
 
 @functools.cache
 def _parent() -> subprocess.Popen[str]:

@@ -9,9 +9,9 @@ from botocore.exceptions import ClientError
 from typer.testing import CliRunner
 
 from ops.cli.admin.main import admin
-from tests.functional import dying_commands
-from tests.functional.every_kind import fill
-from tests.functional.test_migration import DYING
+from tests.functional import crashing_commands
+from tests.functional.crashing_commands import CRASHING_MIGRATION
+from tests.functional.sample_objects import fill
 from tests.support.machines import PORT, Machine, killed_at_the_end, new_machines
 from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess
 from tests.support.waiting import eventually
@@ -29,12 +29,14 @@ def machines(tmp_path: Path, own_store: StoreProcess) -> Iterator[list[Machine]]
         yield made
 
 
-def up_dying(machine: Machine, at: int) -> subprocess.CompletedProcess[str]:
+def up_until_killed(machine: Machine, at: int) -> subprocess.CompletedProcess[str]:
     """Run `ostraka up` and kill it once `at` keys, or all keys, are copied."""
     # A child of `up` does the copying, so kill both.
     everybody = "[os.kill(one, signal.SIGKILL) for one in (os.getppid(), os.getpid())]"
-    program = DYING.format(at=at).replace("os.kill(os.getpid(), signal.SIGKILL)", everybody)
-    return dying_commands.run(program, machine.command(), CLEAN_ENVIRONMENT)
+    program = CRASHING_MIGRATION.format(at=at).replace(
+        "os.kill(os.getpid(), signal.SIGKILL)", everybody
+    )
+    return crashing_commands.run(program, machine.command(), CLEAN_ENVIRONMENT)
 
 
 def shards_on(host: str, machine: Machine) -> int:
@@ -57,11 +59,11 @@ def test_up_converts_a_store_to_a_cluster_despite_kills(
     assert first.process.wait(30) == 2
     assert "in use by another ostraka process: stop that one first" in first.output
     assert own_store.stop() == 0
-    assert up_dying(first, at=20).returncode == -9
+    assert up_until_killed(first, at=20).returncode == -9
     _, output = own_store.run_to_end()
     assert f"continue with `ostraka up --dir {own_store.directory}`" in output
     # Kill it after everything is copied and verified, but before DIR records that.
-    killed = up_dying(first, at=10**9)
+    killed = up_until_killed(first, at=10**9)
     assert killed.returncode == -9
     assert "resuming after" in killed.stdout
 
@@ -84,7 +86,7 @@ def test_canceled_conversion_leaves_the_store_unchanged(
 ) -> None:
     check = fill(own_store.client())
     own_store.stop()
-    assert up_dying(machines[0], at=20).returncode == -9
+    assert up_until_killed(machines[0], at=20).returncode == -9
     result = CliRunner().invoke(admin, ["migrate", str(own_store.directory), "--cancel"])
     assert result.exit_code == 0, result.output
     check(own_store.start().client())
