@@ -154,9 +154,7 @@ def trusts_directly(trust: Policy, request: AccessRequest) -> bool:
 def is_allowed_by_identity(
     request: AccessRequest, identity: Sequence[Policy], session: Policy | None = None
 ) -> bool:
-    """Return whether the caller's identity and session policies allow a request, as for IAM
-    actions.
-    """
+    """Return whether the caller's identity and session policies alone allow a request."""
     if session is not None and not allows(session, request):
         return False
     own = _evaluate_identity(request, identity)

@@ -41,7 +41,6 @@ def _matches_any(patterns: Iterable[str], text: str) -> bool:
 
 
 def requested_headers(value: str) -> tuple[str, ...]:
-    """Return the names in an Access-Control-Request-Headers value, in lower case."""
     return tuple(name for part in value.split(",") if (name := part.strip().lower()))
 
 

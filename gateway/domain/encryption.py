@@ -176,9 +176,7 @@ def _spec_from_default(
 def parse_default_encryption(
     algorithm: str, key_id: str, bucket_key: bool, blocked: tuple[str, ...]
 ) -> DefaultEncryption:
-    """Validate a bucket's default encryption, with "" for omitted values. Raises
-    EncryptionError.
-    """
+    """Validate a bucket's default encryption ("" for omitted values). Raises EncryptionError."""
     if algorithm == _KMS_DUAL:
         raise EncryptionError(
             EncryptionErrorCode.NOT_IMPLEMENTED,
@@ -201,9 +199,7 @@ def parse_default_encryption(
 
 
 def parse_key_id(text: str) -> str:
-    """Return the master key id in an id or ARN, or the default key for "". Raises
-    EncryptionError.
-    """
+    """Return the key id in an id or ARN, or the default for "". Raises EncryptionError."""
     if not text:
         return DEFAULT_KMS_KEY
     found = _KEY_ARN.fullmatch(text)

@@ -13,7 +13,7 @@ from gateway.domain.tags import Tags
 
 DAY_MS: Final = 24 * 60 * 60 * 1000
 _LAST_DAY_MS: Final = 253_402_214_400_000
-"""31 December 9999. Rules may specify later expiries, but responses cannot format them."""
+"""The latest expiry time that responses can format: 31 December 9999."""
 
 
 class Transition(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
@@ -66,7 +66,10 @@ class Expiry(NamedTuple):
 
 
 def due_ms(since_ms: int, days: int, day_ms: int = DAY_MS) -> int:
-    """Return the time `days` after `since_ms`, rounded up to midnight UTC for real-length days."""
+    """Return the time `days` after `since_ms`, rounded up to midnight UTC.
+
+    There is no rounding if `day_ms` is not the length of a real day.
+    """
     due = min(since_ms + days * day_ms, _LAST_DAY_MS)
     return due if day_ms != DAY_MS else -(-due // day_ms) * day_ms
 

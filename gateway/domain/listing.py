@@ -101,9 +101,7 @@ def after_start(start: bytes, prefix: bytes, delimiter: bytes) -> ListingPositio
 
 
 def common_prefix(key: bytes, prefix: bytes, delimiter: bytes) -> bytes | None:
-    """Return the key up to and including the first delimiter after `prefix`, or None if it has
-    none.
-    """
+    """Return the key up to and including the first delimiter after `prefix`, or None."""
     if not key.startswith(prefix):
         return None
     found = key.find(delimiter, len(prefix))

@@ -11,9 +11,7 @@ from dataclasses import dataclass
 PART_NUMBER_MAX = 10_000
 PART_SIZE_BYTES_MAX = 5 << 30
 PART_SIZE_BYTES_MIN = 5 << 20
-"""Minimum size of every part but the last. The largest object has 10,000 parts of 5 GiB (48.8
-TiB).
-"""
+"""Minimum size of every part but the last. An object can have 10,000 parts of up to 5 GiB."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -42,7 +42,7 @@ UploadPosition = AfterUpload | AfterKey | PastPrefix
 
 @dataclass(frozen=True, slots=True)
 class UploadItem(Generic[T]):
-    """A stored upload. `value` is None if it is completed and must not be listed."""
+    """A multipart upload in a listing. `value` is None if it is completed and must be skipped."""
 
     key: bytes
     upload_id: bytes

@@ -31,7 +31,6 @@ class UsageAmount(NamedTuple):
 
     @property
     def positive_part(self) -> "UsageAmount":
-        """This amount with negative values replaced by zero."""
         return UsageAmount(max(self.size_bytes, 0), max(self.objects, 0))
 
 

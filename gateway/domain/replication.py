@@ -23,8 +23,10 @@ from gateway.domain.versions import (
 )
 
 REPLICA_HEADER: Final = "x-ostraka-replica"
-"""The header that makes a replica keep its version id and date. It also requires that the version
-does not exist yet. Other stores ignore it and assign their own.
+"""The header that makes a replica keep its source's version id and date.
+
+A write with this header creates the version only if it does not exist yet. Other stores ignore the
+header.
 """
 REMOTE_NAME: Final = re.compile(r"[A-Za-z0-9_-]{1,80}")
 DESTINATIONS_MAX: Final = 10
@@ -33,7 +35,7 @@ _DESTINATION_ID_SIZE_BYTES: Final = 8
 _DIGITS_MAX: Final = 15
 _ORDER_MAX: Final = 1 << 63
 _MODIFIED_MS_MAX: Final = _ORDER_MAX // 10**6
-"""Orders are in nanoseconds, so this is the latest time that an order can represent."""
+"""The latest time that a replica can have, because version orders are in nanoseconds."""
 _ARN: Final = re.compile(r"arn:aws[a-z-]*:s3:::(?:([^/]*)/)?([^/]+)")
 
 
@@ -54,9 +56,7 @@ class ReplicationRule(msgspec.Struct, array_like=True, frozen=True, kw_only=True
     storage_class: str = ""
     account: str = ""
     disabled: tuple[str, ...] = ()
-    """The unsupported elements that the client set to Disabled, kept so that they can be
-    returned.
-    """
+    """The unsupported elements that the client set to Disabled, kept to be returned as given."""
     existing: bool | None = None
     """Whether existing versions are replicated too, or None if unspecified."""
 
@@ -75,7 +75,7 @@ class Replication(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
     role: str
     rules: tuple[ReplicationRule, ...]
     earlier: str = ""
-    """The destination of legacy version records, which date from when a bucket had only one."""
+    """The destination of old version records that name none, because buckets had only one."""
 
     @property
     def destinations(self) -> dict[bytes, str]:
@@ -135,9 +135,7 @@ def parse_replica(text: str) -> Replica | None:
 
 
 def target_of(arn: str) -> ReplicationTarget | None:
-    """Parse a destination ARN of the form `arn:aws:s3:::REMOTE/BUCKET`. Return None if
-    malformed.
-    """
+    """Parse a destination ARN, `arn:aws:s3:::REMOTE/BUCKET`. Return None if it is malformed."""
     found = _ARN.fullmatch(arn)
     return None if found is None else ReplicationTarget(found[1] or "", found[2])
 

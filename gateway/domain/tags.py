@@ -19,9 +19,7 @@ _RESERVED_PREFIX: Final = "aws:"
 
 
 class TagError(Exception):
-    """A tag set is invalid. `reason` is sent to the client, and `key` is the offending tag's
-    key.
-    """
+    """A tag set is invalid. `reason` is sent to the client, and `key` names the offending tag."""
 
     def __init__(self, reason: str, key: str = "") -> None:
         super().__init__(reason)
@@ -57,9 +55,7 @@ def _utf16_length(text: str) -> int:
 
 
 def _has_valid_characters(text: str) -> bool:
-    """Return whether text has only letters, combining marks, digits, spaces and allowed
-    punctuation.
-    """
+    """Return whether text has only letters, marks, digits, spaces and allowed punctuation."""
     return all(
         character.isalnum()
         or character in _PUNCTUATION

@@ -22,7 +22,8 @@ T = TypeVar("T")
 class VersionPosition(NamedTuple):
     """The point at which a version listing starts or continues.
 
-    If `below` is set (with AT), it starts at the versions of `key` whose order is lower than that.
+    With mode AT and `below` set, the listing starts at the newest version of `key` whose order is
+    lower than `below`.
     """
 
     origin: StartMode
@@ -74,9 +75,7 @@ class VersionQuery:
 
 @dataclass(slots=True)
 class VersionListing(Generic[T]):
-    """The result of a version listing. If truncated, `last` is its last version or common
-    prefix.
-    """
+    """The result of a version listing. If truncated, `last` is its last version or prefix."""
 
     items: list[VersionItem[T]]
     prefixes: list[bytes]
@@ -84,9 +83,7 @@ class VersionListing(Generic[T]):
 
 
 def after_key_marker(marker: bytes, prefix: bytes, delimiter: bytes) -> VersionPosition | None:
-    """Return the start position for a key marker without a version: after all the key's
-    versions.
-    """
+    """Return the listing position after all versions of the marker's key."""
     position = after_marker(marker, prefix, delimiter)
     return None if position is None else VersionPosition(position.origin, position.key)
 

@@ -62,7 +62,7 @@ class VersionStamp(NamedTuple):
 
 
 UNVERSIONED = VersionStamp(b"", 0)
-"""The stamp of every object in a bucket that never had versioning."""
+"""The version id and order of every object in a bucket that never had versioning."""
 
 
 def new_stamp(versioning: str, *, above: int, now_ns: int, random: bytes) -> VersionStamp:
@@ -79,13 +79,12 @@ def new_stamp(versioning: str, *, above: int, now_ns: int, random: bytes) -> Ver
 
 
 def make_version_id(order: int, random: bytes) -> bytes:
-    """Build a version id from an order and 16 random bytes."""
     assert len(random) == RANDOM_SIZE_BYTES
     return _mask_order(order, random).to_bytes(_ORDER_SIZE_BYTES, "big") + random
 
 
 def is_valid_stamp(stamp: VersionStamp, versioning: str, *, above: int) -> bool:
-    """Return whether a stamp suits the bucket's versioning state and has an order above `above`."""
+    """Return whether a version id suits the versioning state and its order exceeds `above`."""
     return bool(stamp.version_id) == (versioning == ENABLED) and stamp.order > above
 
 

@@ -30,9 +30,7 @@ class Redirect(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
 
 
 class RoutingRule(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
-    """A website redirect and its conditions. With `status`, it applies only to that error
-    status.
-    """
+    """A website redirect and its conditions. With `status`, it applies only to that HTTP error."""
 
     redirect: Redirect
     prefix: str | None = None
@@ -54,8 +52,9 @@ def document_key(website: Website, key: str) -> str:
 
 
 def find_routing_rule(website: Website, key: str, status: int | None = None) -> RoutingRule | None:
-    """Return the first routing rule for a key, before its lookup or after it failed with
-    `status`.
+    """Return the first routing rule that matches a key, or None.
+
+    `status` is the HTTP error of the key's lookup, or None before the lookup.
     """
     for rule in website.rules:
         if rule.status == status and key.startswith(rule.prefix or ""):
@@ -64,9 +63,7 @@ def find_routing_rule(website: Website, key: str, status: int | None = None) -> 
 
 
 def location_of(rule: RoutingRule, key: str, *, protocol: str, host: str) -> str:
-    """Return the URL to which a rule redirects a request that arrived with this protocol and
-    host.
-    """
+    """Return the URL to which a rule redirects a request made with this protocol and host."""
     redirect, replacement = rule.redirect, ""
     if redirect.key is not None:
         replacement, key = redirect.key, ""

@@ -35,18 +35,14 @@ class BucketEntry(NamedTuple):
 
     @property
     def key(self) -> bytes:
-        """The bucket's metadata key."""
         return keys.bucket(self.name)
 
     @property
     def unchanged(self) -> Compare:
-        """A compare that holds while the bucket is unchanged. Every commit in the bucket includes
-        it.
-        """
+        """A transaction condition that the bucket is unchanged. Every commit includes it."""
         return unchanged(keys.bucket(self.name), self.mod_revision)
 
     def object_key(self, key: str) -> bytes:
-        """Return the metadata key for the object with this S3 key."""
         return keys.object_(self.bucket_id, key.encode())
 
 
@@ -74,7 +70,6 @@ class CommittedDelete(msgspec.Struct, frozen=True, gc=False):
 
 
 def object_entry(record_key: bytes, found: KeyValue | None) -> ObjectEntry | None:
-    """Decode an object's record. Return None if the key was not found."""
     if found is None:
         return None
     return ObjectEntry(record_key, decode(ObjectRecord, found.value), found.mod_revision)

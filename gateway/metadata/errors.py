@@ -115,9 +115,9 @@ def contention_error(
 
 
 class CommitPreconditionFailed(MetadataError):
-    """Metadata that a commit depends on has changed. Read `key` again and decide again.
+    """Metadata that a commit depends on has changed, so the commit must be prepared again.
 
-    The key is that of the map epoch, a damage mark, a copy's source or an upload.
+    `key` is the changed key: that of the cluster map, a damage mark, a copy's source or an upload.
     """
 
     def __init__(self, key: bytes) -> None:
@@ -126,9 +126,9 @@ class CommitPreconditionFailed(MetadataError):
 
 
 class NewKeyPredictionFailed(MetadataError):
-    """A write was not committed because its key already exists or its cached bucket is stale.
+    """A write skipped its lookup, but the key already exists or the cached bucket is stale.
 
-    Look up the object and start the write again.
+    Nothing was committed. Look up the object and start the write again.
     """
 
     def __init__(self, bucket: str) -> None:
@@ -136,7 +136,7 @@ class NewKeyPredictionFailed(MetadataError):
 
 
 class GroupReclaimed(MetadataError):
-    """The sweep claimed a new blob as an orphan before it was committed. Store the blob again."""
+    """A new blob was claimed for deletion as an orphan before its commit. Store it again."""
 
     def __init__(self, group: bytes) -> None:
         super().__init__(f"group {group.hex()} was reclaimed before its commit")
@@ -152,9 +152,7 @@ class NoSuchAccount(MetadataError):
 
 
 class AccountInUse(MetadataError):
-    """The account cannot be deleted because it owns buckets or IAM entities, or is the root
-    account.
-    """
+    """The account cannot be deleted: it owns buckets or IAM entities, or is the root account."""
 
 
 class AccountInvalid(MetadataError):
@@ -174,9 +172,7 @@ class NoSuchDestination(MetadataError):
 
 
 class UnsealFailed(MetadataError):
-    """A stored secret cannot be decrypted, because the cluster key is wrong or the record is
-    damaged.
-    """
+    """A stored secret cannot be decrypted: the cluster key is wrong or the record is damaged."""
 
 
 class SessionExpired(MetadataError):

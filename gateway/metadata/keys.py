@@ -126,12 +126,10 @@ def escape(key: bytes) -> bytes:
 
 
 def unescape(escaped: bytes) -> bytes:
-    """Return the S3 key for an escaped key."""
     return escaped.replace(b"\x00\xff", b"\x00") if 0 in escaped else escaped
 
 
 def map_epoch(epoch: Epoch) -> bytes:
-    """Return the key of one epoch's cluster map."""
     return b"m/epoch/" + epoch.to_bytes(8, "big")
 
 
@@ -141,19 +139,15 @@ def window(number: int) -> bytes:
 
 
 def window_number(key: bytes) -> int:
-    """Return the number of the write window with this key."""
     return int.from_bytes(key[len(WINDOWS) :], "big")
 
 
 def long_read(group: bytes, lease: int) -> bytes:
-    """Return the key that records that the process holding `lease` is still reading a blob
-    group.
-    """
+    """Return the key that protects a blob group while the holder of `lease` reads it."""
     return LONG_READS + group + lease.to_bytes(8, "big")
 
 
 def group_of_long_read(key: bytes) -> bytes:
-    """Return the id of the blob group in a long read's key."""
     return key[len(LONG_READS) : -8]
 
 
@@ -170,12 +164,10 @@ def access_key(access_key_id: str) -> bytes:
 
 
 def account_by_canonical_id(canonical_id: str) -> bytes:
-    """Return the key that maps a canonical id to its account id."""
     return b"c/" + canonical_id.encode()
 
 
 def account_name(name: str) -> bytes:
-    """Return the key that maps an account name to its account id."""
     return b"s/" + name.encode()
 
 
@@ -200,7 +192,6 @@ def identity_name(account_id: str, kind: str, name: str) -> bytes:
 
 
 def members_of(account_id: str, group_id: str) -> bytes:
-    """Return the key prefix of an IAM group's members."""
     return identities_of(account_id) + b"m/" + group_id.encode() + b"/"
 
 
@@ -210,7 +201,6 @@ def attachments_of(account_id: str, policy_id: str) -> bytes:
 
 
 def owned_buckets(account_id: str) -> bytes:
-    """Return the key prefix of the index of an account's buckets."""
     return OWNED_BUCKETS + account_id.encode() + b"/"
 
 
@@ -239,7 +229,10 @@ def marker(object_key: bytes) -> bytes:
 
 
 def null_version(object_key: bytes) -> bytes:
-    """Return the key that stores the order of an object's null version while it is noncurrent."""
+    """Return the key of the pointer to an object's noncurrent null version.
+
+    The pointer holds the order of that version, which the id "null" does not contain.
+    """
     return b"y/" + object_key[2:]
 
 
@@ -259,7 +252,6 @@ def order_suffix(order: int) -> bytes:
 
 
 def order_of_version(version_key: bytes) -> int:
-    """Return the order encoded in a noncurrent version's key."""
     return _ORDER_MAX - int.from_bytes(version_key[-8:], "big")
 
 
@@ -276,7 +268,6 @@ def object_of_upload(upload_key: bytes) -> bytes:
 
 
 def uploads_of(bucket_id: BucketId) -> bytes:
-    """Return the key prefix of a bucket's multipart uploads."""
     return UPLOADS + bucket_id
 
 
@@ -290,7 +281,6 @@ def finished_upload(upload_key: bytes) -> bytes:
 
 
 def parts_of(upload_id: UploadId) -> bytes:
-    """Return the key prefix of an upload's parts."""
     return PARTS + upload_id
 
 
@@ -329,12 +319,15 @@ def record_of_reference(key: bytes) -> bytes:
 
 
 def reduced_width(record_key: bytes) -> bytes:
-    """Return the key that queues an object of reduced width for re-encoding when drives return."""
+    """Return the key that queues an object for re-encoding because it has too few shards.
+
+    Such objects were written while drives were offline.
+    """
     return REDUCED_WIDTH + record_key
 
 
 def damage(partition: Partition, slot: Slot) -> bytes:
-    """Return the key that marks that a committed write skipped a drive of a partition."""
+    """Return the key of a damage mark: a note that a write to `partition` skipped a drive."""
     return DAMAGE + partition.to_bytes(2, "big") + slot.to_bytes(2, "big")
 
 
@@ -344,7 +337,6 @@ def marked_slot(key: bytes) -> bytes:
 
 
 def kms_key(key_id: str) -> bytes:
-    """Return the metadata key of a master key in the local key ring."""
     return KMS_KEYS + key_id.encode()
 
 
@@ -354,14 +346,15 @@ def snapshot_parts(number: int) -> bytes:
 
 
 def snapshot_part(number: int, part: int) -> bytes:
-    """Return the key of a snapshot part, which is also the owner key in its shards' envelopes."""
+    """Return the metadata key of one part of a metadata snapshot.
+
+    The part's shards also store this key in their headers, as their owner.
+    """
     return snapshot_parts(number) + part.to_bytes(4, "big")
 
 
 def traffic_of(span: bytes) -> bytes:
-    """Return the key prefix of the traffic history at one resolution, named by the letter
-    `span`.
-    """
+    """Return the key prefix of the traffic history at the resolution named by `span`."""
     return TRAFFIC + span
 
 
@@ -371,7 +364,6 @@ def traffic(span: bytes, number: int) -> bytes:
 
 
 def size_history(bucket_id: BucketId | bytes) -> bytes:
-    """Return the key of a bucket's size history."""
     return SIZES + bucket_id
 
 
@@ -430,7 +422,7 @@ def replication(queue: bytes, order: int, commit_id: bytes, *, is_new: bool) -> 
 
 
 def backfill(queue: bytes) -> bytes:
-    """Return the key that tracks how many of a bucket's existing versions were added to a queue."""
+    """Return the key that tracks progress in queueing existing versions for replication."""
     return BACKFILLS + queue[len(REPLICATIONS) :]
 
 
@@ -470,7 +462,6 @@ def with_destination(key: bytes, destination: bytes) -> bytes:
 
 
 def bucket_of_queue(queue: bytes) -> BucketId:
-    """Return the id of the bucket that a replication queue belongs to."""
     return BucketId(queue[len(REPLICATIONS) : _BUCKET_SIZE_BYTES])
 
 

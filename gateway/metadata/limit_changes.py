@@ -1,5 +1,4 @@
-"""Changes quotas and store-wide settings. Every process follows them by a watch, within
-milliseconds."""
+"""Changes quotas and store-wide settings. Other processes see changes in milliseconds."""
 
 from collections.abc import Callable
 
@@ -48,7 +47,6 @@ async def set_account_quota(metadata: Metadata, name_or_id: str, quota: Quota | 
 
 
 async def read_quota(metadata: Metadata, key: bytes) -> Quota | None:
-    """Read the quota stored at a metadata key, or None if there is none."""
     (found,) = await metadata.metastore.get_many([key])
     return None if found is None else decode(QuotaRecord, found.value).quota
 
@@ -60,7 +58,6 @@ async def read_usage(metadata: Metadata, bucket_id: bytes) -> UsageRecord | None
 
 
 async def store_settings(metadata: Metadata) -> StoreSettings:
-    """Read the current store-wide settings."""
     (found,) = await metadata.metastore.get_many([keys.STORE_SETTINGS])
     return StoreSettings() if found is None else decode(StoreSettings, found.value)
 

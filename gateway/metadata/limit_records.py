@@ -5,9 +5,7 @@ from gateway.metadata.records import Record
 
 
 class QuotaRecord(Record, frozen=True, kw_only=True):
-    """A stored quota, where -1 means unlimited. `name` is the bucket's name, or "" for an
-    account.
-    """
+    """A stored quota, where -1 means unlimited. `name` is the bucket's, or "" for an account."""
 
     name: str = ""
     size_bytes_max: int = -1

@@ -44,9 +44,7 @@ async def bind_principals(
 
 
 async def _resolve_arn(identities: Identities, arn: str) -> PolicyPrincipal | None:
-    """Resolve an ARN to a unique id. Return None for accounts and for unsupported principal
-    types.
-    """
+    """Resolve an ARN to a unique id. Return None for accounts and unsupported principals."""
     session = ""
     if found := _USER_OR_ROLE_ARN.fullmatch(arn):
         account_id, kind, name = found[1], _KINDS[found[2]], found[3]

@@ -138,7 +138,7 @@ class ListedChecksum(Record, frozen=True, kw_only=True):
 
 
 class ListedObject(Record, frozen=True, kw_only=True):
-    """The leading fields of an ObjectRecord, for listings. `Raw` fields are skipped undecoded."""
+    """The leading fields of an ObjectRecord, for listings. `Raw` fields are not decoded."""
 
     owner: str
     group: msgspec.Raw
@@ -212,8 +212,7 @@ class KmsKeyVersion(Record, frozen=True, kw_only=True):
 class KmsKeyRecord(Record, frozen=True, kw_only=True):
     """A master key of the local key ring.
 
-    The latest version wraps data keys, and every version can unwrap. Version n is `versions[n -
-    1]`.
+    The latest version wraps data keys, and every version can unwrap. Versions are numbered from 1.
     """
 
     key_id: str

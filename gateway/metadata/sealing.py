@@ -27,9 +27,7 @@ class SealingKey:
         return f"SealingKey({self.name!r})"
 
     def seal(self, secret: bytes, belongs_to: bytes, randomness: Randomness) -> bytes:
-        """Encrypt a secret and return nonce and ciphertext. Decryption needs the same
-        `belongs_to`.
-        """
+        """Encrypt a secret, bound to `belongs_to`, and return the nonce and ciphertext."""
         nonce = randomness.token(NONCE_SIZE_BYTES)
         return nonce + self._cipher.encrypt(nonce, secret, belongs_to)
 

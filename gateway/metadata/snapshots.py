@@ -23,11 +23,11 @@ from placement.membership.records import DRIVES, LEADERS, MACHINES, NODES, PROGR
 PAGES = "pages"
 CHANGES = "changes"
 PART_SIZE_BYTES = 1 << 20
-"""A part ends once it reaches this size. Pages are not split."""
+"""Size at which a snapshot part is closed. A page of keys is never split between parts."""
 COMPLETE_SNAPSHOTS_KEPT = 2
 """Number of complete snapshots to keep. Older ones are deleted."""
 LOG_SIZE_BYTES_MIN = 64 << 20
-"""A change log smaller than this never triggers a new snapshot early."""
+"""Minimum size of the change log before its length can trigger an early snapshot."""
 _PAYLOAD_VERSION = b"\x01"
 _INFLATED_SIZE_BYTES_MAX = 256 << 20
 _EXCLUDED_PREFIXES = (
@@ -152,7 +152,6 @@ def is_included(key: bytes) -> bool:
 
 
 def filter_included(changes: Iterable[KeyChange]) -> list[KeyChange]:
-    """Return only the changes to keys that snapshots include."""
     return [change for change in changes if not change[0].startswith(_EXCLUDED_PREFIXES)]
 
 
@@ -176,7 +175,6 @@ def decode_changes(data: bytes) -> list[KeyChange]:
 
 
 def digest_of(data: bytes) -> bytes:
-    """Return the digest of a snapshot part's blob, for `SnapshotPart.digest`."""
     return xxhash.xxh3_128_digest(data)
 
 
@@ -188,9 +186,9 @@ def size_of(changes: Iterable[KeyChange]) -> int:
 def has_passed(state: SnapshotState, number: int, part: int) -> bool:
     """Return whether the snapshot writer has reached or passed this part.
 
-    If so, a blob that the part's key does not name can never be named once `state` is rewritten. A
-    higher snapshot number comes from another incarnation of the metadata and never counts as
-    passed.
+    If so, a blob of this part that the metadata does not refer to is an orphan: rewriting `state`
+    stops the writer from still committing it. A higher snapshot number comes from another copy of
+    the metadata and never counts as passed.
     """
     return (number, part) <= (state.number, state.parts)
 

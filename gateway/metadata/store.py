@@ -122,7 +122,7 @@ class Metadata:
         transactions: Transactions | None = None,
         buckets: Buckets | None = None,
     ) -> None:
-        """The canary passes its own `transactions` and `buckets`."""
+        """Create the repository. Only the canary passes `transactions` and `buckets`."""
         self.metastore = metastore
         self.transactions = transactions or Transactions(
             metastore, clock=clock, randomness=randomness
@@ -251,9 +251,7 @@ class Metadata:
         )
 
     async def delete_bucket(self, name: str, principal: Principal) -> None:
-        """Delete an empty bucket. Raises NoSuchBucket, NotBucketOwner, BucketNotEmpty or
-        BucketBusy.
-        """
+        """Delete an empty bucket. Raises the errors of `Buckets.delete`."""
         await self.buckets.delete(name, principal, is_counted=self.quotas.active)
 
     async def change_bucket(
@@ -265,7 +263,6 @@ class Metadata:
     async def owned_buckets(
         self, principal: Principal, *, prefix: str, after: str, region: str | None, limit: int
     ) -> OwnedBuckets:
-        """Return a page of the buckets that the principal's account owns."""
         return await self.buckets.list_owned(
             principal.account_id, prefix=prefix, after=after, region=region, limit=limit
         )

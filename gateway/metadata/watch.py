@@ -40,7 +40,6 @@ class PrefixWatcher:
         self._tasks: list[asyncio.Task[None]] = []
 
     def start(self) -> None:
-        """Start the watch tasks in the running event loop."""
         assert not self._tasks
         self._tasks = [
             start_supervised(partial(self._follow, prefix), self._clock, f"watch of {prefix!r}")
@@ -48,7 +47,6 @@ class PrefixWatcher:
         ]
 
     async def close(self) -> None:
-        """Cancel the watch tasks and wait for them."""
         for task in self._tasks:
             await cancel_and_wait(task)
         self._tasks = []

@@ -45,7 +45,6 @@ class WatchedCache:
         return self._loaded.is_set()
 
     def start(self) -> None:
-        """Start the task that reads the keys and watches them."""
         assert self._task is None
         self._task = start_supervised(self._follow, self._clock, f"mirror of {self._prefix!r}")
 

@@ -15,7 +15,7 @@ class StreamBody:
         self.trailers: dict[str, str] = {}
         self._groups = stream.chunks()
         self._pieces: list[memoryview] = []
-        """The unread pieces of the current chunk group, in reverse order."""
+        """The unread buffers of the stream's current batch, in reverse order."""
 
     async def read_into(self, buffer: memoryview) -> int:
         """Fill the buffer and return the byte count, which is short only at the end of the body."""

@@ -13,9 +13,7 @@ from placement.schemes import Scheme
 from storage_node.io.shard_file import BLOCK_SIZE_BYTES
 
 LATE_BUFFERS_PER_BUFFER = 3
-"""Extra buffers that slow clients may hold, per regular buffer. This is up to 48 MiB per
-process.
-"""
+"""Extra buffers that slow clients may hold, per regular buffer (up to 48 MiB per process)."""
 UNUSED_SECONDS = 1.0
 """Buffers that are unused for this long are freed, so an idle process holds none."""
 BATCH_STRIPES = 2
@@ -27,8 +25,8 @@ more use more memory and overlap less with receiving.
 class BufferPool:
     """A pool of up to `count` buffers of `size_bytes`, allocated on demand and freed when idle.
 
-    It allows one extra buffer for each that is marked late, up to `late_max`. Use it from one event
-    loop only.
+    Up to `late_max` buffers held by slow clients do not count toward the limit. Use the pool from
+    one event loop only.
     """
 
     def __init__(self, size_bytes: int, count: int, late_max: int = 0) -> None:
@@ -41,13 +39,12 @@ class BufferPool:
         self._free: list[memoryview] = []
         """A stack: the most recently used buffer is reused first."""
         self._unused = 0
-        """How many free buffers have stayed unused since the timer was set."""
+        """The number of free buffers that have stayed unused since the idle timer started."""
         self._timer: asyncio.TimerHandle | None = None
         self._waiting: deque[asyncio.Future[memoryview]] = deque()
 
     @property
     def has_waiters(self) -> bool:
-        """Whether any request is waiting for a buffer."""
         return any(not waiter.done() for waiter in self._waiting)
 
     async def acquire(self) -> memoryview:
@@ -76,16 +73,14 @@ class BufferPool:
         return None
 
     def abandon(self) -> None:
-        """Write off an acquired buffer that will never be released, so that another can be
-        allocated.
-        """
+        """Stop counting a buffer that will never be released, so that it can be replaced."""
         self._allocated -= 1
         self._allocate_for_waiters()
 
     def mark_late(self) -> bool:
-        """Mark an acquired buffer as late, which allows one extra buffer until `unmark_late`.
+        """Exempt a buffer held by a slow client from the pool's limit until `unmark_late`.
 
-        Return False if too many buffers are late already.
+        Return False if too many buffers are exempt already.
         """
         if self._late == self._late_max:
             return False
@@ -94,7 +89,7 @@ class BufferPool:
         return True
 
     def unmark_late(self) -> None:
-        """Undo one `mark_late`, and free a surplus buffer if there is one."""
+        """Count a slow client's buffer toward the limit again, and free any surplus buffer."""
         self._late -= 1
         if self._free and self._allocated > self._count + self._late:
             self._take_free()
@@ -139,7 +134,10 @@ class BufferPool:
 
 @dataclass(frozen=True, slots=True)
 class BatchLayout:
-    """The positions of stripes in a receive buffer, and of each shard's part in a region."""
+    """The positions of a batch's stripes in the receive buffer and of its encoded shards.
+
+    The encoded shards lie side by side in a second buffer, called a region.
+    """
 
     stripes: int
     """Number of stripes per batch."""
@@ -167,7 +165,7 @@ class BatchLayout:
         return cls(stripes, slot, regions, part)
 
     def region_start(self, index: int) -> int:
-        """Return the offset of shard `index`'s part in a region."""
+        """Return the offset of shard `index` in the buffer that holds an encoded batch."""
         return 0 if self.regions == 1 else index * self.part_size_bytes
 
 
@@ -180,9 +178,7 @@ class WriteBuffers:
     """
 
     def __init__(self, scheme: Scheme, count: int, before: "WriteBuffers | None" = None) -> None:
-        """Size the pools for `scheme`, its reduced-width forms and everything that `before`
-        fits.
-        """
+        """Size the pools for `scheme` at any width, and at least as large as `before`."""
         buffer, region = _sizes_of(scheme)
         if before is not None:
             buffer = max(buffer, before.buffers.size_bytes)
@@ -204,7 +200,10 @@ class WriteBuffers:
 
 
 def _sizes_of(scheme: Scheme) -> tuple[int, int]:
-    """Return the buffer and region sizes for a full batch, or one stripe at reduced width."""
+    """Return the sizes of the receive buffer and the encoding buffer that `scheme` needs.
+
+    They fit a full batch, or one stripe at reduced width.
+    """
     full = _region_size_bytes(scheme.k, scheme.m, scheme.stripe_size_bytes, BATCH_STRIPES)
     narrow = _region_size_bytes(min(2, scheme.k), scheme.m, scheme.stripe_size_bytes, 1)
     return BATCH_STRIPES * (scheme.stripe_size_bytes + scheme.k), max(full, narrow)
@@ -217,8 +216,6 @@ def _region_size_bytes(k: int, m: int, stripe_size_bytes: int, stripes: int) -> 
 
 
 def _allocate_prefaulted(size_bytes: int) -> memoryview:
-    """Allocate anonymous memory with its pages populated, so that first use causes no page
-    faults.
-    """
+    """Allocate anonymous memory with its pages populated, to avoid later page faults."""
     flags = mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS | getattr(mmap, "MAP_POPULATE", 0)
     return memoryview(mmap.mmap(-1, size_bytes, flags=flags))

@@ -29,9 +29,9 @@ async def commit_blob(
     """Make a staged blob's shards durable, then publish the record that `build` creates for it.
 
     `publish(record, encoded record, stored)` runs the metadata transaction. With `use_carrier` it
-    must honor `stored.carrier`. If drives fail or the map changes, the blob is staged again (with a
-    new `BlobRef`) or its compares are renewed. The blob is discarded after a definite failure, but
-    never after an unknown outcome.
+    must run it through `stored.carrier`, which sends the shards in the same call. If drives fail or
+    the map changes, the blob is staged again (with a new `BlobRef`) or its compares are renewed.
+    The blob is discarded after a definite failure, but never after an unknown outcome.
     """
     stored: StoredBlob | None = None
     publishing = False

@@ -33,9 +33,7 @@ class DamageReports:
         """Number of reports sent since startup."""
 
     def report(self, location: ShardSource, blob: BlobId) -> None:
-        """Report in the background that a shard of the blob is missing or damaged at this
-        location.
-        """
+        """Report in the background that the blob's shard at `location` is missing or damaged."""
         shard = (location.drive, ShardId(blob, location.index))
         now = asyncio.get_running_loop().time()
         reported_at = self._reported_at.get(shard, -math.inf)

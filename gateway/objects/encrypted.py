@@ -40,9 +40,7 @@ _LABEL = b"ostraka blob v1\x00"
 
 
 class BlobCipher:
-    """Encrypts and decrypts one blob's blocks with AES-256-GCM. Never encrypt two bodies with
-    it.
-    """
+    """Encrypts and decrypts one blob's blocks with AES-256-GCM. Never reuse it for other data."""
 
     def __init__(self, data_key: bytes, salt: bytes) -> None:
         self._aead = AESGCM(hmac.digest(data_key, _LABEL + salt, "sha256"))
@@ -71,7 +69,6 @@ class BlobCipher:
             raise _authentication_error(number) from error
 
     def seal_all(self, data: bytes) -> bytes:
-        """Encrypt an entire small body."""
         if len(data) <= BLOCK_PLAIN_SIZE_BYTES:
             return self.seal(0, data) if data else b""
         view, size = memoryview(data), BLOCK_PLAIN_SIZE_BYTES
@@ -157,9 +154,7 @@ class EncryptingBody:
         return self._body.trailers
 
     async def read_into(self, buffer: memoryview) -> int:
-        """Fill the buffer with ciphertext and return the byte count, which is short only at the
-        end.
-        """
+        """Fill the buffer with ciphertext. Return the byte count, short only at the end."""
         filled = self._take_spill(buffer)
         while filled < len(buffer) and not self._ended:
             blocks = (len(buffer) - filled) // BLOCK_STORED_SIZE_BYTES
@@ -206,7 +201,6 @@ class EncryptingBody:
         return plain
 
     async def _wait_for_hashing(self) -> None:
-        """Wait for the hashing in progress."""
         hashing, self._hashing = self._hashing, ()
         for future in hashing:
             await future

@@ -11,9 +11,7 @@ handoff.
 
 
 class Hashing(Protocol):
-    """The digests of a body (`gateway.s3.checksums.Digests`), split so that two threads can update
-    them.
-    """
+    """A body's digests, with MD5 separate from the rest so that two threads can update them."""
 
     def update_md5(self, buffer: memoryview) -> None:
         """Add the bytes to the MD5 digest."""
@@ -33,9 +31,7 @@ class NoHashing:
 
 
 async def hash_whole(digests: Hashing, data: bytes, threads: Executor | None = None) -> None:
-    """Hash a body that is entirely in memory. A large body uses `threads` or the default
-    executor.
-    """
+    """Hash a body that is in memory. A large body uses `threads` or the default executor."""
     if len(data) <= INLINE_SIZE_BYTES_MAX:
         _update_digests(digests, data)
     else:

@@ -65,9 +65,7 @@ class Objects(Protocol):
         *,
         scheme: Scheme | None = None,
     ) -> StagedWrite:
-        """Receive a body of unknown size, up to `size_bytes_max`. `StagedWrite.ref` has the actual
-        size.
-        """
+        """Receive a body of unknown size, up to `size_bytes_max`."""
         ...
 
     async def stage_bytes(
@@ -98,7 +96,7 @@ class Objects(Protocol):
         ...
 
     async def renew(self, staged: StagedWrite) -> StoredBlob:
-        """Return fresh compares for a stored blob whose earlier compares no longer hold.
+        """Return fresh commit conditions for a stored blob whose earlier ones failed.
 
         Raises `PlacementChanged` if too few shards are where readers will look for them.
         """
@@ -121,9 +119,7 @@ class Objects(Protocol):
         ...
 
     async def require_shards(self, refs: Sequence[BlobRef]) -> None:
-        """Raise `BlobDamaged` if any of the blobs has too few shards left. No shard data is
-        read.
-        """
+        """Raise `BlobDamaged` if any blob has too few shards left, without reading data."""
         ...
 
     async def read(self, pieces: Sequence[tuple[BlobRef, int, int]]) -> ResponseStream:

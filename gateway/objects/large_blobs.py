@@ -30,7 +30,7 @@ from storage_node.interface import Outcome, StagedShard
 from storage_node.io.shard_file import BLOCK_SIZE_BYTES, ShardFile
 
 AppendToShard = Callable[[int, Sequence[Buffer]], Awaitable[bool]]
-"""Sends part of the shard with the given index to its node, and returns False on failure."""
+"""A function that sends data for one shard index to its node, and returns False on failure."""
 
 LATE_SECONDS = 20.0
 """A drive counts as failed if its write takes this long and at least half of the other writes have
@@ -39,13 +39,11 @@ finished.
 STALLED_SECONDS = 60.0
 """The write timeout when most writes are still running, as when drives share a busy disk."""
 IDLE_SECONDS = 0.05
-"""A request that takes this long to fill a buffer releases its other buffer and its regions."""
+"""Time to fill a buffer after which a slow request must release its other pooled memory."""
 SLOW_SECONDS = 1.0
-"""If a request takes this long to fill a buffer, the pool may allocate an extra one."""
+"""Time to fill a buffer after which the pool may allocate an extra one for other requests."""
 FILL_SECONDS = 60.0
-"""A request that takes this long to fill a buffer (under 35 kB/s) times out if others are
-waiting.
-"""
+"""Time to fill a buffer (under 35 kB/s) after which a request fails if others are waiting."""
 LANES_MAX = 2
 """Maximum number of batches of one body that are being encoded or written at once."""
 
@@ -61,7 +59,7 @@ class WriterThreads:
 
 @dataclass(slots=True)
 class _Batch:
-    """Consecutive stripes in one buffer."""
+    """Consecutive stripes of a body that are received into one buffer and encoded together."""
 
     buffer: memoryview
     first: int
@@ -85,7 +83,7 @@ class _BatchWrite:
     """A batch that is being encoded or written to disk."""
 
     region: memoryview | None
-    """None for the final partial blocks, which are not in a region."""
+    """The buffer that holds the encoded shards, or None when writing their final partial blocks."""
     writes: dict[Future[None], list[_ShardPiece]] = field(default_factory=dict)
 
 
@@ -102,8 +100,9 @@ class LargeWriter:
         may_end_early: bool = False,
         bind_checksums: bool = True,
     ) -> None:
-        """`bind_checksums` means that all readers support checksums bound to a fragment's
-        position.
+        """Prepare a write. Set `bind_checksums` only if all readers support it.
+
+        It binds each fragment's checksum to the fragment's position.
         """
         self._staged = staged
         self._may_end_early = may_end_early
@@ -127,12 +126,12 @@ class LargeWriter:
         self._coding: list[Future[None]] = []
         self._lanes: deque[_BatchWrite] = deque()
         self._abandoned: list[Future[None]] = []
-        """Disk operations that are no longer awaited but may still be running."""
+        """Disk operations that the request has given up on but that may still be running."""
         self._cleanup_task: asyncio.Task[None] | None = None
         self.full: set[int] = set()
         """The failed shard indices whose drives were full."""
         self.remote: dict[int, memoryview] = {}
-        """The current batch's parts for shards that must be sent to their nodes."""
+        """The current batch's encoded data for shards that must be sent to their nodes."""
 
     async def receive(self, body: DecodedBody, append: AppendToShard) -> None:
         """Read the body to its end and write its shards.
@@ -238,7 +237,9 @@ class LargeWriter:
         filled: asyncio.Event,
         limit: asyncio.Timeout,
     ) -> None:
-        """Release a slow request's regions and second buffer, and mark `buffer` late until it is
+        """Release a slow request's other pooled memory while it fills `buffer`.
+
+        If filling takes much longer, `buffer` stops counting toward the pool's limit until it is
         full.
         """
         await self._finish_encoding(append)
@@ -296,19 +297,17 @@ class LargeWriter:
         self._files.clear()
 
     async def _clean_up_lanes(self) -> None:
-        """Free the regions that a failed request left in use.
+        """Free the encoding buffers that a failed request left in use.
 
         The wait for a stuck disk is limited, because failed requests would otherwise come to hold
-        every region.
+        every buffer.
         """
         while self._lanes:
             await self._free_oldest()
         self._release_when_idle([])
 
     def _defer_release(self, futures: Sequence[Future[None]], buffers: list[memoryview]) -> bool:
-        """If a future is still running, call `_release_when_idle` again after it and return
-        True.
-        """
+        """Return True, and retry releasing the buffers later, if a future is still running."""
         running = next((future for future in futures if not future.done()), None)
         if running is None:
             return False
@@ -380,7 +379,7 @@ class LargeWriter:
             await self._finish_oldest_write()
 
     async def _finish_oldest_write(self) -> None:
-        """Wait until the oldest batch is written, and free its region."""
+        """Wait until the oldest batch is on disk, and free its encoding buffer."""
         lane = self._lanes[0]
         await self._free_oldest()
         for write in lane.writes:
@@ -414,7 +413,7 @@ class LargeWriter:
     def _abandon_write(self, write: Future[None], pieces: Sequence[_ShardPiece]) -> None:
         """Mark the drives of a hung write as failed.
 
-        The kernel may still read the write's region, so the region is not reused.
+        The kernel may still read the write's buffer, so the buffer is not reused.
         """
         self._staged.failed.update(piece.index for piece in pieces)
         self._abandoned.append(write)
@@ -474,9 +473,9 @@ class LargeWriter:
         self._submit(lane, pieces)
 
     def _lay_out(self, batch: _Batch, region: memoryview, at: int) -> int:
-        """Write each shard's checksums and fragments into its part of the region, starting at `at`.
+        """Encode a batch into `region`, writing each shard's data from offset `at` of its part.
 
-        Return the offset at which they end.
+        Return the offset at which the checksums and fragments end.
         """
         k, width = self._codec.k, self._layout.regions
         starts = [self._layout.region_start(index) for index in range(width)]
@@ -524,7 +523,6 @@ class LargeWriter:
 
 
 async def _wait_for_event(event: asyncio.Event, seconds: float) -> bool:
-    """Wait up to `seconds` for the event, and return whether it was set."""
     try:
         async with asyncio.timeout(seconds):
             await event.wait()

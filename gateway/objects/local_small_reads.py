@@ -28,9 +28,7 @@ class LocalNodeReader(Protocol):
 
 
 class LocalSmallReader:
-    """Reads small blobs from their drives in the newest map, leaving all problems to
-    `BlobReader`.
-    """
+    """Reads small blobs from local drives. Any problem makes the caller use `BlobReader`."""
 
     def __init__(self, nodes: Mapping[str, NodeInterface], topology: Topology) -> None:
         self._nodes = nodes
@@ -38,9 +36,7 @@ class LocalSmallReader:
         self._topology = topology
 
     def _reader(self, name: str) -> LocalNodeReader | None:
-        """Return the node's client if it supports synchronous reads. The check is cached per
-        client.
-        """
+        """Return the node's client if it supports synchronous reads, caching the check."""
         node = self._nodes.get(name)
         if node is None:
             return None

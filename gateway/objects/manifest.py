@@ -14,7 +14,6 @@ _decoder = msgspec.msgpack.Decoder(tuple[PartRef, ...])
 
 
 def encode_parts(parts: Sequence[PartRef]) -> bytes:
-    """Encode a part table as the contents of a manifest blob."""
     return _VERSION + msgspec.msgpack.encode(list(parts))
 
 

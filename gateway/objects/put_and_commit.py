@@ -14,7 +14,7 @@ _STORED = Outcome.STORED
 
 
 class ShardsWithCommit:
-    """A `ShardCarrier` for a small blob whose shards and metadata go to the same process."""
+    """Sends a small blob's shards and its commit transaction to one process in a single call."""
 
     def __init__(
         self, staged: StagedBytes, envelope: Callable[[int], bytes], joint: PutAndCommitClient
@@ -25,9 +25,7 @@ class ShardsWithCommit:
         self._joint = joint
 
     async def txn(self, txn: Txn) -> TxnResult:
-        """Store the shards and run the transaction, recording which shards a discard must
-        delete.
-        """
+        """Store the shards and run the transaction, noting the stored shards for cleanup."""
         targets = self._staged.plan.targets
         try:
             outcomes, result = await self._joint.put_and_commit(self._puts, self._payload, txn)

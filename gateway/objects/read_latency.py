@@ -3,7 +3,7 @@
 HEDGE_SECONDS_MIN = 0.05
 HEDGE_SECONDS_MAX = 1.0
 HEDGE_FACTOR = 6.0
-"""A read is late after this multiple of the average latency, within the bounds above."""
+"""Multiple of the average latency after which a spare shard is requested too."""
 
 
 class ReadLatency:
@@ -13,7 +13,6 @@ class ReadLatency:
         self._seconds = HEDGE_SECONDS_MIN / HEDGE_FACTOR
 
     def add(self, seconds: float) -> None:
-        """Add the duration of one read step to the average."""
         self._seconds += (seconds - self._seconds) / 16
 
     @property

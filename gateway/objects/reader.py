@@ -1,4 +1,4 @@
-"""Reads blobs, using data shards first and spares for failed or late ones.
+"""Reads blobs, using data shards first and spares for failed or slow ones.
 
 Every fragment is verified. A blob is read in steps of whole stripes. The output consists of views
 of the buffers that the drives returned, and only missing data fragments are decoded. A read holds
@@ -116,9 +116,7 @@ class BlobReader:
         self._context.topology.record_slow(location.drive)
 
     def unreadable_error(self, good_count: int) -> BlobDamaged:
-        """Return the error for a blob with only `good_count` readable shards after every
-        attempt.
-        """
+        """Return the error for a blob of which only `good_count` shards could be read."""
         text = f"only {good_count} of the {self.geometry.k} required shards can be read"
         offline = {location.drive for location in self._failed} - {
             location.drive for location in self._bad
@@ -283,9 +281,9 @@ class _StepFetch:
                     self._reader.record_timeout(location)
 
     def _hedge(self) -> None:
-        """Mark the outstanding reads as late, so that spare shards are requested.
+        """Request spare shards because the outstanding reads are taking too long.
 
-        Late reads that shared a request are resent separately, so that one slow drive does not
+        Slow reads that shared a request are resent separately, so that one slow drive does not
         delay the others.
         """
         for locations in list(self._pending.values()):
@@ -385,7 +383,6 @@ class BlobStream:
 
     @classmethod
     def of(cls, data: bytes) -> "BlobStream":
-        """Return a stream over bytes in memory."""
         return cls(len(data), (data,), _empty_stream())
 
     async def chunks(self) -> AsyncIterator[Sequence[Buffer]]:

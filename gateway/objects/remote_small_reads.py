@@ -14,9 +14,7 @@ from storage_node.interface import CHECKSUM_SIZE_BYTES, GetShard, NodeInterface,
 
 
 class RemoteSmallReader:
-    """Reads the best copy of a small blob, leaving slow, missing or damaged copies to
-    `BlobReader`.
-    """
+    """Reads one copy of a small blob. If it is slow or bad, the caller must use `BlobReader`."""
 
     def __init__(
         self, nodes: Mapping[str, NodeInterface], topology: Topology, latency: ReadLatency

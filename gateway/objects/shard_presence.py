@@ -57,9 +57,7 @@ class _ShardSearch:
             raise BlobDamaged(text)
 
     def _expected_nodes(self) -> set[str]:
-        """Return the nodes that should hold the shards, skipping unhealthy drives as a write
-        would.
-        """
+        """Return the nodes that a write would choose for the shards, given drive health."""
         names: set[str] = set()
         unhealthy = self._topology.unhealthy
         for ref in self._incomplete:

@@ -91,9 +91,7 @@ class _Shards:
             self._fragments = codec_for(scheme.k, scheme.m).encode(staged.data)
 
     def message(self, indices: Iterable[int], drives: Iterable[MapDrive]) -> "Message":
-        """Build the message that stores these shards on one node. Identical copies are sent
-        once.
-        """
+        """Build the message that stores these shards on one node, sending copies only once."""
         blob, envelope, targets = self._blob, self._envelope, zip(indices, drives, strict=True)
         if self._copy is not None:
             length = sum(map(len, self._copy))

@@ -23,18 +23,16 @@ class StagedBytes:
     group: GroupId
     plan: WritePlan
     map_compare: Compare
-    """The compare for the cluster map that `plan` is based on."""
+    """The transaction condition that the cluster map used for `plan` is still current."""
     data: bytes
     requested_scheme: Scheme | None = None
     """The requested scheme, or None for the default."""
     stored: dict[int, MapDrive] = field(default_factory=dict)
     """The drive on which `commit` stored each shard. It differs from the plan after a failure."""
     failed_slots: tuple[Slot, ...] = ()
-    """The planned drives that failed. They get damage marks even if another drive took the
-    shard.
-    """
+    """The planned drives that failed. They are marked for repair even if others took the shards."""
     window: Compare | None = None
-    """The write window that was open when storing began."""
+    """The condition that limits how late the blob may be committed, taken when storing began."""
 
 
 @dataclass(slots=True, eq=False)
@@ -45,19 +43,18 @@ class StagedFiles:
     group: GroupId
     plan: WritePlan
     map_compare: Compare
-    """The compare for the cluster map that `plan` is based on."""
+    """The transaction condition that the cluster map used for `plan` is still current."""
     shards: tuple[StagedShard, ...]
     requested_scheme: Scheme | None = None
     failed: set[int] = field(default_factory=set)
     stored: dict[int, MapDrive] = field(default_factory=dict)
     """The drive on which each shard was committed."""
     window: Compare | None = None
-    """The write window that was open when storing began."""
+    """The condition that limits how late the blob may be committed, taken when storing began."""
 
 
 StagedBlob = StagedBytes | StagedFiles
 
 
 def geometry_of(ref: BlobRef) -> StripeGeometry:
-    """Return how a stored blob is divided into stripes and fragments."""
     return StripeGeometry(ref.k, ref.stripe_size_bytes, ref.size_bytes)

@@ -83,7 +83,7 @@ class ObjectStore:
         buffers: int = BUFFERS_DEFAULT,
         marks_damage: bool = True,
     ) -> None:
-        """`marks_damage` is False only for blobs that are deleted at once and never need repair."""
+        """Create the store. Clear `marks_damage` only if its blobs never need repair."""
         self._marks_damage = marks_damage
         self._nodes = nodes
         self._topology = topology
@@ -206,9 +206,7 @@ class ObjectStore:
     def defer_commit(
         self, staged: StagedWrite, owner_key: bytes, record: bytes
     ) -> StoredBlob | None:
-        """Defer storing a small blob's shards to its transaction, or return None if not
-        possible.
-        """
+        """Prepare to send a small blob's shards with its transaction, or return None."""
         blob, joint = _as_staged_blob(staged), self._joint
         if joint is None or not isinstance(blob, StagedBytes):
             return None
@@ -224,7 +222,7 @@ class ObjectStore:
         )
 
     async def renew(self, staged: StagedWrite) -> StoredBlob:
-        """Re-evaluate stored shards under the current map, after a commit's compares failed.
+        """Return fresh commit conditions for a stored blob, under the current cluster map.
 
         Raises `PlacementChanged` if the partition's drive order changed or too few shards are where
         readers will look, because a shard must never be acknowledged on a draining or drained
@@ -321,9 +319,9 @@ class ObjectStore:
     def _plan(
         self, size_bytes: int, scheme: Scheme | None = None, group: GroupId | None = None
     ) -> tuple[BlobId, WritePlan, Compare]:
-        """Return a new blob id, its write plan, and the compare for the map that the plan used.
+        """Return a new blob id, its write plan, and the condition that the map is unchanged.
 
-        The commit must use that compare even if a newer map is known by then. Blobs of metadata
+        The commit must use that condition even if a newer map is known by then. Blobs of metadata
         snapshots get ids that end in `SNAPSHOT_ID_SUFFIX`.
         """
         if not self._ids:
@@ -348,9 +346,7 @@ class ObjectStore:
         *,
         may_end_early: bool = False,
     ) -> StagedFiles:
-        """Stage a large body in shard files, making a new plan whenever a drive fails to open
-        one.
-        """
+        """Stage a large body in shard files, choosing other drives if a file fails to open."""
         for _ in range(len(self._topology.map.drives) + 1):
             blob, plan, map_compare = self._plan(size_bytes, scheme, group)
             ref = _make_blob_ref(blob, plan, size_bytes)
@@ -388,8 +384,8 @@ class ObjectStore:
     ) -> StoredBlob:
         """Check that enough shards were stored, and return the requirements for the commit.
 
-        Damage marks are normally written here, so that the commit only compares them. With
-        `marks_in_commit` the commit writes them, because the keeper keeps removing them.
+        Skipped drives are marked for repair here, so that the commit only checks the marks. With
+        `marks_in_commit` the commit writes the marks, because the keeper keeps removing them.
         """
         plan = blob.plan
         assert blob.window is not None, "commit() sets the write window first"
@@ -421,8 +417,7 @@ class ObjectStore:
         return StoredBlob(blob.ref, tuple(compares), tuple(puts), plan.reduced_width)
 
     def _write_buffers(self, scheme: Scheme) -> WriteBuffers:
-        """Return the pools for large writes, creating them on first use or if `scheme` needs more
-        room.
+        """Return the buffer pools for large writes, creating larger ones if `scheme` needs it.
 
         Writes in progress keep their old pools.
         """
@@ -437,7 +432,7 @@ def _as_staged_blob(staged: StagedWrite) -> StagedBlob:
 
 
 def _group_of(blob: StagedBlob) -> GroupId | None:
-    """Return the group that a restaged blob must keep, or None if the blob is its own group."""
+    """Return the blob group to keep when a blob is staged again, or None if it is its own."""
     return None if blob.group == blob.ref.blob else blob.group
 
 

@@ -52,7 +52,7 @@ UPGRADE_REMINDER_SECONDS = 60.0
 PLANS_MAX = 1 << 14
 MARKS_MAX = 1 << 16
 SLOW_SECONDS = 5.0
-"""How long reads avoid a drive after it responded late."""
+"""How long reads avoid a drive after a slow response."""
 
 MARK = b"\x01"
 """The value of a damage mark. All information is in the key."""
@@ -97,7 +97,7 @@ class Topology:
         self._full_at: dict[DriveId, float] = {}
         self._slow_until: dict[DriveId, float] = {}
         self.loads = DriveLoads()
-        """Updated by readers and from the nodes' reports."""
+        """The estimated load of each drive, from reads and from the nodes' reports."""
         self._writable: frozenset[Slot] = frozenset()
         self._recovering: frozenset[DriveId] = frozenset()
         self._lost: frozenset[DriveId] = frozenset()
@@ -109,9 +109,7 @@ class Topology:
         self._tasks: list[asyncio.Task[None]] = []
 
     async def start(self) -> None:
-        """Load the map and the drives' state, then keep both current. Raises
-        `MetastoreUnavailable`.
-        """
+        """Load and start following the map and drive health. Raises `MetastoreUnavailable`."""
         await self._load()
         await self.poll()
         if self._view is not None:
@@ -122,7 +120,6 @@ class Topology:
         ]
 
     async def close(self) -> None:
-        """Stop watching the map and polling the drives."""
         if self._view is not None:
             with contextlib.suppress(ValueError):
                 self._view.changed.remove(self._members_changed)
@@ -134,12 +131,11 @@ class Topology:
 
     @property
     def map(self) -> ClusterMap:
-        """The newest cluster map."""
         return self._current.map
 
     @property
     def earlier_maps(self) -> tuple[ClusterMap, ...]:
-        """The maps of the open epochs, whose shards may not all have been moved yet."""
+        """The earlier cluster maps whose shards may not all have been moved yet."""
         return tuple(placement.map for placement in self._earlier)
 
     @property
@@ -149,12 +145,12 @@ class Topology:
 
     @property
     def map_compare(self) -> Compare:
-        """The compare for a commit whose shards were placed by the newest map."""
+        """The transaction condition that the newest known cluster map is still current."""
         return self._map_compare
 
     @property
     def window_compare(self) -> Compare:
-        """The compare for the write window in which new shards are stored."""
+        """The transaction condition that limits how late a blob stored now may be committed."""
         return self._window_compare
 
     def is_open(self, window: Compare) -> bool:
@@ -204,7 +200,7 @@ class Topology:
         return self._current.write_order(blob, width)
 
     def read_orders(self, blob: BlobId, width: int = 0) -> list[tuple[MapDrive, ...]]:
-        """Return the drives that may hold the blob's shards, for each open epoch, newest first."""
+        """Return the drives that may hold a blob's shards under each map in use, newest first."""
         orders = [self._current.read_order(blob, width)]
         for placement in self._earlier:
             order = placement.read_order(blob, width)
@@ -235,7 +231,7 @@ class Topology:
 
     @property
     def lacks_room(self) -> bool:
-        """Whether some drives are full, and writes would have enough drives if they were not."""
+        """Whether writes lack enough drives only because some drives are full."""
         full = [
             drive
             for drive in self._current.map.drives
@@ -257,9 +253,7 @@ class Topology:
         self._recompute_health()
 
     def record_unreachable(self, node: str) -> None:
-        """Record that a node is unreachable, so that its drives are avoided until it reports
-        again.
-        """
+        """Avoid an unreachable node's drives until the node reports again."""
         now = self._clock.monotonic()
         for drive in self._current.map.drives:
             if drive.node == node:
@@ -274,8 +268,7 @@ class Topology:
     # Damage marks
 
     async def ensure_marks(self, partition: Partition, slots: Sequence[Slot]) -> list[bytes]:
-        """Write the marks that say a write skipped these drives of a partition, and return the
-        keys.
+        """Mark these drives of a partition for repair, and return the keys of the marks.
 
         Marks that this process wrote earlier are assumed to exist. Raises `MetastoreUnavailable`.
         """
@@ -329,7 +322,7 @@ class Topology:
                 del self._full_at[report.drive]
 
     def _served_elsewhere(self, node: str, drive: DriveId) -> bool:
-        """Return whether another node is registered for the drive, so this one has a stale copy."""
+        """Return whether another node serves the drive, so that `node` has a stale copy."""
         record = None if self._view is None else self._view.drives.get(drive)
         return record is not None and record.node != node
 
@@ -345,7 +338,7 @@ class Topology:
         return self._placement
 
     async def _load(self) -> int:
-        """Load the newest map and those of open epochs. Return the revision to watch from."""
+        """Load every cluster map still in use, and return the revision to watch from."""
         known = self._read_revision
         for _ in range(8):
             found_current, found_windows = await self._metastore.read([_CURRENT, _WINDOWS])
@@ -374,9 +367,7 @@ class Topology:
         raise MetastoreUnavailable("the cluster map changes faster than it can be read")
 
     async def _maps_of(self, newest: ClusterMap) -> dict[Epoch, ClusterMap]:
-        """Load the maps that a map depends on: those of its open epochs and of all their
-        lineages.
-        """
+        """Load the earlier maps still in use, and the maps from which placement is derived."""
         known = {epoch: stored for epoch, stored in self._by_epoch.items() if epoch < newest.epoch}
         wanted = {*newest.open_epochs, *newest.lineage}
         while True:
@@ -405,9 +396,7 @@ class Topology:
         self._recompute_health(changed=True)
 
     def _rebuild_placements(self) -> None:
-        """Rebuild the placement tables for the nodes that now serve the drives, reusing unchanged
-        ones.
-        """
+        """Rebuild the placement tables for the drives' current nodes, reusing unchanged ones."""
         newest, *earlier = [self._with_current_nodes(stored) for stored in self._stored]
         known = (
             list(self._earlier) if self._placement is None else [self._placement, *self._earlier]

@@ -18,7 +18,7 @@ ACCESS_KEYS_MAX: Final = 2
 GROUPS_OF_USER_MAX: Final = 10
 ATTACHED_MAX: Final = 10
 MANAGED_POLICY_SIZE_MAX: Final = 6144
-"""Like all policy size limits, this counts characters without whitespace."""
+"""Maximum size of a managed policy, in characters other than whitespace."""
 TRUST_POLICY_SIZE_MAX: Final = 2048
 SESSION_POLICY_SIZE_MAX: Final = 2048
 SESSION_SECONDS_MIN: Final = 900
@@ -101,7 +101,6 @@ def arn(account_id: str, kind: EntityKind, path: str, name: str) -> str:
 
 
 def session_arn(account_id: str, role_name: str, session_name: str) -> str:
-    """Return the ARN of an assumed-role session."""
     return f"arn:aws:sts::{account_id}:assumed-role/{role_name}/{session_name}"
 
 
@@ -138,21 +137,18 @@ def name_in_arn(text: str, account_id: str, kind: EntityKind) -> str | None:
 
 
 def no_such_entity_error(kind: EntityKind, name: str) -> IamError:
-    """Return the NoSuchEntity error for an entity, with AWS's message."""
     return IamError(
         IamErrorCode.NO_SUCH_ENTITY, f"The {kind.word} with name {name} cannot be found."
     )
 
 
 def already_exists_error(kind: EntityKind, name: str) -> IamError:
-    """Return the EntityAlreadyExists error for an entity, with AWS's message."""
     return IamError(
         IamErrorCode.ENTITY_ALREADY_EXISTS, f"{kind.title} with name {name} already exists."
     )
 
 
 def access_denied_error(caller_arn: str, permission: str, resource: str) -> IamError:
-    """Return the AccessDenied error for an IAM action, with AWS's message."""
     return IamError(
         IamErrorCode.ACCESS_DENIED,
         f"User: {caller_arn} is not authorized to perform: {permission} on resource: {resource}",
@@ -160,7 +156,6 @@ def access_denied_error(caller_arn: str, permission: str, resource: str) -> IamE
 
 
 def limit_exceeded_error(what: str, quota: int) -> IamError:
-    """Return the LimitExceeded error for an IAM quota, with AWS's message."""
     return IamError(IamErrorCode.LIMIT_EXCEEDED, f"Cannot exceed quota for {what}: {quota}")
 
 

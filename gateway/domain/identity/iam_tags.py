@@ -21,9 +21,7 @@ _RESERVED_PREFIX: Final = "aws:"
 
 
 def validate_tags(kind: EntityKind, tags: Sequence[tuple[str, str]]) -> Tags:
-    """Return a request's tags, rejecting duplicate and reserved keys with IamError
-    (InvalidInput).
-    """
+    """Return a request's tags. Raises IamError (InvalidInput) for duplicate or reserved keys."""
     if len({_normalize_key(kind, key) for key, _ in tags}) < len(tags):
         raise IamError(
             IamErrorCode.INVALID_INPUT,
@@ -57,9 +55,7 @@ def remove_tags(kind: EntityKind, present: Tags, keys: Iterable[str]) -> Tags:
 
 
 def tag_values(tags: Tags, key: str) -> tuple[str, ...] | None:
-    """Return the values of the tag `key` for a policy condition, ignoring case, or None if
-    absent.
-    """
+    """Return the values of a tag for a policy condition, ignoring key case, or None if absent."""
     return tuple(value for each, value in tags if each.lower() == key.lower()) or None
 
 

@@ -63,5 +63,4 @@ _BY_ARN: Final = {each.arn: each for each in ALL}
 
 
 def managed_policy(arn: str) -> ManagedPolicy | None:
-    """Return the built-in policy with this ARN, or None."""
     return _BY_ARN.get(arn)

@@ -51,9 +51,7 @@ class PolicyVersions:
         return next((each for each in self.newest_first if each.number == number), None)
 
     def with_new(self, document: bytes, now_ms: int, *, as_default: bool) -> "PolicyVersions":
-        """Return a copy with a new version that has the next number. Raises IamError
-        (LimitExceeded).
-        """
+        """Return a copy with a new, next-numbered version. Raises IamError (LimitExceeded)."""
         if 1 + len(self.others) >= VERSIONS_MAX:
             raise IamError(
                 IamErrorCode.LIMIT_EXCEEDED,
@@ -66,16 +64,13 @@ class PolicyVersions:
         return replace(self, others=(*self.others, new), highest_number=new.number)
 
     def with_default(self, chosen: PolicyVersion) -> "PolicyVersions":
-        """Return a copy in which `chosen` is the default version."""
         if chosen == self.default:
             return self
         left = tuple(each for each in self.others if each != chosen)
         return replace(self, default=chosen, others=(*left, self.default))
 
     def without(self, version: PolicyVersion) -> "PolicyVersions":
-        """Return a copy without `version`. Raises IamError (DeleteConflict) if it is the
-        default.
-        """
+        """Return a copy without `version`. Raises IamError if it is the default version."""
         if version == self.default:
             raise IamError(
                 IamErrorCode.DELETE_CONFLICT, "Cannot delete the default version of a policy."

@@ -58,7 +58,6 @@ class WebToken:
 
     @property
     def issuer(self) -> str:
-        """The URL of the identity provider that issued the token."""
         return self._required_string("iss")
 
     @property

@@ -15,7 +15,7 @@ from gateway.domain.policy.principals import Principals, read_principals
 from gateway.domain.policy.wildcards import Pattern
 
 BUCKET_POLICY_SIZE_BYTES_MAX = 20 * 1024
-"""Source: S3 User Guide, "Bucket policies": 20 KB."""
+"""Maximum size of a bucket policy. Source: S3 User Guide, "Bucket policies"."""
 DEPTH_MAX = 10
 VERSIONS: Final = ("2012-10-17", "2008-10-17")
 _FIELDS: Final = frozenset({"Version", "Id", "Statement"})
@@ -46,9 +46,7 @@ class Statement:
     """Whether `actions` came from NotAction, so that the statement covers all other actions."""
     resources: tuple[Pattern, ...]
     negates_resources: bool
-    """Whether `resources` came from NotResource, so that the statement covers all other
-    resources.
-    """
+    """Whether `resources` came from NotResource, so that the statement covers all others."""
     conditions: tuple[Condition, ...]
 
 

@@ -39,7 +39,6 @@ class _ParsedValue:
         self._value = parse(text)
 
     def matches(self, text: str, lookup: VariableLookup) -> bool:
-        """Parse the request's value and compare it with the policy's."""
         try:
             return self._compare(self._parse(text), self._value)
         except (ValueError, OverflowError):
@@ -131,9 +130,7 @@ _BETWEEN_PARTS: Final = re.compile(r":(?![^${}]{0,256}\})")
 
 
 class _ArnPattern:
-    """An ARN pattern that is matched field by field. Wildcards span colons only in the last
-    field.
-    """
+    """An ARN pattern, matched field by field. Wildcards span colons only in the last field."""
 
     __slots__ = ("_parts",)
 
@@ -146,7 +143,6 @@ class _ArnPattern:
         self._parts = tuple(Pattern(part, variables=variables) for part in parts)
 
     def matches(self, text: str, lookup: VariableLookup) -> bool:
-        """Return whether the request's ARN matches the pattern."""
         parts = text.split(":", 5)
         return len(parts) == len(self._parts) and all(
             pattern.matches(part, lookup) for pattern, part in zip(self._parts, parts, strict=True)

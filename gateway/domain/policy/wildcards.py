@@ -43,7 +43,6 @@ class Glob:
         self._middle = tuple(each for each in compiled[1:-1] if each[1])
 
     def matches(self, text: str) -> bool:
-        """Return whether the entire text matches the pattern."""
         if self._only is not None:
             return self._only[0].fullmatch(text) is not None
         start = self._first[0].match(text)

@@ -13,9 +13,7 @@ BLOCK_PLAIN_SIZE_BYTES: Final = BLOCK_STORED_SIZE_BYTES - TAG_SIZE_BYTES
 
 
 class CipherBlock(NamedTuple):
-    """An encrypted block within a range read, which needs `take` plaintext bytes from offset
-    `skip`.
-    """
+    """An encrypted block of which a range read needs `take` plaintext bytes from offset `skip`."""
 
     number: int
     stored_size_bytes: int
@@ -24,13 +22,11 @@ class CipherBlock(NamedTuple):
 
 
 def stored_size(plain_size_bytes: int) -> int:
-    """Return the size of the ciphertext for a plaintext of the given size."""
     blocks = -(-plain_size_bytes // BLOCK_PLAIN_SIZE_BYTES)
     return plain_size_bytes + blocks * TAG_SIZE_BYTES
 
 
 def plain_size(stored_size_bytes: int) -> int:
-    """Return the size of the plaintext for a ciphertext of the given size."""
     blocks = -(-stored_size_bytes // BLOCK_STORED_SIZE_BYTES)
     return stored_size_bytes - blocks * TAG_SIZE_BYTES
 

@@ -14,19 +14,13 @@ from placement.ids import DriveId
 
 LOADED_FACTOR = 6.0
 LOADED_SECONDS = 0.02
-"""A drive becomes loaded when its wait exceeds the average latency times the factor, plus this
-time.
-"""
+"""A drive is overloaded once its expected read time exceeds average × factor + this time."""
 CALM_FACTOR = 2.5
 CALM_SECONDS = 0.008
-"""A drive stops being loaded when its wait is below the average latency times the factor, plus this
-time.
-"""
+"""A drive recovers once its expected read time is below average × factor + this time."""
 COPY_FACTOR = 2.0
 COPY_SECONDS = 0.002
-"""Another copy is read if the first copy's wait exceeds its wait times the factor, plus this
-time.
-"""
+"""The first copy is skipped if its expected read time exceeds another's × factor + this time."""
 BYTES_PER_SECOND = 100e6
 """The assumed transfer rate for bytes in flight, which is that of a slow disk."""
 IDLE_DECAY = 0.8
@@ -91,9 +85,7 @@ class DriveLoads:
         state.busy = busy
 
     def decay(self, known: Iterable[DriveId]) -> None:
-        """Reduce the latency estimates of idle drives and forget unknown drives. Call once a
-        second.
-        """
+        """Lower idle drives' latency estimates and forget unknown drives. Call every second."""
         for drive in self._drives.keys() - set(known):
             del self._drives[drive]
             self.loaded -= {drive}

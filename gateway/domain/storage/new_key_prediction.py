@@ -17,20 +17,16 @@ BUCKETS_MAX = 10_000
 
 
 class NewKeyPrediction:
-    """Counts each bucket's new keys since its last overwrite, to predict whether the next is
-    new.
-    """
+    """Predicts whether a bucket's next key is new, from the new keys since its last overwrite."""
 
     def __init__(self, threshold: int = NEW_KEY_THRESHOLD) -> None:
         self.threshold = threshold
         self._in_a_row: dict[bytes, int] = {}
 
     def expects_new_key(self, bucket_id: bytes) -> bool:
-        """Return whether the next key written to the bucket should be assumed new."""
         return self._in_a_row.get(bucket_id, 0) >= self.threshold
 
     def record_write(self, bucket_id: bytes, *, new: bool) -> None:
-        """Record whether a write to the bucket had a new key."""
         counts = self._in_a_row
         if not new:
             counts.pop(bucket_id, None)

@@ -47,9 +47,7 @@ class StripeGeometry:
         return -(-self.stripe_bytes(stripe) // self.k)
 
     def shard_offset(self, stripe: int) -> int:
-        """Return the offset of a stripe's checksum in a shard, or the shard's size for
-        `stripes`.
-        """
+        """Return a stripe's offset in a shard. For the stripe count, return the shard's size."""
         full = self.size_bytes // self.stripe_size_bytes
         if stripe <= full:
             return stripe * self.shard_stride_bytes
@@ -98,9 +96,7 @@ def split_into_steps(
 def overlapping_parts(
     sizes: Sequence[int], offset: int, length: int
 ) -> Iterator[tuple[int, int, int]]:
-    """Yield (part index, offset, length) for each of the concatenated parts that a range
-    overlaps.
-    """
+    """Yield (part index, offset, length) for each part of an object that a range overlaps."""
     start = 0
     end = offset + length
     for number, size in enumerate(sizes):

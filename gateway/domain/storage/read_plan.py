@@ -24,9 +24,7 @@ class ShardSource:
 
 
 class ReadPlan:
-    """Chooses the shards to read for one blob. Read what `next_reads` returns and report the
-    results.
-    """
+    """Chooses the shards to read for one blob. Callers run `next_reads` and report the results."""
 
     def __init__(
         self,
@@ -37,7 +35,7 @@ class ReadPlan:
         loaded: Collection[DriveId] = (),
         first: int = 0,
     ) -> None:
-        """`orders` lists the partition's drives in every open epoch, newest first.
+        """Plan a read from `orders`, the partition's drives under each map in use, newest first.
 
         Drives in `loaded`, and then those in `avoid`, are used only if the others are not enough.
         For a replicated blob, `first` is the copy to start with.
@@ -90,9 +88,7 @@ class ReadPlan:
 
     @property
     def needs_search(self) -> bool:
-        """Whether all known locations are exhausted, so that all nodes must be searched for
-        shards.
-        """
+        """Whether all known shard locations are exhausted, so all nodes must be searched."""
         return not self.done and not self._outstanding and not self._searched
 
     @property
@@ -147,9 +143,7 @@ class ReadPlan:
             self._late.add(location)
 
     def abandon(self) -> None:
-        """End the step, and make the locations of unfinished reads the last choices for later
-        steps.
-        """
+        """End the current step. Later steps try the locations of its unfinished reads last."""
         for location in self._outstanding:
             self._candidates[location.index].append(location)
         self._outstanding = {}
@@ -166,9 +160,7 @@ class ReadPlan:
                 known.append(location)
 
     def _promote(self) -> bool:
-        """Add the next tier of fallback drives (loaded, then unhealthy). Return False if none is
-        left.
-        """
+        """Fall back to overloaded drives, then unhealthy ones. Return False if none is left."""
         if not self._reserves:
             return False
         for index, locations in enumerate(self._reserves.pop(0)):

@@ -26,7 +26,7 @@ class WritePlan:
     scheme: Scheme
     targets: tuple[MapDrive, ...]
     skipped_slots: tuple[Slot, ...]
-    """The preferred drives that are not writable. They need damage marks."""
+    """The preferred drives that are not writable, and so must be marked for repair."""
     reduced_width: bool
     """Whether k is lower than requested, so that the blob must be re-encoded when drives return."""
     node: str = ""
@@ -42,7 +42,7 @@ class WritePlan:
 
 @dataclass(frozen=True, slots=True)
 class QuorumResult:
-    """Whether enough shards were stored to commit, and which drives need damage marks first."""
+    """Whether enough shards were stored to commit, and which drives to mark for repair first."""
 
     can_commit: bool
     marks: tuple[Slot, ...]
@@ -88,9 +88,9 @@ def replacement_drives(
 
 
 def check_quorum(plan: WritePlan, stored: Collection[int]) -> QuorumResult:
-    """Decide whether the `stored` shard indices are enough to commit, and which drives to mark.
+    """Decide whether the `stored` shards are enough to commit, and which drives need repair.
 
-    The marks include preferred drives that were skipped from the start.
+    Those drives include preferred drives that were skipped from the start.
     """
     assert all(0 <= index < plan.scheme.width for index in stored)
     marks = dict.fromkeys(plan.skipped_slots)

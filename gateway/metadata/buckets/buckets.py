@@ -61,15 +61,14 @@ quota).
 BUCKET_ID_SIZE_BYTES = 8
 _UPLOADS_PER_STEP = 50
 _CREATE_TRIES = 8
-"""A create is retried if a write window closed, or a bucket of the same name was created and
-deleted, while it ran.
+"""Maximum attempts to create a bucket. An attempt fails if a write window closes during it, or if
+another request creates and deletes a bucket of the same name.
 """
 _DELETE_TRIES = 8
 _CHANGE_TRIES = 20
 
 
 def decode_bucket_entry(name: str, found: KeyValue) -> BucketEntry:
-    """Decode a bucket's record, including its policy and rules."""
     record = decode(BucketRecord, found.value)
     policy = None
     if record.policy:
@@ -167,7 +166,7 @@ class Buckets:
         return self.cache_entry(name, found)
 
     def require_same(self, entry: BucketEntry, found: KeyValue | None) -> BucketEntry:
-        """Return the bucket that was just read as `found`, if it has the same id as `entry`.
+        """Return the bucket decoded from `found`, a fresh read of the bucket in `entry`.
 
         Raises NoSuchBucket if the bucket was deleted or recreated since `entry` was read.
         """
@@ -410,9 +409,7 @@ class Buckets:
 
 
 def _owned_bucket(name: str, value: bytes) -> OwnedBucket:
-    """Decode an index entry. A damaged record is listed by name only, so that listing still
-    works.
-    """
+    """Decode an entry of an account's bucket index. A damaged entry yields only the name."""
     try:
         record = decode(BucketRecord, value)
     except RecordError:

@@ -26,9 +26,7 @@ class CompressedSetting(Generic[T]):
         return zlib.compress(_encode(settings), 6)
 
     def unpack(self, stored: bytes, bucket: str) -> T | None:
-        """Decode a bucket's settings. Return None if they are unset or unreadable (which is
-        logged).
-        """
+        """Decode a bucket's setting. Return None if it is unset or unreadable (and log that)."""
         if not stored:
             return None
         try:

@@ -26,7 +26,7 @@ class ReportFile(Record, frozen=True, kw_only=True):
 
 
 class ReportRecord(Record, frozen=True, kw_only=True):
-    """The latest report of an S3 Inventory configuration.
+    """Progress of the latest report of an S3 Inventory configuration.
 
     `rule` is the packed configuration at the time the report started. While the report is being
     written, `files` lists the files already stored in the bucket with id `target`, and `after` is

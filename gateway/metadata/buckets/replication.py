@@ -209,7 +209,7 @@ def _put_task(
 def rules_of_version(
     entry: BucketEntry, object_key: bytes, record: ObjectRecord
 ) -> dict[bytes, ReplicationRule]:
-    """Return the rules that replicate a version or delete marker, by destination id."""
+    """Return the replication rules that match a version or delete marker, by destination id."""
     assert entry.replication is not None
     if record.encryption:
         envelope = decode(EncryptionEnvelope, record.encryption)

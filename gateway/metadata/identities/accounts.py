@@ -85,9 +85,7 @@ class CreatedAccount:
 
 
 class Accounts:
-    """Reads and writes accounts, and keeps a bounded cache of identities that a watch
-    invalidates.
-    """
+    """Reads and writes accounts, and resolves access keys through a bounded identity cache."""
 
     def __init__(
         self,
@@ -108,9 +106,7 @@ class Accounts:
         self._generation = 0
 
     def clear(self) -> None:
-        """Empty the identity cache, because identities changed or the watch may have missed
-        changes.
-        """
+        """Empty the identity cache after identities changed or changes may have been missed."""
         self._generation += 1
         self._cached.clear()
 
@@ -223,9 +219,7 @@ class Accounts:
         return None if found is None else found.value.decode()
 
     async def by_email(self, email: str) -> str | None:
-        """Return the id of the account with this email address, or None unless exactly one has
-        it.
-        """
+        """Return the id of the only account with this email address, otherwise None."""
         wanted = email.lower()
         found = [
             record.account_id for record in await self.list() if record.email.lower() == wanted

@@ -19,7 +19,6 @@ _DENY_ALL_POLICIES: Final = (DENY_ALL_IDENTITY_POLICY,)
 
 
 def root_principal(account: AccountRecord, access_key: str) -> Principal:
-    """Return the principal for an account's root user."""
     return Principal(
         account_id=account.account_id,
         canonical_id=account.canonical_id,

@@ -29,7 +29,6 @@ class CredentialFactory:
         return self._clock.now_ms()
 
     def new_access_key(self, prefix: str = LONG_TERM_KEY_PREFIX) -> str:
-        """Generate an access key id of 20 characters."""
         return prefix + self.random_text(ACCESS_KEY_ALPHABET, 16)
 
     def new_secret(self) -> str:

@@ -80,9 +80,7 @@ def _with_inline(record: IamRecord, inline: dict[str, bytes]) -> IamRecord:
 
 
 async def find_policy(identities: Identities, account_id: str, arn: str) -> IamEntity:
-    """Return the account's customer managed policy with this ARN. Raises IamError
-    (NoSuchEntity).
-    """
+    """Return the account's own managed policy with this ARN. Raises IamError (NoSuchEntity)."""
     found = await identities.find_by_arn(account_id, iam.POLICY, arn)
     if found is None:
         raise no_such_policy_error(arn)
@@ -90,7 +88,6 @@ async def find_policy(identities: Identities, account_id: str, arn: str) -> IamE
 
 
 def no_such_policy_error(arn: str) -> IamError:
-    """Return the NoSuchEntity error for a missing policy, with AWS's message."""
     return IamError(
         IamErrorCode.NO_SUCH_ENTITY, f"Policy {arn} does not exist or is not attachable."
     )
@@ -383,9 +380,7 @@ def _require_held_key(owner: KeyHolder, access_key: str) -> bytes:
 
 
 def _require_not_store_root(owner: KeyHolder) -> None:
-    """Reject changes to the root account's key, which is set from the configuration at each
-    start.
-    """
+    """Reject changes to the root account's access key, which comes from the configuration."""
     if isinstance(owner.record, AccountRecord) and owner.record.is_root:
         raise IamError(
             IamErrorCode.UNMODIFIABLE_ENTITY,

@@ -45,7 +45,6 @@ class IamEntity(NamedTuple):
 
     @property
     def key(self) -> bytes:
-        """The metadata key of the entity's record."""
         return keys.identity(self.account_id, self.record.unique_id)
 
     @property
@@ -59,9 +58,7 @@ class IamEntity(NamedTuple):
 
 
 class EntityChange(NamedTuple):
-    """An entity's new record (None deletes it), with extra compares and writes for the
-    transaction.
-    """
+    """An IAM entity's new record (None deletes it), plus extra conditions and writes."""
 
     record: IamRecord | None
     compares: tuple[Compare, ...] = ()
@@ -69,9 +66,7 @@ class EntityChange(NamedTuple):
 
 
 class EntityPage(NamedTuple):
-    """A page of IAM entities in name order. `marker` starts the next page, or is None on the
-    last.
-    """
+    """A page of IAM entities in name order. `marker` starts the next page, if there is one."""
 
     entities: tuple[IamEntity, ...]
     marker: str | None
@@ -82,9 +77,7 @@ ComputeChange = Callable[[IamEntity], Awaitable[EntityChange | None]]
 
 
 class Identities:
-    """Reads and writes IAM entities. Invalid requests raise
-    `gateway.domain.identity.iam.IamError`.
-    """
+    """Reads and writes IAM users, groups, roles and policies. Invalid requests raise IamError."""
 
     def __init__(
         self,
@@ -259,9 +252,7 @@ class Identities:
         raise TooMuchContention(f"{kind.word} {name} is being changed by other requests; try again")
 
     async def delete(self, account_id: str, kind: EntityKind, name: str) -> None:
-        """Delete an entity. Raises IamError if it is missing or still has keys, policies or
-        members.
-        """
+        """Delete an IAM entity. Raises IamError if it is missing or still has dependents."""
 
         async def decide(entity: IamEntity) -> EntityChange:
             record, below = entity.record, self._dependents_prefix(entity)

@@ -30,7 +30,6 @@ def versions_of(record: IamRecord) -> PolicyVersions:
 
 
 def with_versions(record: IamRecord, versions: PolicyVersions) -> IamRecord:
-    """Return a copy of the policy's record that holds these versions."""
     default = versions.default
     return msgspec.structs.replace(
         record,
@@ -56,7 +55,6 @@ def find_version(policy: IamEntity, version_id: str) -> PolicyVersion:
 
 
 def no_such_version_error(arn: str, version_id: str) -> IamError:
-    """Return the NoSuchEntity error for a missing policy version, with AWS's message."""
     return IamError(
         IamErrorCode.NO_SUCH_ENTITY,
         f"Policy {arn} version {version_id} does not exist or is not attachable.",

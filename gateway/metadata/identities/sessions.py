@@ -71,8 +71,9 @@ class SessionTokens:
         return NewSession(access_key, secret, urlsafe_b64encode(sealed).decode(), expires_ms)
 
     def read(self, access_key: str, token: str) -> SessionRecord | None:
-        """Decrypt a token, or return None if it is not valid for this key. Expiry is not
-        checked.
+        """Decrypt a session token without checking expiry. Return None if it is invalid.
+
+        A token is valid only with the access key for which it was issued.
         """
         if len(token) > TOKEN_LENGTH_MAX:
             return None

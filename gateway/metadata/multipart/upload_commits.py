@@ -137,7 +137,10 @@ async def commit_part(
 
 
 def _part_was_applied(part: PartRecord, found: KeyValue | None, garbage: KeyValue | None) -> bool:
-    """After an unknown outcome, return whether the part was committed, even if since replaced."""
+    """Return whether a part whose commit response was lost was in fact committed.
+
+    The part counts as committed even if it has since been replaced.
+    """
     if found is not None and decode(PartRecord, found.value).commit_id == part.commit_id:
         return True
     if garbage is None:
@@ -256,9 +259,7 @@ async def finish(
 
 
 def _completed_record(upload: UploadRecord, record: ObjectRecord, now_ms: int) -> UploadRecord:
-    """Return the record kept for a completed upload: enough to repeat the response, but no
-    blobs.
-    """
+    """Return the record of a completed upload: enough to repeat the response, but no blobs."""
     result = msgspec.structs.replace(
         record, data=None, parts=(), manifest=None, headers=(), metadata=()
     )

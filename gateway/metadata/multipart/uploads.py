@@ -78,7 +78,7 @@ _ID_SIZE_BYTES = 16
 _TIME_SIZE_BYTES = 6
 
 PartTableCheck = Callable[[BlobRef, bytes], Awaitable[bool]]
-"""Returns whether the part table in a blob lists another blob, or True if that is unknown."""
+"""A callback that tells whether a manifest blob lists another blob (True if unknown)."""
 
 
 class UploadEntry(NamedTuple):
@@ -126,19 +126,17 @@ def parse_upload_id(text: str) -> UploadId | None:
 
 
 def upload_entry(kv: KeyValue | None) -> UploadEntry | None:
-    """Decode an upload's record. Return None if the key was not found."""
     if kv is None:
         return None
     return UploadEntry(kv.key, decode(UploadRecord, kv.value), kv.mod_revision)
 
 
 def part_entry(kv: KeyValue) -> PartEntry:
-    """Decode a part's number and record."""
     return PartEntry(int.from_bytes(kv.key[-2:], "big"), decode(PartRecord, kv.value))
 
 
 def unchanged_parts(upload_id: bytes, revision: int) -> Compare:
-    """Return a compare that holds if no part of the upload was written after `revision`."""
+    """Return a transaction condition that no part of the upload changed after `revision`."""
     return none_put_since(keys.parts_of(UploadId(upload_id)), revision)
 
 
@@ -343,7 +341,6 @@ def _cleanup_write(entry: UploadEntry, age_ms: int) -> Put | DeleteRange | None:
 
 
 def as_open(record: UploadRecord) -> UploadRecord:
-    """Return an upload's record reset to the `open` state."""
     return msgspec.structs.replace(record, state=OPEN, token=b"", completing_ms=0)
 
 
@@ -398,7 +395,7 @@ async def _read_blob_usage(
 
 
 def _part_number(record: bytes) -> int:
-    """Return the part number in an envelope's record, or 0 if it is not a part's record."""
+    """Return the part number in the record from a shard's header, or 0 for a non-part record."""
     if not record:
         return 0
     try:

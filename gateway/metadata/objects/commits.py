@@ -230,9 +230,10 @@ class Commits:
         )
 
     async def _has_reduced_width(self, source_key: bytes) -> bool:
-        """Return whether a copy's source is stored at reduced width.
+        """Return whether a copy's source has fewer shards than intended and awaits re-encoding.
 
-        The marker stays at the source's key for as long as the source record is unchanged.
+        The re-encoding marker stays at the source's key for as long as the source record is
+        unchanged.
         """
         (marker,) = await self._metastore.get_many([keys.reduced_width(source_key)])
         return marker is not None
@@ -385,20 +386,21 @@ class Commits:
         return entry, entry_or_placeholder(record_key, found[1])
 
     async def _was_deleted(self, target: ObjectToDelete) -> bool:
-        """After an unknown outcome, return whether the key has been absent since it was read.
+        """Return whether a delete whose response was lost can be reported as successful.
 
-        If so, the delete counts as having happened at that moment, whoever made it. A key that was
-        only overwritten keeps its create revision, and then the delete was not applied. The delete
-        cannot be ordered just before the overwrite, because that write may have required the object
-        to exist.
+        It can if the key has been absent at some moment since it was read, whoever deleted it. A
+        key that was only overwritten keeps its create revision, and then the delete was not
+        applied. The delete cannot be ordered just before the overwrite, because that write may have
+        required the object to exist.
         """
         (found,) = await self._metastore.get_many([target.record_key])
         return found is None or found.create_revision > target.mod_revision
 
 
 def _batch_by_distinct_groups(entries: Sequence[ObjectEntry]) -> list[list[ObjectEntry]]:
-    """Split objects into batches that use each blob group once, as each delete puts its group's
-    key.
+    """Split objects into batches in which no two objects share a blob group.
+
+    Each delete writes its group's garbage key, and a transaction can write a key only once.
     """
     batches: list[list[ObjectEntry]] = []
     seen: list[set[bytes]] = []

@@ -57,7 +57,6 @@ class ProtectedStream:
         self._reading = reading
 
     async def chunks(self) -> AsyncIterator[Sequence[Buffer]]:
-        """Yield the stream's chunks, then mark the read as ended."""
         try:
             async for group in self._stream.chunks():
                 yield group
@@ -72,7 +71,9 @@ class LongReads:
         self._metastore = metastore
         self._clock = clock
         self._reads: deque[weakref.ref[ActiveRead]] = deque()
-        """Reads that are not yet long, oldest first."""
+        """The reads that are too recent to need protection from garbage collection, oldest
+        first.
+        """
         self._long: list[weakref.ref[ActiveRead]] = []
         self._registered: set[bytes] = set()
         self._lease = 0
@@ -99,7 +100,7 @@ class LongReads:
         return found if isinstance(found, bytes) else ProtectedStream(found, reading)
 
     async def close(self) -> None:
-        """Stop tracking and revoke the lease, which deletes the keys of all long reads."""
+        """Stop tracking reads and revoke the lease, which ends their protection."""
         if self._task is not None:
             await cancel_and_wait(self._task)
             self._task = None
@@ -109,9 +110,7 @@ class LongReads:
             log.info("cannot revoke the lease for long reads, so it is left to expire: %s", error)
 
     def forget_lease(self) -> None:
-        """Forget an expired lease and its keys, so that the next round registers the reads
-        again.
-        """
+        """Forget an expired lease, so that the next update registers the long reads again."""
         self._lease, self._registered = 0, set()
 
     async def _watch(self) -> None:

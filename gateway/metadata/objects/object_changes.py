@@ -25,7 +25,7 @@ from placement.metastore.interface import (
 )
 
 FOLLOWERS_MAX: Final = 200
-"""Maximum number of followers per process. Each holds at most one batch of changes, about 4 MB."""
+"""Maximum number of change streams per process. Each holds one batch of up to about 4 MB."""
 
 
 class ObjectChange(NamedTuple):
@@ -43,7 +43,7 @@ class ObjectChange(NamedTuple):
 
 
 class TooManyFollowers(Exception):
-    """This process already serves `FOLLOWERS_MAX` followers. Try later or use another gateway."""
+    """This process already serves `FOLLOWERS_MAX` change streams. Retry or use another gateway."""
 
 
 class ObjectChanges:
@@ -95,9 +95,7 @@ class ObjectChanges:
     async def _marker_at_deletion(
         self, deletion: Event, newest: KeyValue | None
     ) -> KeyValue | None:
-        """Return the marker written together with a deletion, even if it has since been
-        replaced.
-        """
+        """Return the delete marker that a deletion created, even if it was replaced since."""
         revision = deletion.kv.mod_revision
         if newest is not None and newest.mod_revision == revision:
             return newest
@@ -147,9 +145,7 @@ def _content_identity(record: ObjectRecord) -> tuple[object, ...]:
 
 
 def _write_type(record: ObjectRecord) -> str:
-    """Infer the type of write from a record. Re-encrypted copies and form uploads look like
-    puts.
-    """
+    """Infer the write event type from a record. Re-encrypted copies and POSTs look like PUTs."""
     if record.group_owner:
         return "Copy"
     return "CompleteMultipartUpload" if record.etag_parts else "Put"

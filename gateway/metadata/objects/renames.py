@@ -30,7 +30,10 @@ from placement.metastore.interface import DeleteRange, Metastore, Operation, Put
 from placement.runtime.clock import Clock
 
 RenameCheck = Callable[[BucketEntry, ObjectEntry | None, ObjectEntry | None], None]
-"""Raises to reject a rename. Each attempt calls it with the bucket, source and destination."""
+"""A callback that raises to reject a rename, given the bucket, source and destination.
+
+It is called on every attempt.
+"""
 
 
 class RenameRequest(NamedTuple):
@@ -138,9 +141,7 @@ class Renames:
     def _destination_record(
         self, entry: BucketEntry, rename: RenameRequest, found: ObjectRecord, destination: KeyState
     ) -> ObjectRecord:
-        """Build the destination's record. It keeps all metadata, including the modification
-        time.
-        """
+        """Build the renamed object's record, keeping all metadata and the modification time."""
         owner = found.group_owner or rename.source
         record = msgspec.structs.replace(
             found,
@@ -216,7 +217,6 @@ class Renames:
 
 
 def _removal_cause(cause: EventCause | None) -> EventCause | None:
-    """Return the notification cause for the removal of a rename's source key."""
     return None if cause is None else cause._replace(event="ObjectRemoved")
 
 

@@ -179,9 +179,7 @@ class VersionCommits:
         raise BucketBusy(entry.name)
 
     async def _full_version_id(self, object_key: bytes, random: bytes) -> bytes:
-        """Return the full version id that ends in these random bytes, or an unused id if none
-        does.
-        """
+        """Find the version id that ends in these random bytes, or else return an unused id."""
         async for kv in self._all_versions(object_key):
             version_id = record_or_placeholder(kv.key, kv.value).version_id
             if version_id.endswith(random):
@@ -322,7 +320,7 @@ class VersionCommits:
         raise contention_error("write", conditional=conditions is not None)
 
     async def _was_committed(self, write: PendingWrite, record: ObjectRecord) -> bool:
-        """Return whether an attempt with an unknown outcome committed `record`, as last sent."""
+        """Return whether `record` was committed by an attempt whose response was lost."""
         return await self.was_committed(
             write.object_key, record, is_new=write.is_new, window=window_of(write.preconditions)
         )
@@ -330,7 +328,7 @@ class VersionCommits:
     async def _find_existing_replica(
         self, entry: BucketEntry, object_key: bytes, cause: EventCause | None
     ) -> ObjectEntry | None:
-        """Return the version that a replica write carries, if this store already has it."""
+        """Return the existing version if this write replicates one that is already stored."""
         if cause is None or cause.replica is None or not cause.replica.version_id:
             return None
         return (await self.find(entry, object_key, cause.replica.version_id))[1]
@@ -338,7 +336,7 @@ class VersionCommits:
     def _with_final_stamp(
         self, entry: BucketEntry, state: KeyState, record: ObjectRecord, cause: EventCause | None
     ) -> ObjectRecord:
-        """Return the record stamped as newer than the key's current version.
+        """Return the record with its final version id and order, above the current version's.
 
         A replica keeps its own version id instead, and therefore its position among the versions.
         """
@@ -556,7 +554,7 @@ def _is_same_version(version: ObjectEntry, found: ObjectEntry | None) -> bool:
 
 
 def null_unchanged(state: KeyState) -> tuple[Compare, ...]:
-    """Return a compare that the noncurrent null version is unchanged, if it was read."""
+    """Return a transaction condition that the noncurrent null version, if read, is unchanged."""
     if state.null is None:
         return ()
     return (unchanged(state.null.record_key, state.null.mod_revision),)

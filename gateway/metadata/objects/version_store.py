@@ -34,7 +34,7 @@ _REFRESHES_MAX = 8
 
 
 class SnapshotReader(Protocol):
-    """The signature of `Metadata.snapshot`."""
+    """A function that reads key ranges of a bucket atomically, such as `Metadata.snapshot`."""
 
     async def __call__(
         self, entry: BucketEntry, requests: Sequence[Range]
@@ -88,7 +88,6 @@ class VersionStore:
         return (await self._commits.find(entry, entry.object_key(key), version_id))[1]
 
     async def current_marker(self, entry: BucketEntry, key: str) -> ObjectEntry | None:
-        """Return the delete marker that hides an object, or None."""
         if not entry.record.versioning:
             return None
         return await self._commits.current_marker(entry, entry.object_key(key))
@@ -136,8 +135,7 @@ class VersionStore:
         record: ObjectRecord,
         cause: EventCause | None = None,
     ) -> ObjectEntry | None:
-        """Update a current or noncurrent version's record in place, keeping its group, id and
-        order.
+        """Update a version's record in place, keeping its blob group, id and order.
 
         Return None if the version changed or moved since it was read. Raises NoSuchBucket or
         OutcomeUnknown.
@@ -158,7 +156,6 @@ class VersionStore:
         return ObjectEntry(key, record, applied.revision) if applied.succeeded else None
 
     def pages(self, entry: BucketEntry) -> "BucketVersions":
-        """Return the page source for listing a bucket's versions."""
         return BucketVersions(self._snapshot, entry)
 
 

@@ -50,7 +50,7 @@ class KeyState(NamedTuple):
 
     @property
     def compares(self) -> tuple[Compare, Compare]:
-        """Compares that hold while the key's current object and delete marker are unchanged."""
+        """Transaction conditions that the key's current object and marker are unchanged."""
         return (
             unchanged(self.object_key, self.object_revision),
             unchanged(keys.marker(self.object_key), self.marker_revision),
@@ -154,7 +154,6 @@ def replaced_null(state: KeyState, record: ObjectRecord) -> ObjectEntry | None:
 
 
 def remove(version: ObjectEntry, now_ms: int) -> WriteSet:
-    """Return the writes that delete a noncurrent version."""
     writes = WriteSet()
     _delete_noncurrent(writes, version, now_ms)
     return writes

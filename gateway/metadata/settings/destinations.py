@@ -35,9 +35,7 @@ class DestinationRecord(NamedRecord, frozen=True, kw_only=True):
 
 
 class Destinations(NamedRecords[DestinationRecord]):
-    """Creates, reads and deletes notification destinations. Available as
-    `Metadata.destinations`.
-    """
+    """Creates, reads and deletes notification destinations."""
 
     def __init__(
         self, metastore: Metastore, transactions: Transactions, credentials: CredentialFactory
@@ -81,9 +79,7 @@ class Destinations(NamedRecords[DestinationRecord]):
             raise NoSuchDestination(f"there is no destination {name!r}")
 
     def authorization_of(self, record: DestinationRecord) -> str:
-        """Return a destination's decrypted credentials, or "" if it has none. Raises
-        UnsealFailed.
-        """
+        """Return a destination's decrypted credentials, or "". Raises UnsealFailed."""
         if not record.authorization:
             return ""
         return self._credentials.open(record.authorization, keys.destination(record.name)).decode()

@@ -41,9 +41,7 @@ class NamedRecords(Generic[R]):
         self._transactions = transactions
 
     async def list(self) -> list[R]:
-        """Return all readable records in name order. Damaged ones can still be replaced or
-        deleted.
-        """
+        """Return the records in name order, logging and skipping damaged ones."""
         found = await self._metastore.range(Range(self._family, prefix_end(self._family)))
         records: list[R] = []
         for kv in found.kvs:
@@ -61,9 +59,7 @@ class NamedRecords(Generic[R]):
         return await self.read(name) is not None
 
     async def _has_room(self, name: str, count_max: int) -> bool:
-        """Return whether creating or replacing the record `name` stays within `count_max`
-        records.
-        """
+        """Return whether storing a record called `name` keeps the total within `count_max`."""
         return len([each for each in await self.list() if each.name != name]) < count_max
 
     async def _put(self, record: R, *, replace: bool) -> bool:
@@ -74,9 +70,7 @@ class NamedRecords(Generic[R]):
         return applied.succeeded or (not applied.certain and await self.read(record.name) == record)
 
     async def _delete(self, name: str, *more: Operation) -> bool:
-        """Delete a record and apply `more` atomically. Return False if the record does not
-        exist.
-        """
+        """Delete a record and apply `more` atomically. Return False if it does not exist."""
         key = self._key(name)
         applied = await self._transactions.run(Txn((exists(key),), (DeleteRange(key), *more)))
         return applied.succeeded or not applied.certain

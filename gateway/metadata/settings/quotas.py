@@ -30,8 +30,9 @@ from placement.runtime.clock import Clock, Randomness
 K = TypeVar("K")
 
 UNPUBLISHED_MAX: Final = 4096
-"""How many of this process's writes are tracked individually until the keeper counts them. Older
-ones are merged, which only makes them count for longer.
+"""Maximum number of writes tracked individually until the keeper includes them in the usage.
+
+Older writes are merged, which only makes them count against the quota for longer.
 """
 
 
@@ -113,7 +114,7 @@ class Quotas:
         usage.published, usage.revision = record.amount, record.revision
 
     def _forget(self, bucket_id: bytes) -> None:
-        """Drop a bucket that is no longer counted. Writes in flight count until they finish."""
+        """Drop a bucket's usage. Writes in flight still count until they finish."""
         usage = self._bucket_usages.pop(bucket_id, None)
         if usage is None:
             return

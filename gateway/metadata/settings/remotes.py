@@ -48,12 +48,11 @@ class RemoteRecord(NamedRecord, frozen=True, kw_only=True):
     account_id: str = ""
 
     def allows_account(self, account_id: str) -> bool:
-        """Return whether this account's buckets may replicate to the remote."""
         return self.account_id in ("", account_id)
 
 
 class Remotes(NamedRecords[RemoteRecord]):
-    """Creates, reads and deletes replication remotes. Available as `Metadata.remotes`."""
+    """Creates, reads and deletes replication remotes."""
 
     def __init__(
         self, metastore: Metastore, transactions: Transactions, credentials: CredentialFactory

@@ -103,7 +103,10 @@ def group_owner_of_copy(
     destination_key: bytes,
     previous: ObjectRecord | None,
 ) -> bytes:
-    """Return the `group_owner` for a copy's record. An object copied onto itself keeps its own."""
+    """Return the `group_owner` for a copy: the key of the first record that used its blobs.
+
+    An object copied onto itself keeps its own `group_owner`.
+    """
     if previous is not None and source_key == destination_key and previous.group == source.group:
         return previous.group_owner
     return source.group_owner or source_key
@@ -195,11 +198,11 @@ async def claim(metastore: Metastore, group: bytes, owner_key: bytes, *, now_ms:
 
 
 async def confirm_claims(metastore: Metastore, garbage_keys: Sequence[bytes]) -> None:
-    """Check that most etcd members hold these garbage entries as claimed, before deleting.
+    """Check that a majority of etcd members record these garbage entries as claimed.
 
-    Each etcd member evaluates a transaction against its own data, and the client hears only one of
-    them. A member that has lost a reference would report success for a claim that the others
-    rejected. Raises MetastoreUnavailable.
+    Call this before deleting their shards. Each etcd member evaluates a transaction against its own
+    data, and the client hears only one of them. A member that has lost a reference would report
+    success for a claim that the others rejected. Raises MetastoreUnavailable.
     """
     if not garbage_keys or not isinstance(metastore, ReplicatedMetastore):
         return
@@ -217,7 +220,10 @@ def _permits_deletion(garbage_value: bytes) -> bool:
 
 
 def _owner_uses_group(owner: KeyValue, group: bytes) -> bool:
-    """Return whether a group's first owner may still use it. An upload does until it is done."""
+    """Return whether the record that first owned a blob group may still use its blobs.
+
+    A multipart upload uses its group until it is done.
+    """
     try:
         if owner.key.startswith(keys.UPLOADS):
             upload = decode(UploadRecord, owner.value)
@@ -228,7 +234,7 @@ def _owner_uses_group(owner: KeyValue, group: bytes) -> bool:
 
 
 def first_commit_compare(group: bytes) -> Compare:
-    """Return the compare that a blob group's first commit needs: no garbage entry exists for it."""
+    """Return the transaction condition that a new blob group was not claimed as garbage."""
     return absent(keys.garbage(group))
 
 

@@ -16,15 +16,14 @@ from placement.metastore.interface import Operation, Put, Txn
 from placement.runtime.clock import Clock
 
 UNPUBLISHED_MAX = 4096
-"""How many of this process's transactions are tracked individually until the keeper counts them.
-Older ones are merged, which only makes them count for longer.
+"""Maximum number of transactions tracked individually until the keeper counts their garbage.
+
+Older ones are merged, which only keeps them in the backlog estimate for longer.
 """
 
 
 def count_garbage_entries(operations: tuple[Operation, ...]) -> int:
-    """Count the garbage entries that the operations queue. Tombstones need no work and are
-    ignored.
-    """
+    """Count the garbage entries that the operations queue, not including tombstones."""
     queued = 0
     for operation in operations:
         if isinstance(operation, Put):
@@ -36,7 +35,10 @@ def count_garbage_entries(operations: tuple[Operation, ...]) -> int:
 
 
 class GarbageBacklog:
-    """One process's estimate of uncollected garbage. `slowed` and `rejected` count its commits."""
+    """One process's estimate of uncollected garbage, used to slow or reject its commits.
+
+    `slowed` and `rejected` count those commits.
+    """
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -53,7 +55,7 @@ class GarbageBacklog:
         return self._published.entries + self._own + self._in_flight
 
     def publish(self, count: GarbageCountRecord) -> None:
-        """Adopt a new count from the keeper, and drop the local entries that it includes."""
+        """Adopt the keeper's new garbage count, and drop the local entries that it includes."""
         self._published = count
         while self._unpublished and self._unpublished[0][0] <= count.revision:
             self._own -= self._unpublished.popleft()[1]

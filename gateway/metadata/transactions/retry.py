@@ -64,9 +64,7 @@ class UnknownOutcomeGuard:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        """Raise OutcomeUnknown instead of an error that would wrongly imply that the write
-        failed.
-        """
+        """Replace an error with OutcomeUnknown if the write may still have succeeded."""
         if not self.is_unknown or isinstance(error, OutcomeUnknown):
             return
         if isinstance(error, MetadataError | MetastoreUnavailable) and not _is_permanent(error):

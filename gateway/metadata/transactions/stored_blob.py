@@ -44,4 +44,6 @@ class StoredBlob(msgspec.Struct, frozen=True, gc=False):
     reduced_width: bool
     """Whether the blob was written at reduced width. If so, queue its record for re-encoding."""
     carrier: ShardCarrier | None = None
-    """If set, the shards are not stored yet, and the transaction must run through this carrier."""
+    """If set, the shards are not stored yet, and this object must send them with the
+    transaction.
+    """

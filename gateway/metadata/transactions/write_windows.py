@@ -16,26 +16,28 @@ from placement.metastore.interface import Compare, absent, exists
 
 
 def window_compare(open_windows: Collection[int]) -> Compare:
-    """Return the compare for the newest write window, for a blob that is stored from now on."""
+    """Return the transaction condition that the newest write window is still open.
+
+    A write takes this condition when it starts storing shards, which limits how late it can commit.
+    """
     if not open_windows:
         return _INITIAL_WINDOW
     return exists(keys.window(max(open_windows)))
 
 
 def is_open(window: Compare, open_windows: Collection[int]) -> bool:
-    """Return whether the write window that this compare refers to is still open."""
+    """Return whether the write window that a transaction condition requires is still open."""
     if not open_windows:
         return window == _INITIAL_WINDOW
     return window in {exists(keys.window(number)) for number in open_windows}
 
 
 def window_of(compares: Iterable[Compare]) -> Compare | None:
-    """Return the write window compare among a transaction's compares, or None."""
+    """Return the condition on a write window among a transaction's conditions, or None."""
     return next(filter(is_window, compares), None)
 
 
 def is_window(compare: Compare) -> bool:
-    """Return whether a compare refers to a write window."""
     return compare.key == keys.WINDOWED or compare.key.startswith(keys.WINDOWS)
 
 
