@@ -29,13 +29,13 @@ class FencingTerms:
         self._turn = asyncio.Lock()
 
     async def begin(self, term: int) -> None:
-        """Start `term`, which ends all earlier terms."""
+        """Start a keeper's leadership term, which ends all earlier terms."""
         async with self._turn:
             self._newest = max(self._newest, term)
 
     @asynccontextmanager
     async def within(self, term: int) -> AsyncIterator[None]:
-        """Keep new terms from starting inside the block. Raises TermEnded if `term` is stale."""
+        """Keep new terms from starting inside the block. Raises TermEnded if `term` has ended."""
         async with self._turn:
             if term < self._newest:
                 raise TermEnded(f"term {term} has ended; the current term is {self._newest}")

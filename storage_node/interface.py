@@ -139,7 +139,7 @@ LOST: Final = frozenset((DriveCondition.FAILED, DriveCondition.MISSING))
 """The conditions in which a drive's own node cannot use the drive."""
 
 
-# Texts in a drive's report that the admin API recognizes and gives a code to.
+# Texts in drive reports that the admin API maps to codes.
 DIRECTORY_MISSING = "its directory is missing"
 DIRECTORY_EMPTY = "its directory is missing or unexpectedly empty"
 DIRECTORY_REPLACED = "its directory was replaced by another"
@@ -211,7 +211,9 @@ class NodeInterface(Protocol):
         ...
 
     async def abort(self, shards: Sequence[tuple[DriveId, int]]) -> None:
-        """Discard staged shards, given as (drive, token). So does closing the connection."""
+        """Discard staged shards, given as (drive, token). Closing the connection also discards
+        them.
+        """
         ...
 
     async def get(self, reads: Sequence[GetShard]) -> tuple[Buffer | Outcome, ...]:
@@ -280,9 +282,7 @@ class NodeInterface(Protocol):
         ...
 
     async def reports(self) -> tuple[DriveReport, ...]:
-        """Return a report for every drive of the node, including offline drives."""
+        """Return a report for every drive, including offline drives."""
         ...
 
-    async def close(self) -> None:
-        """Close the connections to the node."""
-        ...
+    async def close(self) -> None: ...

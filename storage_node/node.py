@@ -73,7 +73,7 @@ LOOKUP_BLOBS_MIN = 4
 """Lookups of fewer blobs run on the event loop, which is faster than switching to a thread."""
 OFFLOAD_THREADS = 32
 DRIVE_THREADS = 12
-"""The thread pool's size per drive, which exceeds what a hung drive can occupy."""
+"""The number of pool threads per drive. It is more than a hung drive can occupy."""
 
 _checksum = xxhash.xxh3_64_intdigest
 
@@ -196,7 +196,7 @@ class Node:
         return drive is not None and drive.probe.is_in_place()
 
     async def run_maintenance(self) -> None:
-        """Close failed drives, reopen returned ones, measure free space and compact, once."""
+        """Run one maintenance round. See `DriveSupervisor.run_maintenance`."""
         await self._supervisor.run_maintenance()
 
     async def close(self) -> None:

@@ -49,7 +49,9 @@ class NodeBusy(Exception):
 
 
 class WriteTicket:
-    """Collects the per-shard outcomes of one request, and calls `done` once all are known."""
+    """Collects the outcome of each shard in one write request, and calls `done` once all are
+    known.
+    """
 
     __slots__ = ("_left", "done", "outcomes")
 
@@ -158,7 +160,7 @@ class Committer:
             self._delay.schedule(self._callers)
 
     async def close(self) -> None:
-        """Commit all queued records, then stop."""
+        """Commit all queued records, then stop the committer."""
         self._closing = True
         self._send_batch()
         await self._task
@@ -192,7 +194,6 @@ class Committer:
                 await self._commit(group)
 
     def _take_group(self) -> dict[CommitTarget, list[PendingRecord]]:
-        """Remove the next group from the queue and return its records by drive."""
         group: dict[CommitTarget, list[PendingRecord]] = {}
         waiting = self._waiting
         size = count = 0

@@ -30,11 +30,13 @@ from storage_node.io.offload import Offload
 log = logging.getLogger("ostraka.drive")
 
 SCAN_BATCH_SIZE = 128
-"""The number of records scanned per step. Each needs an index lookup that delays clients."""
+"""The number of records that compaction scans per step. Each index lookup delays clients."""
 DEAD_SHARE = 0.5
 """A segment is compacted when more than this fraction of it is dead."""
 SCARCE_DEAD_SHARE = 0.25
-"""The dead fraction that triggers compaction on low space, copying three bytes to free one."""
+"""A nearly full drive compacts a segment once this fraction of it is dead, which copies up to three
+bytes to free one.
+"""
 _CHUNK_SIZE_BYTES = 2 << 20
 _MISSING = Outcome.MISSING
 _COMPLETED = (Outcome.STORED, Outcome.DONE, _MISSING)
@@ -49,8 +51,8 @@ async def compact_one(
 ) -> bool:
     """Compact at most one segment of the drive, and return whether one was compacted.
 
-    A segment qualifies if more than half of it is dead, or if more than `dead_share` is dead and
-    its live records fit into `room_bytes`.
+    A segment qualifies if more than half of its bytes are dead (no longer needed), or if more than
+    `dead_share` are dead and its live records fit into `room_bytes`.
     """
     if drive.health.has_failed or drive.health.is_rebuilding:
         return False
@@ -148,7 +150,9 @@ async def _compact(
 def _check_live(
     index: ShardIndex, record: ScannedRecord, segment: int, oldest: int
 ) -> tuple[bool, bytes | None]:
-    """Return whether a record must be copied, and for a shard the index entry that refers to it."""
+    """Return whether compaction must copy a record, and the index entry if the record is a
+    shard.
+    """
     if record.kind == RecordKind.PUT:
         data = index.find(record.key)
         if data is None:

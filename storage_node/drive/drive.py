@@ -91,7 +91,7 @@ class Drive:
         run: NodeRun,
         call_seconds: float,
     ) -> None:
-        """Assemble a drive from its opened index and segments. Blocks, and raises OSError."""
+        """Assemble a drive from its opened index and segments. Blocks. Raises OSError."""
         self.id: DriveId = identity.drive
         self.identity = identity
         self.root = root
@@ -134,7 +134,7 @@ class Drive:
         return self._clock.monotonic() - self._run.began - entry.stored_seconds
 
     def close_in_thread(self, fd: int) -> None:
-        """Close a descriptor in the background, because the last close of a removed file blocks."""
+        """Close a descriptor in a thread, because the last close of a deleted file blocks."""
         self.calls.run_detached(lambda: self.files.close(fd))
 
     def apply(self, records: list[PendingRecord], seconds: float) -> None:
@@ -165,7 +165,6 @@ class Drive:
         self.usage.update(last.segment, scanned=last.offset + last.size_bytes)
 
     def _apply_other(self, record: PendingRecord, now: int, seconds: float) -> Outcome:
-        """Apply any record that is not a PUT."""
         usage, segment = self.usage, record.segment
         usage.update(segment, dead=record.size_bytes)
         if record.kind == RecordKind.LOG:
@@ -184,7 +183,7 @@ class Drive:
         return Outcome.DONE
 
     def _apply_removal(self, record: PendingRecord, seconds: float) -> None:
-        """Apply a tombstone or a damage mark."""
+        """Apply a record that deletes a shard or marks it as damaged."""
         key, is_rebuilding = record.key, self.health.is_rebuilding
         old = self.find(key)
         is_damage = record.kind in (RecordKind.DAMAGED, RecordKind.MARK)

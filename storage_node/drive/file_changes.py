@@ -30,7 +30,7 @@ class PendingFileChanges:
         """The keys of shards whose rename is not durable yet, by final path."""
 
     def claim(self, shard: ShardId, key: bytes) -> None:
-        """Reserve a shard's path for a file that is about to be renamed to it."""
+        """Protect a shard's path from removal while a new file is being renamed to it."""
         path = file_path(self._root, shard)
         self.removals.pop(path, None)
         self.claims[path] = key
@@ -40,7 +40,7 @@ class PendingFileChanges:
         return file_path(self._root, shard) in self.claims
 
     def release(self, path: str) -> None:
-        """Release a claim once the rename is durable or has failed."""
+        """Allow removals of `path` again, once its rename is durable or has failed."""
         self.claims.pop(path, None)
 
     def remove(self, shard: ShardId, *, quarantine: bool) -> None:
@@ -50,11 +50,13 @@ class PendingFileChanges:
         self.removals[path] = quarantine_path(self._root, shard) if quarantine else None
 
     def remove_quarantined(self, shard: ShardId) -> None:
-        """Queue the quarantined file of a shard that was rebuilt or deleted for deletion."""
+        """Queue the deletion of a shard's quarantined file, after the shard was rebuilt or
+        deleted.
+        """
         self.removals[quarantine_path(self._root, shard)] = None
 
     def take_removals(self) -> Removals:
-        """Return and clear the queued removals, except those of claimed paths."""
+        """Return and clear the queued file removals, except for paths that await a rename."""
         removals, self.removals = self.removals, {}
         for path in self.claims.keys() & removals.keys():
             self.removals[path] = removals.pop(path)

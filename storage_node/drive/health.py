@@ -23,7 +23,7 @@ log = logging.getLogger("ostraka.drive")
 
 
 class HealthState(Enum):
-    """The operations that an open drive accepts."""
+    """Whether an open drive is writable, full or failed."""
 
     WRITABLE = auto()
     FULL = auto()
@@ -38,7 +38,7 @@ class IndexState(Enum):
     REBUILDING = auto()
     """The index is being filled from the drive. Lookups may miss, and write-back is paused."""
     VERIFYING = auto()
-    """The index survived a power cut, and its entries are being counted."""
+    """The index survived a power cut, and its entries are being counted to verify it."""
     READY = auto()
 
 
@@ -87,7 +87,6 @@ class DriveHealth:
 
     @property
     def condition(self) -> DriveCondition:
-        """Return the condition that the node reports for the drive."""
         if self.has_failed:
             return DriveCondition.FAILED
         if self.index_state is not IndexState.READY:
@@ -115,7 +114,7 @@ class DriveHealth:
             self.on_failed()
 
     def raise_index_risk(self, risk: IndexRisk) -> None:
-        """Record `risk` unless a worse one is already known."""
+        """Record how a failure affects the index, unless a higher risk is already recorded."""
         if risk > self.index_risk:
             self.index_risk = risk
 

@@ -42,7 +42,9 @@ SEGMENT_HEADERS_MAX = 16
 
 @dataclass(frozen=True, slots=True)
 class DriveDirectory:
-    """A directory to use as a slot's drive. `expected` is the drive id in the cluster map."""
+    """A directory to open as a drive. `expected` is the drive id that the cluster map lists for
+    it.
+    """
 
     path: str
     slot: Slot
@@ -103,7 +105,10 @@ def _read_and_check(files: FileLayer, directory: DriveDirectory) -> DriveIdentit
 
 
 def _restore_identity(files: FileLayer, directory: DriveDirectory) -> DriveIdentity | None:
-    """Rewrite and return the expected identity, or None if the segments do not confirm it."""
+    """Rewrite a lost identity file and return the expected identity.
+
+    Returns None if the segment headers do not confirm that the directory is the expected drive.
+    """
     expected = directory.expected
     if expected is None or _read_id_from_segments(files, directory.path) != expected:
         return None
@@ -136,10 +141,10 @@ def _read_id_from_segments(files: FileLayer, root: str) -> DriveId | None:
 def infer_identity(
     files: FileLayer, root: str, cluster_id: bytes, slot: Slot, *, is_managed: bool
 ) -> DriveIdentity | None:
-    """Infer a drive's identity from its segments and metadata mark, without an identity file or a
-    cluster map.
+    """Infer a drive's identity from its segment headers and its metadata mark file.
 
-    Returns None if either source is missing. Raises OSError.
+    Needs neither an identity file nor a cluster map. Returns None if the headers or the mark are
+    missing. Raises OSError.
     """
     drive = _read_id_from_segments(files, root)
     mark = read_newest_mark(files, [root], cluster_id)
@@ -149,7 +154,7 @@ def infer_identity(
 
 
 def repair_identity(files: FileLayer, root: str, identity: DriveIdentity) -> bool:
-    """Rewrite the identity file if it is damaged, and return whether it was. Raises OSError.
+    """Rewrite the identity file if it is damaged, and return True if so. Raises OSError.
 
     The file is rewritten in place, because replacing it would fail a drive that is in use.
     """
@@ -177,7 +182,7 @@ def _is_damaged(data: bytes, root: str) -> bool:
 
 
 def repair_segment_header(files: FileLayer, root: str, drive: DriveId, segment: int) -> bool:
-    """Rewrite a segment's header if it is damaged, and return whether it was. Raises OSError.
+    """Rewrite a segment's header if it is damaged, and return True if so. Raises OSError.
 
     Segment headers are needed to restore a lost identity file.
     """

@@ -68,7 +68,7 @@ class PrelockedFiles(RealFiles):
         return super().lock(path)
 
     def release(self) -> None:
-        """Release the early locks. Drives that a node has open stay locked until closed."""
+        """Release the locks passed to the constructor. Open drives stay locked until closed."""
         with self._guard:
             self._held = {}
         for lock in self._locks:

@@ -52,7 +52,7 @@ class DriveProbe:
         return False
 
     async def verify_in_thread(self) -> bool:
-        """Run the checks of `verify` with a timeout, for a drive that may hang."""
+        """Run the checks of `verify` in a thread with a timeout, for a drive that may hang."""
         try:
             status = await self._calls(
                 "checking its identity", lambda: self._files.stat(self._identity_path)

@@ -35,7 +35,9 @@ class ShardReader:
         calls: BlockingCalls,
         close_fd: Callable[[int], None],
     ) -> None:
-        """Give `calls` its own threads, so that writes do not wait behind queued reads."""
+        """Create a reader. `calls` needs its own threads, so that queued reads do not delay
+        writes.
+        """
         self._files = files
         self._root = root
         self._health = health
@@ -47,7 +49,6 @@ class ShardReader:
         """The cached descriptors. Code that replaces or removes a file must drop its path."""
 
     def path_of(self, shard: ShardId, entry: IndexEntry) -> str:
-        """Return the path of the segment or file that holds a shard."""
         if entry.segment:
             return segment_path(self._root, entry.segment)
         return file_path(self._root, shard)

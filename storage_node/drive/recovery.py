@@ -62,10 +62,12 @@ class OpenedIndex:
     active: ActiveSegment | None
     next_segment: int
     trust: IndexTrust
-    """NONE means that the index is empty and must be rebuilt."""
+    """How far the old index was trusted. With NONE, `index` is empty and must be rebuilt."""
     replay: ReplayResult
     was_damaged: bool = False
-    """Whether the old index was corrupt, missing or suspect, other than by a machine crash."""
+    """Whether the old index was discarded as corrupt, missing or suspect. An index that a machine
+    crash invalidated does not count.
+    """
 
 
 def open_index(
@@ -166,7 +168,6 @@ def _finish_removals(
 
 
 def apply_replay(drive: Drive, replay: ReplayResult) -> None:
-    """Enter replayed records into a newly opened drive's in-memory index."""
     index = drive.index
     for key, entry in replay.changes.items():
         if entry:
@@ -217,8 +218,9 @@ def finish_rebuild(
 ) -> None:
     """Put a rebuilt index into service, given the result of `rebuild_index`.
 
-    The files of `skipped` shards are removed unless the shard was stored again. The index becomes
-    trusted only with the write-back that removes them, because a later process would not do so.
+    Queues the removal of the `skipped` shards' files, unless a shard was stored again. The index is
+    recorded as valid only by the write-back that removes them, because a later process would leave
+    them behind.
     """
     for segment, (scanned, dead_bytes) in stats.items():
         drive.usage.update(segment, scanned, dead_bytes)  # adds to deletes during the rebuild
@@ -233,7 +235,11 @@ def finish_rebuild(
 
 
 async def finish_count(drive: Drive, difference: int, boot: str) -> None:
-    """Act on a completed count that found `difference` more shards than the index recorded."""
+    """Apply a recount that found `difference` more shards than the index had recorded.
+
+    If the index is being verified after a power cut, any difference fails the drive, and no
+    difference makes the index ready. Otherwise the recorded count is corrected.
+    """
     await drive.index_writer.wait_idle()
     health = drive.health
     if health.index_state is not IndexState.VERIFYING:

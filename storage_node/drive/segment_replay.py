@@ -35,7 +35,7 @@ from storage_node.io.files import FileLayer, exists
 
 _FILE = (0, 0)
 EARLIER_RUN = 0
-"""The run token given to shards of unknown age."""
+"""The `IndexEntry.run` value for shards whose age is unknown."""
 
 
 @dataclass(slots=True)
@@ -105,7 +105,7 @@ def replay_segments(
 
 
 def _load_pending_renames(index: ShardIndex, replay: ReplayResult) -> set[bytes]:
-    """Add the shards with a pending rename in the index to `replay`, and return their keys."""
+    """Add the shards whose files may not be in place yet to `replay`, and return their keys."""
     keys = index.meta(PENDING_RENAMES) or b""
     pending = {keys[at : at + KEY_SIZE_BYTES] for at in range(0, len(keys), KEY_SIZE_BYTES)}
     for key in pending - replay.changes.keys():
@@ -120,7 +120,7 @@ def apply_record(
     marks: dict[bytes, bool],
     index: ShardIndex,
 ) -> None:
-    """Apply a scanned record to the pending index `changes` and damage `marks`."""
+    """Apply a scanned segment record to `changes` (index entries) and `marks` (damaged shards)."""
     if record.kind == RecordKind.LOG:
         return
     key = record.key
@@ -151,7 +151,7 @@ def apply_record(
 
 
 def _is_superseded(record: ScannedRecord, segment: int, location: tuple[int, int]) -> bool:
-    """Return whether the shard at `location` is newer than a tombstone's or mark's target."""
+    """Return whether the shard at `location` is newer than the copy that `record` invalidates."""
     if location > record.target:
         return True
     # The position of a FILE record is unknown, but only tombstones for shards in segments are ever

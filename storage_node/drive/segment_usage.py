@@ -19,7 +19,7 @@ class LogFloor:
 
 
 class SegmentUsage:
-    """The statistics of one drive's segments, and which of them the index has yet to store."""
+    """Tracks the indexed and dead bytes of a drive's segments, and which changes are unsaved."""
 
     def __init__(self, stats: dict[int, SegmentStats], log_floor: LogFloor) -> None:
         self.stats = stats
@@ -66,12 +66,13 @@ class SegmentUsage:
         return max(self.stats.get(segment, _EMPTY).scanned, SEGMENT_HEADER_SIZE_BYTES)
 
     def condemn(self, segment: int) -> None:
-        """Mark a segment as fully copied, so that the next start removes it after a crash."""
+        """Record that compaction has copied a segment, so that a restart after a crash removes
+        it.
+        """
         self.stats[segment] = SegmentStats(self.stats[segment].scanned, CONDEMNED)
         self.changed.add(segment)
 
     def drop(self, segment: int) -> None:
-        """Forget a segment whose file was removed."""
         self._log_records.pop(segment, None)
         self._copied_tombstones.pop(segment, None)
         self.stats.pop(segment, None)

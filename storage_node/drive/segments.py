@@ -32,12 +32,10 @@ _SUFFIX = ".seg"
 
 
 def segment_name(segment: int) -> str:
-    """Return a segment's file name within `segments/`."""
     return f"{segment:08x}{_SUFFIX}"
 
 
 def segment_path(root: str, segment: int) -> str:
-    """Return the path of a segment of the drive at `root`."""
     return f"{root}/{SEGMENTS}/{segment_name(segment)}"
 
 
@@ -65,7 +63,7 @@ def remove_segment(files: FileLayer, root: str, segment: int) -> None:
 
 
 class ActiveSegment:
-    """The segment being appended to. From `position` to `prewritten`, it holds zeros on disk."""
+    """The segment being appended to. The range from `position` to `prewritten` is zero-filled."""
 
     __slots__ = ("fd", "id", "position", "prewritten")
 
@@ -92,7 +90,9 @@ class SegmentLog:
         segment_size_bytes: int = SEGMENT_SIZE_BYTES,
         prewrite_size_bytes: int = PREWRITE_SIZE_BYTES,
     ) -> None:
-        """Append to `active` if given. Otherwise the first append creates `next_segment`."""
+        """Continue appending to `active` if given. Otherwise the first append creates
+        `next_segment`.
+        """
         self.active = active
         self._files = files
         self._directory = directory

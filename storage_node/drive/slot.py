@@ -41,7 +41,7 @@ class DriveSlot:
     index_size_bytes: int = 0
     """The size that the index may reach while it is being rebuilt."""
     boot: str = ""
-    """The boot name (see `make_boot_name`) under which the slot's drive was last opened."""
+    """The result of `make_boot_name` (boot id and device) when the drive was last opened."""
     was_opened: bool = False
     holds_reserve: bool = False
     repairs: Counter[str] = field(default_factory=Counter)
@@ -51,7 +51,6 @@ class DriveSlot:
     maintenance: "asyncio.Task[None] | None" = field(default=None)
 
     def report(self) -> DriveReport:
-        """Return a report on the slot's drive, whether or not the drive is open."""
         drive = self.drive
         repairs = _format_repairs(self.repairs)
         if drive is not None and drive.health.is_rebuilding:

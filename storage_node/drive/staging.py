@@ -36,7 +36,7 @@ from storage_node.io.flush_deadlines import FlushWatchdog
 
 STAGED_COUNT_MAX = 4096
 _RUN_SHIFT = 32
-"""A token's upper 32 bits identify the node run, and the lower bits are a counter."""
+"""The upper 32 bits of a staged shard's token identify the node run. The rest is a counter."""
 REMOVAL_TIMEOUT_SECONDS = 20.0
 """A drive fails if removing an older file of the same name takes longer than this."""
 
@@ -152,7 +152,6 @@ class ShardStager:
             self._remove(staged.drive, staged.path)
 
     def drop_drive(self, drive: Drive) -> None:
-        """Forget the staged shards of a drive that has failed."""
         for token in [t for t, s in self._staged.items() if s.drive is drive]:
             del self._staged[token]
 
@@ -315,10 +314,10 @@ class ShardStager:
         return None
 
     async def _restore_previous_entry(self, item: _PendingCommit, path: str) -> None:
-        """Restore a shard's index entry after a failed rename.
+        """Restore a shard's index entry after the rename of its new file has failed.
 
-        The entry refers to the older file at `path`, if there is one. Otherwise it is removed, and
-        any earlier damage mark is restored.
+        If an older file exists at `path`, the entry is pointed at that file. Otherwise the entry is
+        removed, and the shard is marked as damaged again if it was before.
         """
         drive, shard = item.staged.drive, item.staged.shard
         key = shard_key(shard.blob, shard.index)
@@ -337,7 +336,6 @@ class ShardStager:
             drive.index.put(key, older)
 
     def _remove(self, drive: Drive, path: str) -> None:
-        """Delete a temporary file in the background."""
         task = asyncio.get_running_loop().create_task(self._unlink(drive, path))
         self._removals.add(task)
         task.add_done_callback(self._removals.discard)
@@ -355,7 +353,7 @@ class ShardStager:
 
 
 def _has_failed(drive: Drive) -> bool:
-    """Read the state again after an await, without mypy's narrowing."""
+    """Return whether the drive has failed. Unlike the property, mypy does not narrow this call."""
     return drive.health.has_failed
 
 

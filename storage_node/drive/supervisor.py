@@ -68,7 +68,7 @@ log = logging.getLogger("ostraka.drive")
 
 WRITE_BACK_TICK_SECONDS = 0.1
 MAINTENANCE_TICKS = 10
-"""The number of write-back ticks between maintenance rounds, which gives one round per second."""
+"""The number of write-back checks per maintenance round, chosen to give one round per second."""
 REOPEN_SECONDS_MAX = 60.0
 SCARCE_SHARE = 0.1
 """Compaction becomes more aggressive when less than this fraction of a disk is free."""
@@ -76,7 +76,7 @@ INDEX_SHARE = 0.1
 """An estimate of the largest size of an index, as a fraction of the size of its segments."""
 IDENTITY_CHECK_SECONDS = 3600.0
 """The interval between checks of a drive's identity file and last segment header. It is long enough
-for them to leave the page cache.
+that the check reads the disk and not the page cache.
 """
 STABLE_SECONDS = 120.0
 """The reopen backoff is reset for a drive that worked this long before it failed."""
@@ -98,14 +98,14 @@ OnAdopted = Callable[[Slot, DriveId, DriveId], Awaitable[None]]
 
 
 class DriveAdmission(Protocol):
-    """An extra check of each drive that is opened. Both methods block and run under its lock."""
+    """Decides whether a drive may be opened. Both methods block and run with the drive locked."""
 
     def check(self, root: str, slot: Slot) -> None:
         """Raise DriveRejected if the drive must not be used. Runs before any change to it."""
         ...
 
     def record(self, root: str) -> None:
-        """Record on the drive that it was admitted, before it accepts any write. Raises OSError."""
+        """Update an accepted drive before it takes its first write. Raises OSError."""
         ...
 
 
@@ -132,7 +132,7 @@ class NodeConfig:
     drives: tuple[DriveConfig, ...]
     reserve_bytes: int = 64 << 20
     reserve_file_size_bytes: int = RESERVE_SIZE_BYTES
-    """The part of the reserve held by a file, which is deleted when the disk is completely full."""
+    """The size of each drive's reserve file, which is deleted when the disk is completely full."""
     segment_size_bytes: int = SEGMENT_SIZE_BYTES
     prewrite_size_bytes: int = PREWRITE_SIZE_BYTES
     optional_drives: int = 0

@@ -60,7 +60,7 @@ class IndexWriter:
         self._finished_at = clock.monotonic()
         self._stored_renames: bytes | None = None
         self.boot_to_trust: str | None = None
-        """If set, the next write-back records the index as valid for this boot."""
+        """If not None, the boot name for which the next write-back records the index as valid."""
 
     @property
     def is_running(self) -> bool:
@@ -74,7 +74,8 @@ class IndexWriter:
     def check_due(self) -> bool:
         """Return whether enough changes or time have accumulated for a write-back.
 
-        None is due during a rebuild. Too many changes then mark the drive as full.
+        During an index rebuild, returns False, and marks the drive as full if too many changes are
+        waiting.
         """
         health, unwritten = self._health, self._index.unwritten_count
         if health.is_rebuilding:
@@ -92,12 +93,11 @@ class IndexWriter:
         )
 
     async def wait_idle(self) -> None:
-        """Wait until no write-back is running."""
         while self._running is not None:
             await asyncio.wait([self._running])
 
     async def wait_for_removal(self, path: str) -> None:
-        """Wait until no write-back is removing the file at `path`."""
+        """Wait until the running write-back, if any, has finished removing the file at `path`."""
         while path in self._removing and self._running is not None:
             await asyncio.wait([self._running])
 

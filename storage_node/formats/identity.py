@@ -25,9 +25,9 @@ class IdentityDamaged(DriveRejected):
 
 
 class IdentityUnverified(IdentityDamaged):
-    """An identity file without a checksum has a suspicious value that a bit flip could explain.
+    """An identity file has no checksum and holds an unexpected value, possibly from a bit flip.
 
-    If many drives report the same problem, the value is taken as true.
+    If many drives have the same problem, the value is assumed to be correct.
     """
 
 
@@ -39,7 +39,7 @@ class ForeignContent(DriveRejected):
 
 
 class LaterIncarnation(DriveRejected):
-    """The drive was used with a later incarnation of the metadata than the current one."""
+    """The drive belongs to a store whose metadata has since been rebuilt, restored or moved."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,14 +147,17 @@ def rewrite_identity(files: FileLayer, path: str, identity: DriveIdentity) -> Dr
 def raise_incarnation(
     files: FileLayer, path: str, identity: DriveIdentity, incarnation: int
 ) -> DriveIdentity:
-    """Record a later metadata incarnation, so that older metadata rejects the drive."""
+    """Store a newer metadata generation (`incarnation`) in the drive's identity file.
+
+    A store with older metadata then rejects the drive.
+    """
     return rewrite_identity(files, path, replace(identity, incarnation=incarnation))
 
 
 def check_identity(
     identity: DriveIdentity, path: str, *, cluster_id: bytes, slot: Slot, incarnation: int
 ) -> None:
-    """Raise DriveRejected unless the identity matches this cluster, slot and incarnation."""
+    """Raise DriveRejected if the drive belongs to another cluster or slot, or to newer metadata."""
     if identity.cluster_id != cluster_id:
         raise ForeignContent(f"The drive {path} belongs to another cluster.")
     if identity.slot != slot:

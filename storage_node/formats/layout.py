@@ -32,7 +32,7 @@ def quarantine_path(root: str, shard: ShardId) -> str:
 
 
 def parse_file_name(name: str) -> ShardId | None:
-    """Return the shard that a file name denotes, or None if the name is not a shard's."""
+    """Return the shard that a file name denotes, or None for any other name."""
     blob, _, index = name.partition(".")
     try:
         shard = ShardId(BlobId(bytes.fromhex(blob)), int(index))

@@ -6,7 +6,10 @@ _BEFORE, _TERM = 6, 12
 
 
 class LogKey(NamedTuple):
-    """The revisions and term of a log record. `is_first` marks a term's empty first record."""
+    """The key of a metadata log record: its revision range and term.
+
+    `is_first` is set on the empty record that starts a term.
+    """
 
     before: int
     term: int

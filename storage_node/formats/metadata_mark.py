@@ -1,10 +1,10 @@
-"""The metadata mark: a file on each drive that records which metadata it last served, and how
-recent that was.
+"""The metadata mark: a file on each drive that records the id and revision of the metadata that the
+drive was last used with.
 
 Metadata that is older than some drive's mark was restored from a backup, was truncated, or belongs
-to another store, so nothing may be deleted on its authority. A mark is written one second after the
-metadata changes and flushed every few seconds. It may lag, but it never names a revision that was
-not durable, so it causes no false alarms.
+to another store, so it must not be used to decide on deletes. A mark is written one second after
+the metadata changes and flushed every few seconds. It may lag, but it never names a revision that
+was not durable, so it causes no false alarms.
 
 The file holds two marks in separate blocks. They are written alternately, so that one survives a
 torn write.
@@ -32,17 +32,17 @@ STOP_TIMEOUT_SECONDS = 2.0
 """How long shutdown waits for the final marks, so that a hung drive cannot block it."""
 _BLOCK_SIZE_BYTES = 4096
 _FIELDS = struct.Struct("<4sH2x16sQQQI4x")
-"""A mark's fields: magic, version, cluster, incarnation, revision, snapshot and part."""
 _MAGIC, _VERSION = b"OmdM", 1
 
 log = logging.getLogger("ostraka.metadata")
 
 
 class MetadataMark(NamedTuple):
-    """The state of the metadata that a drive last served.
+    """Identifies the metadata, and its revision, that a drive was last used with.
 
-    `snapshot` and `part` give the progress of the metadata snapshots on the drives. Within an
-    incarnation they only increase, even if etcd was restored with raised revisions.
+    `incarnation` increases when the metadata is rebuilt, restored or moved. `snapshot` and `part`
+    give the progress of the metadata snapshots on the drives. Within an incarnation they only
+    increase, even if etcd was restored with raised revisions.
     """
 
     cluster_id: bytes
@@ -52,7 +52,7 @@ class MetadataMark(NamedTuple):
     part: int = 0
 
     def is_newer_than(self, present: "MetadataMark") -> bool:
-        """Return whether this mark is ahead of the same cluster's metadata at `present`."""
+        """Return whether this mark is ahead of `present`, the cluster's current metadata."""
         if self.incarnation != present.incarnation:
             return self.incarnation > present.incarnation
         progress = (present.snapshot, present.part)
@@ -90,7 +90,7 @@ def read_newest_mark(
 
 
 def usable_drives_by_path(reports: Iterable[DriveReport]) -> dict[str, DriveId]:
-    """Return the ids of the drives that are neither failed nor missing, keyed by path."""
+    """Return the ids of the drives that are neither failed nor missing."""
     return {report.path: report.drive for report in reports if report.condition not in LOST}
 
 
@@ -104,7 +104,7 @@ class MetadataMarkWriter:
     def __init__(
         self, files: FileLayer, is_in_place: Callable[[DriveId], bool] = lambda _: True
     ) -> None:
-        """Use `is_in_place` to keep marks off a clone that has just taken a drive's path."""
+        """Create a writer. `is_in_place` prevents writes to a clone mounted at a drive's path."""
         self._is_in_place = is_in_place
         self._files = files
         self._writing: dict[str, threading.Thread] = {}

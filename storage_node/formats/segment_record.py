@@ -46,11 +46,11 @@ LOG_RECORD_PREFIX = MAGIC + bytes([RECORD_VERSION, _KIND_MAX])
 PADDING = tuple(bytes(n) for n in range(ALIGNMENT))
 
 ALL_EARLIER_RECORDS = (0xFFFF_FFFF, 0)
-"""A record target that covers everything written before the record."""
+"""The target of a tombstone or damage mark that applies to all earlier copies of the shard."""
 
 _checksum = xxhash.xxh3_64_intdigest
 OUT_OF_ORDER_LOG = (0, 1)
-"""The target of a log record that was moved or resent, and may therefore follow newer ones."""
+"""The target value that flags a moved or resent log record, which may follow newer records."""
 NO_PAYLOAD_CHECKSUM = _checksum(b"")
 
 
@@ -108,7 +108,6 @@ def encode_record_prefix(segment: int, offset: int, key: bytes, envelope_length:
 
 
 def has_record_prefix(data: Buffer, expected: bytes) -> bool:
-    """Return whether `data` starts with `expected`, a result of `encode_record_prefix`."""
     return bytes(memoryview(data)[: len(expected)]) == expected
 
 
@@ -164,7 +163,6 @@ def encode_head(
 
 
 def encode_segment_header(drive: DriveId, segment: int) -> bytes:
-    """Encode the 64-byte header of a segment file."""
     head = _SEGMENT_HEADER.pack(_SEGMENT_MAGIC, RECORD_VERSION, drive, segment, 0)[:-8]
     return head + _checksum(head).to_bytes(8, "little")
 
@@ -270,9 +268,9 @@ def _next_magic(raw: bytes, at: int) -> int:
 
 
 def _resume_offset(base: int, raw: bytes) -> int:
-    """Return the offset at which to resume scanning after a window without a magic number.
+    """Return the offset at which to resume scanning if `raw` contains no magic number.
 
-    This is the window's last aligned offset, because a magic number may straddle its end.
+    This is the last aligned offset in `raw`, because a magic number may straddle its end.
     """
     end = base + len(raw)
     return end - end % ALIGNMENT

@@ -47,7 +47,9 @@ _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(ShardEnvelope)
 _VERSION_BYTE = bytes([ENVELOPE_VERSION])
 _INDEX_OFFSET = 6
-"""The encoding overhead before an envelope's index: version, array header and two bin headers."""
+"""The bytes of encoding overhead that precede an envelope's shard index: the version, the array
+header and two bin headers.
+"""
 _INDICES = tuple(bytes([index]) for index in range(128))
 
 

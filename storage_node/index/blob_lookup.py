@@ -76,10 +76,10 @@ class BlobLookup:
         return by_blob
 
     async def keys(self, blobs: Collection[bytes], bounds: bytes) -> bytes:
-        """Return the concatenated shard keys of up to `LOOKUP_BLOBS_MAX` blobs. Raises
-        IndexDamaged.
+        """Return the concatenated shard keys of up to `LOOKUP_BLOBS_MAX` blobs.
 
         `bounds` is `encode_key_ranges(blobs)`, which the caller computes once for all drives.
+        Raises IndexDamaged.
         """
         async with self._lock:
             recent = self._index.unwritten_changes(blobs)  # must come first, as in `find`

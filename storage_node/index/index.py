@@ -26,7 +26,9 @@ _ENTRY = struct.Struct("<IIIQII")
 ENTRY_SIZE_BYTES = _ENTRY.size
 SCHEMA_VERSION = 1
 DAMAGED_COUNT_MAX = 1 << 16
-"""The most damage marks per drive. Further reports are ignored until shards are rebuilt."""
+"""The most shards per drive that can be marked as damaged. Further reports are ignored until shards
+are rebuilt.
+"""
 
 _FILE_SIZE_BYTES_MAX = 1 << 48
 
@@ -181,7 +183,7 @@ class ShardIndex:
                 raise _translate_error(error, self.path) from error
             raise
         self.has_ordered_writes = False
-        """Whether SQLite orders its writes by flushing, so that the file survives a power cut."""
+        """Whether SQLite flushes between writes, so that the file survives a power cut intact."""
         self.damaged: dict[bytes, None] = {}
         self._stored = 0
         self._stored_change = 0
@@ -195,8 +197,8 @@ class ShardIndex:
     def _read_count(self) -> None:
         """Load the stored shard count, which avoids a full table scan.
 
-        An index from an earlier version has no count. Until `adjust_count` is called, it is known
-        only whether the index is empty.
+        An index from an earlier version stores no count. Until `adjust_count` is called, the count
+        then shows only whether the index is empty.
         """
         stored_count = self.meta(_COUNT)
         self._recorded_count = None if stored_count is None else int.from_bytes(stored_count, "big")
@@ -302,13 +304,14 @@ class ShardIndex:
 
     @property
     def count(self) -> int:
-        """Return the number of shards. One that was stored again counts twice until write-back."""
+        """Return the number of shards. An overwritten shard counts twice until the next
+        write-back.
+        """
         total = self._stored + self._flushing_change + self._recent_change
         return max(0 if self.is_counted else 1, total)
 
     @property
     def unwritten_count(self) -> int:
-        """Return the number of changes that exist only in memory."""
         return len(self._recent) + len(self._marks)
 
     # -- Changes --
@@ -334,12 +337,14 @@ class ShardIndex:
             self._marks[key] = True
 
     def unmark(self, key: bytes) -> None:
-        """Clear the damage mark of a shard that was rebuilt or deleted."""
         if self.damaged.pop(key, key) is None:
             self._marks[key] = False
 
     def begin_write_back(self) -> tuple[dict[bytes, bytes], dict[bytes, bool]]:
-        """Return the entries and marks to write. Lookups see them until `end_write_back`."""
+        """Return the changed entries and damage marks to store.
+
+        Lookups still see these changes until `end_write_back`.
+        """
         assert not self._flushing, "a write-back is already running"
         self._flushing, self._recent = self._recent, {}
         self._flushing_change, self._recent_change = self._recent_change, 0
@@ -411,7 +416,7 @@ class ShardIndex:
         self._stored_change = change
 
     def abort_write_back(self, marks: dict[bytes, bool]) -> None:
-        """Return the changes of a failed write-back to the in-memory changes."""
+        """Requeue the changes of a failed write-back."""
         self._recent = {**self._flushing, **self._recent}
         self._marks = {**marks, **self._marks}
         self._recent_change += self._flushing_change
@@ -426,7 +431,7 @@ class ShardIndex:
     # -- Segments and settings --
 
     def segments(self) -> dict[int, SegmentStats]:
-        """Return the stored statistics of each segment. Raises IndexDamaged."""
+        """Return the stored statistics by segment id. Raises IndexDamaged."""
         rows = self._run("SELECT segment, scanned, dead_bytes FROM segments")
         return {segment: SegmentStats(scanned, dead) for segment, scanned, dead in rows}
 

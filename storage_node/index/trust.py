@@ -41,10 +41,10 @@ class IndexTrust(Enum):
 
 
 def make_boot_name(boot_id: str, root: FileStatus) -> str:
-    """Return a name for the lifetime of a drive's page cache: the machine's boot id and the device
-    number.
+    """Combine the machine's boot id and the drive's device number into a name.
 
-    A disk that disconnects and returns usually gets a new device number.
+    The name stays the same as long as the drive's page cache does: a disk that disconnects and
+    returns usually gets a new device number.
     """
     return f"{boot_id} {root.st_dev}" if boot_id else ""
 
@@ -53,7 +53,7 @@ def assess_trust(index: ShardIndex, boot: str, drive: DriveId, *, clean: bool) -
     """Return how far an existing index can be trusted. Raises IndexDamaged.
 
     `clean` means that the index was closed cleanly. The result is NONE if the machine crashed
-    before writes were ordered.
+    before `enable_ordered_writes` was called.
     """
     written = index.meta(_ROW)
     if written is None:
@@ -76,10 +76,10 @@ def _is_same_boot(written: str, boot: str) -> bool:
 
 
 def record_trust(index: ShardIndex, boot: str, drive: DriveId) -> None:
-    """Record that the index is valid for the rest of this boot, and beyond it if writes are
-    ordered.
+    """Record in the index that it is valid until the next reboot.
 
-    Raises IndexDamaged and IndexFull.
+    After `enable_ordered_writes`, it also remains valid across reboots. Raises IndexDamaged and
+    IndexFull.
     """
     index.set_meta(
         _ROW, f"{boot}/{drive.hex()}".encode() if index.has_ordered_writes else boot.encode()
@@ -133,8 +133,8 @@ class IndexFlusher:
     def flush_after_failure(self, boot: str, *, is_suspect: bool) -> bool:
         """Flush the index of a failed drive, and return whether it is all on stable storage.
 
-        If the flush fails or `is_suspect` is set, mark the index as suspect for later processes of
-        this boot.
+        If `is_suspect` is set or the flush fails, the index is marked so that no process trusts it
+        before the next reboot.
         """
         try:
             if not is_suspect:

@@ -13,7 +13,7 @@ from storage_node.io.files import FileLayer
 from storage_node.io.shard_file import BLOCK_SIZE_BYTES, O_DIRECT
 
 DIRECT_SIZE_BYTES_MIN = 256 << 10
-"""The smallest piece that is written with direct I/O. Small blobs need only a single flush."""
+"""The smallest piece that is written with direct I/O. Smaller data waits for the final flush."""
 _COPY_SIZE_BYTES = 1 << 20
 
 

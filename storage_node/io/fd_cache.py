@@ -11,7 +11,9 @@ class FdCache:
     def __init__(
         self, files: FileLayer, count_max: int, close: Callable[[int], None] | None = None
     ) -> None:
-        """Use `close` to close evicted descriptors. By default they are closed synchronously."""
+        """Create a cache that closes evicted descriptors with `close`, or synchronously by
+        default.
+        """
         self._files = files
         self._count_max = count_max
         self._close = files.close if close is None else close

@@ -25,14 +25,16 @@ class FlushTimeout(TimeoutError):
 
 
 class FlushGroup:
-    """Flushes started together. When `done` resolves, `errors` has one entry per file."""
+    """A set of file flushes that were started together.
+
+    When `done` resolves, `errors` has one entry per file.
+    """
 
     __slots__ = ("_began", "_loop", "_pending", "done", "errors", "seconds")
 
     def __init__(self, count: int, loop: asyncio.AbstractEventLoop) -> None:
         self.errors: list[OSError | None] = [None] * count
         self.seconds: list[float] = [0.0] * count
-        """The duration of each file's flush."""
         self._loop = loop
         self._began = loop.time()
         self._pending = set(range(count))
@@ -59,7 +61,7 @@ class FlushGroup:
 
 
 class Flusher(Protocol):
-    """Flushes groups of files to stable storage."""
+    """An interface for flushing groups of files to stable storage."""
 
     def flush(self, data: Sequence[int], whole: Sequence[int] = ()) -> FlushGroup:
         """Start an fdatasync for each descriptor in `data` and an fsync for each in `whole`."""
@@ -88,7 +90,8 @@ class InlineFlusher:
 class ThreadFlusher:
     """A flusher that uses one thread per file, for systems without AIO.
 
-    Threads are created on demand. The limit leaves room for those that a stalled drive blocks.
+    Threads are created on demand. The limit is high enough that a stalled drive cannot occupy them
+    all.
     """
 
     def __init__(self, files: FileLayer, threads: int = 64) -> None:
@@ -159,7 +162,7 @@ class AioFlusher:
             pass
 
     def _reap(self) -> bool:
-        """Process some completions and return whether more may be pending, as after EINTR."""
+        """Process completed flushes, and return whether more may be waiting, as after EINTR."""
         try:
             return bool(self._context.process_events())
         except SystemError as error:

@@ -19,8 +19,8 @@ class DiskTimeouts:
     """Timeouts for disk operations. Flush timeouts count from the start of the flush group."""
 
     minority_seconds: float = 5.0
-    """The timeout once half of the group has finished. It is raised to `minority_factor` times the
-    duration of that half, if that is longer.
+    """The timeout once half of a group's flushes have finished. It is at least `minority_factor`
+    times the time that they took.
     """
     minority_factor: float = 4.0
     some_seconds: float = 20.0

@@ -11,7 +11,7 @@ _SYNC_FILE_RANGE_WRITE = 2
 
 
 def _load_sync_file_range() -> Callable[[int, int, int, int], int] | None:
-    """Return sync_file_range(2) from the C library, or None on systems other than Linux."""
+    """Return sync_file_range(2) from the C library, or None if this is not Linux."""
     function = getattr(ctypes.CDLL(None, use_errno=True), "sync_file_range", None)
     if function is None:
         return None

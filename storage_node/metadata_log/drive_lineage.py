@@ -1,4 +1,8 @@
-"""Reads and writes the history on a drive of `serve`: its lineage file, metadata mark and log."""
+"""Reads and writes the metadata history on a drive of `ostraka serve`.
+
+The history consists of the lineage file (the list of the store's runs), the metadata mark and the
+metadata log.
+"""
 
 import contextlib
 import errno
@@ -31,7 +35,7 @@ log = logging.getLogger("ostraka.metadata")
 
 
 def read_lineage(files: FileLayer, root: str, cluster_id: bytes) -> Lineage:
-    """Return a drive's runs, or no runs if its file is missing or damaged."""
+    """Return the store's runs as listed on a drive, or none if the file is missing or damaged."""
     with contextlib.suppress(OSError):
         stored = read_small_file(files, f"{root}/{LINEAGE_NAME}", _SIZE_BYTES_MAX)
         return decode_lineage(stored, cluster_id)
@@ -41,7 +45,10 @@ def read_lineage(files: FileLayer, root: str, cluster_id: bytes) -> Lineage:
 def read_last_records(
     files: FileLayer, root: str, secret: bytes, revision: int = LATEST
 ) -> list[LogRecord]:
-    """Return a drive's last log records, at most back to `revision`. Raises OSError."""
+    """Return a drive's newest metadata log records, going back no further than `revision`.
+
+    Raises OSError.
+    """
     try:
         return read_tail(files, root, secret, 0, revision, windows_max=TAIL_WINDOWS_MAX)
     except (FileNotFoundError, NotADirectoryError):  # the drive was never opened
@@ -51,7 +58,10 @@ def read_last_records(
 def describe_drive(
     files: FileLayer, root: str, slot: int, cluster_id: bytes, records: Sequence[LogRecord]
 ) -> MetadataCopy | None:
-    """Summarize the history of a drive whose log ends with `records`. None if it has no history."""
+    """Summarize which metadata history a drive holds, given its last log `records`.
+
+    Returns None if the drive has neither log records nor a metadata mark.
+    """
     mark = read_newest_mark(files, [root], cluster_id)
     marked = BEGINNING if mark is None else HistoryPosition(mark.incarnation, mark.revision)
     runs = read_lineage(files, root, cluster_id)
@@ -76,7 +86,11 @@ def describe_drive(
 
 
 class LineageAdmission:
-    """Rejects drives from other histories of a store, and writes the lineage to the rest."""
+    """Rejects drives whose metadata history has diverged from the store's, such as a clone's
+    drives.
+
+    Writes the store's list of runs (its lineage) to the accepted drives.
+    """
 
     def __init__(
         self,
@@ -88,7 +102,11 @@ class LineageAdmission:
         rejected: Collection[MetadataCopy],
         reason: str,
     ) -> None:
-        """Reject the drives that were outvoted at startup, with the operator message `reason`."""
+        """Create the check. `rejected` lists the drives that were found to have diverged at
+        startup.
+
+        `reason` is the message that the operator sees for a diverged drive.
+        """
         self._files = files
         self._cluster_id = cluster_id
         self._secret = secret
@@ -97,10 +115,10 @@ class LineageAdmission:
         self._reason = reason
         self.run_id = runs[-1].id
         self.flushed: Mapping[int, int] = {}
-        """Set to `MetadataLog.flushed` once this run has a log."""
+        """The last log revision that each drive has flushed during this run, by slot."""
 
     def check(self, root: str, slot: int) -> None:
-        """Raise ForeignContent if the drive belongs to another history or lost records during this
+        """Raise ForeignContent if the drive's history has diverged or it lost records during this
         run.
 
         Raises OSError.
@@ -127,7 +145,7 @@ class LineageAdmission:
             )
 
     def record(self, root: str) -> None:
-        """Write the lineage to a drive, durably. Raises OSError."""
+        """Write the store's list of runs to a drive, durably. Raises OSError."""
         files = self._files
         if read_lineage(files, root, self._cluster_id) == self._runs:
             return

@@ -56,8 +56,8 @@ PIECE_SIZE_BYTES = 96 << 10
 WINDOW_SIZE_BYTES = 1 << 20
 WINDOW_SIZE_BYTES_MAX = 16 << 20
 TAIL_WINDOWS_MAX = 6
-"""The number of windows at the end of a drive that are searched for log records. A drive that takes
-part in the log has some there.
+"""The most chunks that are read from the end of a drive's segments to find its last log records.
+Every drive that receives log records has some within this range.
 """
 _MAC_SIZE_BYTES = 16
 _PUT_RECORD_PREFIX = MAGIC + bytes([RECORD_VERSION, RecordKind.PUT])
@@ -75,7 +75,11 @@ class _LogPiece(NamedTuple):
 
 
 class _SegmentWindow(NamedTuple):
-    """A segment's bytes from `start`. Records starting in the first `length` bytes are whole."""
+    """A chunk of a segment, read from offset `start`.
+
+    `data` extends past `length`, so that every record that starts within `length` bytes is
+    complete.
+    """
 
     data: bytes
     segment: int
@@ -141,7 +145,9 @@ class MetadataLog:
     def __init__(
         self, node: Node, secret: bytes, copies: int, drives: int, run: bytes = b""
     ) -> None:
-        """Write `copies` copies of each record. The count `drives` includes offline drives."""
+        """Create a log that writes each record to `copies` drives. `drives` counts offline ones
+        too.
+        """
         self.copies = copies
         self.all_drives = drives
         self._node = node
@@ -326,11 +332,10 @@ def read_tail(
     *,
     windows_max: int | None = None,
 ) -> list[LogRecord]:
-    """Return the records at the end of a drive's log, back to one that starts at or before
-    `revision`.
+    """Return a drive's last log records, back to the first that starts at or before `revision`.
 
-    `on_bad_block` is called when unreadable blocks are skipped. `windows_max` limits how far back
-    the search goes. Raises OSError.
+    `on_bad_block` is called when unreadable blocks are skipped. `windows_max` limits the number of
+    chunks searched. Raises OSError.
     """
 
     def pread(fd: int, length: int, offset: int) -> bytes:
@@ -364,7 +369,7 @@ def read_tail(
 
 
 def read_newest_incarnation(files: FileLayer, root: str, secret: bytes) -> int:
-    """Return the incarnation of a drive's last log records, or 0 if none. Raises OSError."""
+    """Return the metadata generation of a drive's last log records, or 0. Raises OSError."""
     for window in islice(
         _read_windows_backward(files, root, partial(pread_skipping_bad_blocks, files)),
         TAIL_WINDOWS_MAX,
@@ -402,7 +407,7 @@ def find_shards_in_tail(
 def _read_windows_backward(
     files: FileLayer, root: str, pread: Callable[[int, int, int], bytes]
 ) -> Iterator[_SegmentWindow]:
-    """Yield a drive's segments as windows of growing size, starting from the end."""
+    """Yield a drive's segments in chunks of growing size, starting from the end."""
     size = WINDOW_SIZE_BYTES
     for segment in reversed(list_segments(files, f"{root}/{SEGMENTS}")):
         fd = files.open(segment_path(root, segment), os.O_RDONLY)

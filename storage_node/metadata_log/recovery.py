@@ -26,11 +26,10 @@ _NO_TERM = TermId(0, 0)
 
 @dataclass(frozen=True, slots=True)
 class LogTail:
-    """The metadata log records on the drives after `since`, the position of the metadata file or
-    snapshot.
+    """The metadata log records that the drives hold after position `since`.
 
-    `offline` lists the unreadable drives. `partly_readable` lists the drives in `roots` that have
-    bad blocks.
+    `since` is the position of the metadata file or snapshot. `offline` lists the unreadable drives.
+    `partly_readable` lists the drives in `roots` that have bad blocks.
     """
 
     files: FileLayer
@@ -122,7 +121,7 @@ def read_log(
 
 
 def read_log_incarnation(files: FileLayer, online: Sequence[str], secret: bytes) -> int:
-    """Return the newest metadata incarnation that wrote a log to these drives, or 0 if none."""
+    """Return the newest metadata generation in the logs on these drives, or 0 if there is none."""
     newest = 0
     for root in online:
         try:
@@ -181,7 +180,7 @@ def fill_from_log(
     since: LogPosition,
     is_wanted: Callable[[KeyValue], bool],
 ) -> int | None:
-    """Apply the log records after `since` to a draft that holds the metadata at that position.
+    """Apply the log records after position `since` to `draft`, a metadata copy at that position.
 
     Returns the resulting revision, or None if the log does not reach back to `since` or has a gap.
     Keys with leases are skipped.

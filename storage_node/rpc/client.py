@@ -46,7 +46,7 @@ SLOW_TIMEOUT_SECONDS = 120.0
 
 
 _NEVER_BACKGROUND = frozenset({NodeVerb.REPORTS, NodeVerb.STATS, NodeVerb.ABORT})
-"""Short requests that never get background priority, because health checks depend on them."""
+"""The requests that always have normal priority, because health checks depend on them."""
 
 
 class _UnknownVerb(PeerUnavailable):
@@ -57,7 +57,7 @@ class NodeClient:
     """Implements `NodeInterface` over one RPC connection. Failures raise PeerUnavailable."""
 
     shares_files = True
-    """Whether this process can write the node's files, so that staged shards have a path."""
+    """Whether this process can write directly to the node's temporary shard files."""
 
     background = False
     """Whether reads, writes and lookups get background priority and yield to S3 clients."""
@@ -240,7 +240,7 @@ class NodeClient:
         return wire.decode_outcomes(reply.header, len(shards))
 
     async def adopt(self, dead: DriveId, *, no_mount: bool) -> CodedError | None:
-        """Ask the node to use the new drive at a dead drive's path. Return its rejection, if any.
+        """Ask the node to use the new drive at a dead drive's path. Return the error, if any.
 
         `no_mount` states that the path never was a mount point. Raises PeerUnavailable.
         """

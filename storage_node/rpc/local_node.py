@@ -50,7 +50,7 @@ CACHED_LOCATIONS_MAX = 4096
 _ENVELOPE_SIZE_BYTES_MAX = 4096
 """The largest envelope for which a location is cached. A cached read includes the envelope."""
 READ_THREADS = 256
-"""The size limit of a process's read pool. One drive occupies at most `CALLS_MAX` threads."""
+"""The most read threads per process. One drive occupies at most `CALLS_MAX` of them."""
 READ_BATCH_SIZE = 64
 """The most reads from one drive that a thread performs in one batch."""
 READ_TIMEOUT_SECONDS = 20.0
@@ -139,7 +139,9 @@ class _LocalDrive:
             return None
 
     def read_span(self, span: ShardSpan, buffer: bytearray | memoryview) -> Buffer | None:
-        """Read a span into `buffer`, or return None if the node must read it. Blocks."""
+        """Read a span into `buffer`, or return None if the read must go through the node.
+        Blocks.
+        """
         try:
             fd = self._files.open(span.path, os.O_RDONLY)
         except FileNotFoundError:  # deleted, compacted, or the drive is missing
@@ -308,7 +310,9 @@ class LocalNodeClient(NodeClient):
     async def _read_in_thread(
         self, drive_id: DriveId, reads: Sequence[GetShard]
     ) -> Sequence[Buffer | None]:
-        """Perform one drive's reads in a thread. Reads that need the node return None."""
+        """Perform one drive's reads in a thread. A result of None means that the node must be
+        asked.
+        """
         drive = self._drives.get(drive_id)
         if drive is None:  # direct reads were disabled in the meantime
             return [None] * len(reads)
@@ -372,7 +376,7 @@ class LocalNodeClient(NodeClient):
             self._disable_direct_reads(drive_id, drive)
 
     def _is_local(self, drive_id: DriveId, path: str) -> bool:
-        """Return whether this process sees the drive at `path`. Always true on one machine."""
+        """Return whether this process can access the drive directly at `path`."""
         return True
 
     def _drop(self, drive_id: DriveId) -> None:

@@ -26,7 +26,7 @@ from storage_node.rpc.wire import MessageDecoder, NodeVerb
 
 TIMEOUT_SECONDS = 30.0
 BATCH_SIZE_BYTES = 1 << 20
-"""A batch is sent immediately once it reaches this size."""
+"""A batch of writes is sent immediately once it reaches this size."""
 
 
 class PutAndCommitMessage(msgspec.Struct, array_like=True, gc=False):

@@ -1,4 +1,4 @@
-"""The server side of the request that the `put_and_commit` module describes."""
+"""The server side of PUT_AND_COMMIT, which stores shards and commits their metadata in one RPC."""
 
 from collections.abc import Mapping
 from typing import Any, Protocol
@@ -55,7 +55,7 @@ class _BatchResponse:
 
 
 class _WritePromise:
-    """The `TxnPromise` of one write in an RPC, which adds the shard outcomes to the result."""
+    """Receives the transaction result of one write, and replies with it and the shard outcomes."""
 
     __slots__ = ("_batch", "_number", "outcomes")
 
@@ -94,7 +94,9 @@ def serve_put_and_commit(node: Node, owner: MetadataOwner) -> Mapping[int, Handl
     """Return the PUT_AND_COMMIT handler, for the RpcServer of the node and the metastore."""
 
     def put_and_commit(request: Request) -> None:
-        """Start each write in the request. Callbacks send the reply, to avoid a task."""
+        """Start each write in the request. Callbacks send the reply, which saves creating a
+        task.
+        """
         try:
             messages = wire.require_batch_size(_read_messages(request.header))
         except (ProtocolError, ValueError) as error:

@@ -35,7 +35,6 @@ _STAGED = "storage_node.staged"
 
 
 def serve_node(node: Node) -> Mapping[int, Handler]:
-    """Return a node's RPC handlers by verb, for an RpcServer."""
     handlers = _NodeHandlers(node)
     return {
         NodeVerb.PUT: handlers.put,

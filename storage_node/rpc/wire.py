@@ -95,7 +95,7 @@ ReportsMessage = int | None
 REPORT_FIELDS_ADDED = 3
 """The number of report fields added since the first version: `busy`, `repairs` and `device`.
 
-A REPORTS request states how many of them the client knows. None means zero.
+A REPORTS request states how many of them the client knows. The default is zero.
 """
 _REPORT_FIELDS_FIRST = 9
 
@@ -209,7 +209,6 @@ def holders_from_wire(
 
 
 def info_or_outcome_to_wire(value: ShardInfo | Outcome) -> InfoTuple | int:
-    """Encode a shard's info as a tuple, or an outcome as its number."""
     return value.value if isinstance(value, Outcome) else info_to_wire(value)
 
 
@@ -225,7 +224,6 @@ def outcome_from_wire(value: int) -> Outcome:
 
 
 def staged_to_wire(value: StagedShard | Outcome) -> tuple[int, str] | int:
-    """Encode a staged shard as (token, path), or an outcome as its number."""
     return value.value if isinstance(value, Outcome) else (value.token, value.path)
 
 
