@@ -11,9 +11,7 @@ from placement.runtime.clock import Clock
 from placement.runtime.supervised_tasks import is_being_cancelled
 
 REST_FACTOR = 0.5
-"""After each step a job pauses for this fraction of the step's duration, so that clients go
-first.
-"""
+"""The pause after each step of a job, as a fraction of its duration. It leaves time for clients."""
 FAILURE_PAUSE_SECONDS = 2.0
 
 ERROR_LENGTH_MAX = 300
@@ -46,7 +44,6 @@ class Keeper:
         self._clock = clock
 
     async def run(self) -> None:
-        """Run all jobs until cancelled."""
         async with asyncio.TaskGroup() as group:
             for job in self._jobs:
                 group.create_task(self._repeat(job), name=job.name)

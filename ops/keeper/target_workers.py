@@ -78,7 +78,6 @@ class TargetWorkers:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     def reset_backoff(self, name: str) -> None:
-        """Reset the target's back-off after a successful round."""
         self._pauses.pop(name, None)
 
     def pause(self, name: str, *, progressed: bool) -> bool:

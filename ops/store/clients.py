@@ -110,7 +110,6 @@ class Clients:
         return {} if self.machine is None else self.machine.node.direct_reads
 
     async def close(self) -> None:
-        """Stop the watches and close all connections."""
         await self.objects.close()
         await self.keys.close()
         await self.metadata.close()

@@ -47,14 +47,14 @@ log = logging.getLogger("ostraka.store")
 
 FORMAT_VERSION = 2
 MIN_READER_VERSION = 2
-"""From version 2, the latest metadata changes may exist only in the log on the drives."""
+"""The format version of DIR. From version 2, the latest metadata may exist only on the drives."""
 MACHINE_NAME = "machine.json"
 """The marker file in the directory of a cluster machine, which `ostraka up` runs."""
 MACHINE_MOVING_NAME = "machine.moving.json"
 """The marker file in a store that `ostraka up` is converting to a cluster machine."""
 
 LastCheck = Callable[[int], None]
-"""A final check that may raise. It gets the number of drives, before anything is written."""
+"""A callback that may reject a start. It gets the number of drives before anything is written."""
 
 
 class MigrationStage(Enum):

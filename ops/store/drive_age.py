@@ -1,8 +1,9 @@
 """Detects drives of a cluster that are older than etcd, as after restoring them from a snapshot.
 
-Each node records in etcd which mark its drives have flushed. A drive that later shows an older mark
-was restored. Repair rebuilds a few such drives. If a partition has more of them than the scheme
-tolerates, the versions on the drives may be the only readable ones, so all deletion is held.
+Drives store a mark: the newest metadata revision that they have seen. Each node records in etcd
+which mark its drives have flushed. A drive that later shows an older mark was restored. Repair
+rebuilds a few such drives. If a partition has more of them than the scheme tolerates, the versions
+on the drives may be the only readable ones, so all deletion is suspended.
 """
 
 from collections.abc import Mapping, Set
@@ -27,11 +28,13 @@ from storage_node.formats.metadata_mark import MetadataMark
 RESTORED_SECONDS = 86_400
 """How long a drive counts as restored. After that, repair is assumed to have caught up."""
 PARTITIONS_MAX = 4096
-"""Partitions are placed independently of each other, so a sample of them is enough."""
+"""The number of partitions that are checked. A sample suffices, since they are placed
+independently.
+"""
 
 
 class FlushedMark(Record, frozen=True, kw_only=True):
-    """The newest mark that a drive is known to have on stable storage."""
+    """The newest metadata revision that a drive is known to have recorded on stable storage."""
 
     incarnation: int
     revision: int
@@ -59,7 +62,9 @@ def exceeds_tolerance(cluster: ClusterMap, restored: Set[DriveId]) -> bool:
 
 
 async def publish_marks(metastore: Metastore, marks: Mapping[DriveId, MetadataMark]) -> None:
-    """Record the marks that one node's drives have flushed. Raises MetastoreUnavailable."""
+    """Store in etcd the metadata revision that each drive has recorded. Raises
+    MetastoreUnavailable.
+    """
     assert len(marks) <= OPERATIONS_MAX
     puts = tuple(
         Put(
@@ -74,7 +79,7 @@ async def publish_marks(metastore: Metastore, marks: Mapping[DriveId, MetadataMa
 async def find_restored(
     metastore: Metastore, marks: Mapping[DriveId, MetadataMark]
 ) -> list[DriveId]:
-    """Return the drives whose mark is older than its record. Raises MetastoreUnavailable."""
+    """Return the drives that are older than etcd remembers them. Raises MetastoreUnavailable."""
     recorded = await metastore.get_many([keys.DRIVE_MARKS + drive for drive in marks])
     restored = []
     for (drive, mark), found in zip(marks.items(), recorded, strict=True):

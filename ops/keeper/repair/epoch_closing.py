@@ -34,7 +34,9 @@ log = logging.getLogger("ostraka.keeper.moves")
 _UNWRITABLE_CONDITIONS = frozenset(
     (DriveCondition.FULL.value, DriveCondition.FAILED.value, DriveCondition.MISSING.value)
 )
-"""Drive conditions that keep no epoch open. Shards stay elsewhere until the drive recovers."""
+"""Drives in these conditions do not stop an epoch from closing. Their shards stay on other
+drives.
+"""
 _PARTLY_INDEXED = DriveCondition.RECOVERING.value
 _OFFLINE = "away"
 
@@ -96,7 +98,9 @@ class EpochClosing:
         progress: Callable[[], RepairProgress],
         leadership_compares: Callable[[], Sequence[Compare]],
     ) -> None:
-        """`leadership_compares` hold while no other keeper has led since `progress` began."""
+        """`leadership_compares` are preconditions that fail if another keeper has led since the
+        scan began.
+        """
         self._conditions = conditions
         self._maps = maps
         self._progress = progress

@@ -26,7 +26,9 @@ class PlacementView:
 
     @property
     def writable_count(self) -> int:
-        """The number of live drives that receive new shards, so not draining or out drives."""
+        """The number of online drives that receive new shards, excluding draining and out
+        drives.
+        """
         drives = self.placement.map.drives
         return sum(takes_writes(drive) and drive.drive_id in self.live for drive in drives)
 
@@ -39,7 +41,9 @@ def drive_order(view: PlacementView, blob: LocatedBlob) -> Sequence[MapDrive]:
 def target_drives(
     view: PlacementView, blob: LocatedBlob, order: Sequence[MapDrive]
 ) -> dict[int, MapDrive]:
-    """Return by shard index the preferred drives that accept writes or hold their shard."""
+    """Map shard indexes to their preferred drives, if those accept writes or already hold the
+    shard.
+    """
     drives_by_index = blob.drives_by_index
     return {
         index: drive
@@ -50,16 +54,15 @@ def target_drives(
 
 
 def movable_targets(blob: LocatedBlob, targets: Mapping[int, MapDrive]) -> dict[int, MapDrive]:
-    """Return the target drives of the shards that can move there without sharing the drive."""
+    """Return the targets to which shards can move without two shards ending up on one drive."""
     preferred = {index: drive.drive_id for index, drive in targets.items()}
     return {index: targets[index] for index in relocatable_shards(blob.drives_by_index, preferred)}
 
 
 def is_stranded(view: PlacementView, blob: LocatedBlob, index: int) -> bool:
-    """Return whether a shard is only on draining or out drives, and a substitute drive is
-    available.
+    """Return whether a shard exists only on leaving drives although another drive could take it.
 
-    This is false while the shard's preferred drive is offline and waited for.
+    This is false while the shard's preferred drive is offline and expected back.
     """
     order = drive_order(view, blob)
     return (

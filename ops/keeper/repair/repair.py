@@ -129,7 +129,8 @@ class RepairProgress:
         return max(known, 1) if self.due else known
 
     def pending_with(self, live: frozenset[DriveId]) -> int:
-        """Return `pending`, but at least 1 if no scan has covered one of the `live` drives.
+        """Return the number of missing shards, but at least 1 if a `live` drive has not been
+        scanned.
 
         Such a drive may have just returned empty.
         """
@@ -242,12 +243,11 @@ class Repair:
         return encode_slots(view, view.awaited)
 
     def _unwritable_slots(self, view: PlacementView) -> frozenset[bytes]:
-        """Return the encoded slots of drives that were full or failed during the last two scans and
-        still are.
+        """Return the slots of drives that have been full or failed throughout the last two scans.
 
-        Writes avoid these drives and lack no shards, but each still leaves a damage mark, so an
-        occasional scan is enough. Two scans are required because gateways learn of a failure
-        slightly later.
+        Writes avoid these drives and lack no shards, but each still requests a scan with a damage
+        mark, so an occasional scan is enough. Two scans are required because gateways learn of a
+        failure slightly later.
         """
         if self._clock.monotonic() >= self._retry_at:
             return frozenset()
@@ -257,7 +257,9 @@ class Repair:
         )
 
     async def _delete_damage_marks(self) -> None:
-        """Delete the damage marks. Marks written concurrently stay for the next scan."""
+        """Delete the records of writes that skipped a drive. Concurrent ones stay for the next
+        scan.
+        """
         start, end = keys.DAMAGE, prefix_end(keys.DAMAGE)
         waited_for = self._awaited_slots()
         while True:
@@ -400,10 +402,8 @@ class Repair:
                 await self._try_rebuild(blob, index)
 
     def _with_awaited(self, blob: LocatedBlob, awaited: frozenset[DriveId]) -> LocatedBlob:
-        """Return the blob's locations, assuming that the drives in `awaited` hold their missing
+        """Return the blob's locations as if the offline drives in `awaited` still held their
         shards.
-
-        The redundancy count ignores those shards while their drives are offline.
         """
         if not awaited or not blob.missing:
             return blob
@@ -520,10 +520,10 @@ class Repair:
         return size_bytes
 
     async def _envelope(self, ref: BlobRef, sources: Sequence[RebuildSource], index: int) -> bytes:
-        """Build the envelope for shard `index` from two other shards that agree, or from the only
-        one.
+        """Build the envelope of a rebuilt shard from those of the source shards.
 
-        If the two disagree, all shards and the metadata are consulted.
+        Two sources that agree, or a single remaining one, are enough. Otherwise all shards and the
+        metadata are consulted.
         """
         blob = BlobId(ref.blob)
         first: StoredShard | None = None
@@ -553,8 +553,8 @@ class Repair:
         return nodes
 
     async def _repair_quarantined(self) -> bool:
-        """Rebuild quarantined shards, and drop those of unused blobs. Return True if any was
-        handled.
+        """Rebuild or drop the shards that nodes have quarantined, and return whether there were
+        any.
 
         Each round skips the shards that earlier rounds could not repair, and starts over at the end
         of the list.

@@ -47,10 +47,14 @@ from placement.schemes import Scheme
 
 LEASE_SECONDS = 600
 RENEW_SECONDS = 60.0
-"""How often the lease is renewed between blobs. The rest of the lease covers the largest blob."""
+"""How often the lease is renewed during a copy. The time that is left suffices for the largest
+blob.
+"""
 
 MARKS_COMPARED_MAX = 64
-"""The most damage marks that a swap compares individually."""
+"""The most damage marks that a transaction checks one by one. Beyond that, it checks one per
+drive.
+"""
 
 
 @dataclass(slots=True)
@@ -165,9 +169,10 @@ class SchemeChange:
         return done
 
     def _preconditions(self, copy: _GroupCopy, found: ObjectEntry) -> Sequence[Compare]:
-        """Return the preconditions for committing the copy.
+        """Return the compares that keep a re-encoded copy from being committed after it was
+        collected.
 
-        A copy of many blobs outlasts the write windows, so it requires its leased reference
+        A copy of many blobs outlasts the write windows, so it relies on its leased reference
         instead.
         """
         preconditions = _limit_compares(compare for one in copy.stored for compare in one.compares)
@@ -282,11 +287,11 @@ def _with_part(record: ObjectRecord, part: PartRef, ref: BlobRef) -> ObjectRecor
 
 
 def _limit_compares(compares: Iterable[Compare]) -> list[Compare]:
-    """Deduplicate compares, and keep only one damage mark per drive if there are too many for a
-    transaction.
+    """Deduplicate compares, and thin out those on damage marks if they exceed a transaction's
+    limit.
 
-    All marks of a drive are deleted before a full shard scan begins. While one still exists, the
-    next scan is yet to come and will see the copy.
+    One mark per drive is enough: all marks of a drive are deleted before a scan begins, so while
+    one exists, the next scan is yet to come and will see the copy.
     """
     each = list(dict.fromkeys(compares))
     marks = {compare: keys.marked_slot(compare.key) for compare in each}

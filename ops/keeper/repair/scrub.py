@@ -120,7 +120,6 @@ class Scrub:
         return self._pass_seconds * (1 - progress.partition / progress.partitions)
 
     def status(self) -> dict[str, float]:
-        """Return the scrub's progress and age for the admin API."""
         counted = {name: getattr(self.progress, name) for name in ScrubProgress.__slots__}
         return {**counted, "oldest_age_seconds": round(self.oldest_age_seconds, 1)}
 

@@ -33,7 +33,9 @@ object has up to 10,000 parts.
 _PART_SIZE_BYTES = 32
 """The minimum size of an entry in a part table."""
 BLOBS_PER_CALL = 128
-"""Kept small because a node builds one response at a time, which delays client requests."""
+"""The number of blobs per request to a node. It is small, so that client requests are not
+delayed.
+"""
 
 OnDamagedRecord = Callable[[KeyValue], None] | None
 """A callback for a record that cannot be decoded. With None, such a record aborts the scan."""
@@ -61,7 +63,6 @@ class LocatedBlob:
 
     @property
     def drives_by_index(self) -> dict[int, list[DriveId]]:
-        """The drives that hold each shard, by index."""
         return {i: [location.drive for location in held] for i, held in self.shards.items()}
 
     @property

@@ -48,11 +48,11 @@ NOTHING = BlobTotal()
 
 
 class DriveMasks(NamedTuple):
-    """The drives that hold a blob's shards, as bit masks. Reading takes `k` shards on different
-    drives.
+    """The drives that hold a blob's shards, as bit masks.
 
-    `alone` covers the usual case: drives that hold exactly one shard, which has no other copy.
-    `others` has one mask for each remaining shard index.
+    Reading takes `k` shards on different drives. `alone` covers the usual case: drives that hold
+    exactly one shard, which has no other copy. `others` has one mask for each remaining shard
+    index.
     """
 
     k: int
@@ -201,8 +201,7 @@ class ToleranceCounts:
             self.take(counter, began)
 
     def status(self, live: frozenset[DriveId]) -> dict[str, Any] | None:
-        """Return the latest count for the admin API, given the readable drives, or None if there is
-        none.
+        """Return the latest count for the admin API, or None if there is none yet.
 
         `began_at_seconds` is a Unix time. For the `coarse` blobs, the tolerance is only a lower
         bound.

@@ -27,7 +27,9 @@ from placement.metastore.interface import (
 )
 
 PAGE_RECORDS: Final = 60
-"""The page size. One transaction can queue this many delete markers and a version for each."""
+"""The number of objects per page. One transaction must fit a delete marker and a version for
+each.
+"""
 
 log = logging.getLogger("ostraka.keeper.replication")
 
@@ -35,8 +37,7 @@ log = logging.getLogger("ostraka.keeper.replication")
 async def queue_existing(
     metastore: Metastore, entry: BucketEntry, cursor: KeyValue, *, keeps_ids: bool
 ) -> None:
-    """Queue the next page of existing objects, and advance the cursor `cursor` or delete it at the
-    end.
+    """Queue the next page of existing objects for replication, and advance or delete the cursor.
 
     `keeps_ids` is whether the remote store preserves version ids.
     """

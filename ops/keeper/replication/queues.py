@@ -29,9 +29,11 @@ from placement.metastore.pages import all_under, groups_under, pages_under
 _PAGE_BUCKETS: Final = 500
 _PAGE_TASKS: Final = 1000
 _FEW_TASKS: Final = 32
-"""In a very long queue, etcd reads this many tasks faster than a single one, due to its paging."""
+"""The number of keys read to find a queue. On a long queue, etcd pages this faster than a single
+key.
+"""
 _NOWHERE: Final = destination_id("")
-"""A destination that no bucket has, so that tasks moved to it are discarded."""
+"""A placeholder destination for old tasks that must be discarded."""
 
 
 class QueuedTask(NamedTuple):

@@ -80,7 +80,7 @@ CONCURRENT_KEYS: Final = 4
 SLOW_ROUND_SECONDS: Final = 10.0
 """After this long, a round starts no more keys and lets the next round begin."""
 SLOW_KEYS_MAX: Final = 4
-"""The most slow keys of a queue that may continue alongside its next round."""
+"""The most slow transfers of a queue that may keep running after their round has ended."""
 ROUNDS_PER_STORE: Final = 64
 """The most concurrent rounds per remote store. After an outage, thousands of buckets may wait."""
 REJECTED_RETRY_SECONDS: Final = 900.0
@@ -174,7 +174,6 @@ class Replicator:
         return sum(each.waiting for each in self.counts.values())
 
     def status(self) -> dict[str, Any]:
-        """Return the counters of each bucket and destination for the admin API."""
         replicated = [
             {"bucket": bucket, "destination": destination, **asdict(each)}
             for (bucket, destination), each in self.counts.items()
@@ -547,8 +546,8 @@ class Replicator:
         status: str,
         failure: FailedReplication | None = None,
     ) -> None:
-        """Finish a task, or requeue it if it was rejected, and store `status` in the version's
-        record.
+        """Remove a finished task, or requeue a rejected one, and store the version's replication
+        status.
 
         If the version was modified since it was sent, the task of that modification sets the status
         instead. FAILED is stored regardless. If the record had no status for this destination, the

@@ -104,7 +104,7 @@ def headers_of_body(record: ObjectRecord) -> dict[str, str]:
 
 
 def headers_of_upload(record: ObjectRecord, *, force_checksums: bool = False) -> dict[str, str]:
-    """Return the checksum headers for CreateMultipartUpload (`force_checksums`: `part_checksum`)."""
+    """Return the checksum headers for CreateMultipartUpload."""
     checksum = _checksum_of_parts(record, force_checksums=force_checksums)
     if checksum is None:
         return {}

@@ -31,9 +31,10 @@ _STORE_ERROR_CODES: Final = frozenset(
         *("AuthorizationHeaderMalformed", "PermanentRedirect", "TemporaryRedirect"),
     }
 )
-"""Error codes that concern the remote store, not the version, and are therefore retried.
+"""Error codes that indicate a problem of the remote store, so that the version is retried soon.
 
-If they rejected versions, old versions would never reach a store that assigns its own ids.
+Treating them as rejections would keep old versions from ever reaching a store that assigns its own
+ids.
 """
 _REJECTION_STATUSES: Final = frozenset({400, 411, 413, 414, 431, 501})
 """Statuses that reject the version even without an S3 error code.
@@ -63,8 +64,7 @@ class _InvalidRequest(ReplicaRejected):
 
 
 class _AlreadyReplicated(ReplicaRejected):
-    """The remote store already has this version, because the response to an earlier attempt was
-    lost.
+    """The remote store already has this version, because an earlier response was lost.
 
     Requests that modify a version are unconditional, so for them this is an ordinary rejection.
     """
@@ -86,9 +86,7 @@ class RemoteStoreClient(Protocol):
         """Send one S3 request. Raises RemoteRequestError if there is no response."""
         ...
 
-    def close(self) -> None:
-        """Close the client's connections."""
-        ...
+    def close(self) -> None: ...
 
 
 class ReplicaSender:
@@ -133,11 +131,7 @@ class ReplicaSender:
         _require_healthy(await self._store.request("DELETE", self._bucket, key, query))
 
     async def keeps_ids(self) -> bool:
-        """Return whether the remote store preserves version ids, so that versions can be sent in
-        any order.
-
-        Raises RemoteRequestError.
-        """
+        """Return whether the remote store preserves version ids. Raises RemoteRequestError."""
         response = await self._store.request("HEAD", self._bucket)
         _require_healthy(response)
         if response.status == HTTPStatus.NOT_FOUND:
@@ -224,7 +218,7 @@ class ReplicaSender:
         *,
         force_checksums: bool,
     ) -> None:
-        """Send the object as one multipart upload. `force_checksums` forces checksums on all parts."""
+        """Send the object as one multipart upload, optionally with checksums on all parts."""
         headers = {
             **requests.headers_of_object(record, rule),
             **requests.headers_of_upload(record, force_checksums=force_checksums),
