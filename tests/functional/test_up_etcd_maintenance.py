@@ -24,7 +24,7 @@ from tests.support.health_oracle import HealthOracle
 from tests.support.local_cluster import etcd_binary
 from tests.support.machines import killed_at_the_end, new_machines, start_cluster
 from tests.support.waiting import eventually
-from tests.unit.ops.machine.test_commands import etcd_of
+from tests.unit.ops.machine.test_commands import fake_etcd
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
 PAGE = Path(__file__).parents[2] / "ops" / "docs" / "etcd.md"
@@ -83,7 +83,7 @@ def test_ports_tools_and_the_version_check_of_a_first_machine(machines, tmp_path
 
     # A machine with the wrong etcd is refused, and neither a member nor a used token is left behind.
     words = second.command("--join", token)
-    words[words.index("--etcd-program") + 1] = etcd_of(tmp_path, "3.9.0")
+    words[words.index("--etcd-program") + 1] = fake_etcd(tmp_path, "3.9.0")
     second.command = lambda: words
     assert second.up().process.wait(60) == 2
     assert "has etcd 3.9.0, which cannot join a cluster that runs etcd 3." in second.output

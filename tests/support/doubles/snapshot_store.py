@@ -30,7 +30,7 @@ from storage_node.formats.shard import decode_envelope
 from storage_node.interface import ShardId
 from tests.support.doubles.memory_node import MemoryNode
 from tests.support.doubles.metadata_doubles import SeededRandomness
-from tests.unit.ops.keeper.repair.test_scrub_duty import HandClock
+from tests.unit.ops.keeper.repair.test_scrub_job import ManualClock
 
 DRIVES = [DriveId(bytes([n]) * 16) for n in range(1, 7)]
 CLUSTER_ID, CLUSTER_KEY = b"c" * 16, b"k" * 32
@@ -43,7 +43,7 @@ class Store:
     """
 
     def __init__(self) -> None:
-        self.clock = HandClock()
+        self.clock = ManualClock()
         self.metastore = MemoryMetastore(self.clock)
         self.node = MemoryNode(DRIVES)
         self.nodes = {"n": self.node}

@@ -17,12 +17,12 @@ def test_packages_include_every_file_that_docs_and_messages_refer_to() -> None:
         for path in ROOT.glob(pattern)
         if path.is_file()
     }
-    folders = {ROOT / "ops" / name: name for name in NAMED}
-    folders |= {ROOT / name: name for name in ("helm", "requirements")}
+    directories = {ROOT / "ops" / name: name for name in NAMED}
+    directories |= {ROOT / name: name for name in ("helm", "requirements")}
     wanted = {
-        f"share/ostraka/{name}/{path.relative_to(folder)}": path
-        for folder, name in folders.items()
-        for path in folder.rglob("*")
+        f"share/ostraka/{name}/{path.relative_to(directory)}": path
+        for directory, name in directories.items()
+        for path in directory.rglob("*")
         if path.is_file() and "__pycache__" not in path.parts
     }
     assert packed == wanted

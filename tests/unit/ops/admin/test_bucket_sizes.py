@@ -29,7 +29,7 @@ class Drives:
         return (DriveReport(DRIVE, "/mnt/d1", self.condition, 100, self.free_bytes, 0, 0, 0, ""),)
 
 
-async def hold(rig: Rig, bucket_id: bytes, name: str, size_bytes: int) -> None:
+async def publish_usage(rig: Rig, bucket_id: bytes, name: str, size_bytes: int) -> None:
     """Publish a bucket's usage as the keeper does."""
     usage = UsageRecord(
         bucket=name, owner="o", revision=1, counted_ms=1, objects=1, size_bytes=size_bytes
@@ -38,7 +38,7 @@ async def hold(rig: Rig, bucket_id: bytes, name: str, size_bytes: int) -> None:
     await rig.metadata.quotas.mirror.load()
 
 
-async def told(rig: Rig, *names: str) -> Any:
+async def read_sizes(rig: Rig, *names: str) -> Any:
     return await bucket_sizes(rig.metadata, rig.clock.now_ns() / 1e9, names)
 
 
@@ -48,16 +48,16 @@ def test_largest_or_named_buckets_are_reported() -> None:
         await rig.ready("b1")
         await set_bucket_quota(rig.metadata, "b1", Quota(10, None))
         for number in range(BUCKETS_MAX + 5):
-            await hold(rig, number.to_bytes(8, "big"), f"other{number}", number)
-        largest = await told(rig)
+            await publish_usage(rig, number.to_bytes(8, "big"), f"other{number}", number)
+        largest = await read_sizes(rig)
         assert len(largest.buckets) == BUCKETS_MAX
         assert largest.buckets[0].name == f"other{BUCKETS_MAX + 4}"
         assert not largest.all_followed
-        await hold(rig, (await rig.metadata.bucket("b1", OWNER)).bucket_id, "b1", 1)
-        (named,) = (await told(rig, "b1", "unknown")).buckets
+        await publish_usage(rig, (await rig.metadata.bucket("b1", OWNER)).bucket_id, "b1", 1)
+        (named,) = (await read_sizes(rig, "b1", "unknown")).buckets
         assert (named.size_bytes, named.max_bytes, named.max_objects) == (1, 10, None)
-        looks = (await told(rig, "b1", "unknown")).looks
-        assert looks == {"b1": BucketFlags(versioning="", is_public=False)}
+        flags = (await read_sizes(rig, "b1", "unknown")).looks
+        assert flags == {"b1": BucketFlags(versioning="", is_public=False)}
 
     asyncio.run(run())
 
@@ -67,27 +67,27 @@ def test_growth_is_reported_once_it_is_known() -> None:
         rig = Rig()
         await rig.ready("old")
         old = (await rig.metadata.bucket("old", OWNER)).bucket_id
-        duty = SizeSamples(rig.metadata, {"n": Drives()}, rig.clock, lambda: frozenset((DRIVE,)))  # type: ignore[dict-item]
+        job = SizeSamples(rig.metadata, {"n": Drives()}, rig.clock, lambda: frozenset((DRIVE,)))  # type: ignore[dict-item]
 
         async def pass_days(days: float) -> None:
             rig.clock.wall_ms += int(days * DAY_SECONDS * 1000)
-            while await duty.work():
+            while await job.work():
                 pass
 
         await pass_days(50)  # this bucket was never counted
-        await hold(rig, old, "old", 100)
+        await publish_usage(rig, old, "old", 100)
         await rig.metadata.create_bucket("new", OWNER, "us-east-1")
         new = (await rig.metadata.bucket("new", OWNER)).bucket_id
-        await hold(rig, new, "new", 7)
+        await publish_usage(rig, new, "new", 7)
         await pass_days(0.3)
-        assert {(b.name, b.day_bytes, b.month_bytes) for b in (await told(rig)).buckets} == {
+        assert {(b.name, b.day_bytes, b.month_bytes) for b in (await read_sizes(rig)).buckets} == {
             ("old", None, None), ("new", 7, 7),
         }  # fmt: skip
         for day in range(40):
-            await hold(rig, old, "old", 100 + day)
+            await publish_usage(rig, old, "old", 100 + day)
             await pass_days(1)
-        await hold(rig, old, "old", 90)
-        (grown,) = (await told(rig, "old")).buckets
+        await publish_usage(rig, old, "old", 90)
+        (grown,) = (await read_sizes(rig, "old")).buckets
         assert (grown.day_bytes, grown.month_bytes) == (90 - 138, 90 - 109)
         await rig.memory.txn(Txn((), (DeleteRange(keys.usage(new)),)))
         await rig.metadata.quotas.mirror.load()
@@ -103,12 +103,12 @@ def test_drive_usage_is_sampled_only_while_all_drives_are_online() -> None:
         await rig.ready()
         await rig.metadata.quotas.mirror.load()
         drives = Drives()
-        duty = SizeSamples(rig.metadata, {"n": drives}, rig.clock, lambda: frozenset((DRIVE,)))  # type: ignore[dict-item]
+        job = SizeSamples(rig.metadata, {"n": drives}, rig.clock, lambda: frozenset((DRIVE,)))  # type: ignore[dict-item]
         for condition in (DriveCondition.UP, DriveCondition.MISSING, DriveCondition.FULL):
             drives.condition = condition
             drives.free_bytes -= 10
             for _ in range(3):
-                await duty.work()
+                await job.work()
             rig.clock.wall_ms += DAY_SECONDS * 1000
         (found,) = await rig.memory.get_many([keys.SPACE])
         assert [sample.size_bytes for sample in decode_samples(found)] == [20, 40]

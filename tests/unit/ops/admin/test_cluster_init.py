@@ -21,7 +21,7 @@ from tests.support.doubles.membership import drive, node
 
 
 def test_init_timeout_reports_the_missing_drives(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         metastore = MemoryMetastore(SystemClock())
 
         async def opened(*_: Any) -> tuple[MemoryMetastore, None]:
@@ -38,7 +38,7 @@ def test_init_timeout_reports_the_missing_drives(monkeypatch: pytest.MonkeyPatch
             await cluster_admin.init(settings, credentials, scheme=None, drives=3, wait_seconds=0.1)
         await registrar.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_unwritable_credentials_file_is_rejected_before_the_cluster_is_created(
@@ -71,7 +71,7 @@ def test_drives_with_data_get_a_new_map_only_with_discard_data(
     data.
     """
 
-    async def scene() -> None:
+    async def scenario() -> None:
         metastore = MemoryMetastore(SystemClock())
 
         async def opened(*_: Any) -> tuple[MemoryMetastore, None]:
@@ -104,4 +104,4 @@ def test_drives_with_data_get_a_new_map_only_with_discard_data(
         assert (await init(discard_data=True)).epoch == 1
         await registrar.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

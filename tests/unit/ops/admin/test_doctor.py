@@ -24,7 +24,7 @@ def drives(conditions="uuuuuu", **more):
     return response(machine(conditions, **more))
 
 
-def of_cluster(**more):
+def cluster_inputs(**more):
     return {"status": response(cluster("uu uu uu", **more))}
 
 
@@ -38,14 +38,14 @@ def test_healthy_store_has_no_findings() -> None:
 
 
 @pytest.mark.parametrize(
-    ("facts", "check", "said"),
+    ("overrides", "check", "message"),
     [
-        (of_cluster(metadata=Etcd(members=ONE_DOWN)), "etcd", "etcd member m2 is down"),
-        (of_cluster(clock_offsets={"m1": 0, "m2": 7200, "m3": 0}), "clocks", "m2 differs"),
+        (cluster_inputs(metadata=Etcd(members=ONE_DOWN)), "etcd", "etcd member m2 is down"),
+        (cluster_inputs(clock_offsets={"m1": 0, "m2": 7200, "m3": 0}), "clocks", "m2 differs"),
         ({"clock_is_kept": False}, "clocks", "start chrony"),
         ({"clocks": {"m2": -3.0, "m1": 0.2}}, "clocks", "the clock of m2 is 3.0 s behind"),
         ({"etcd_version": "3.5.9"}, "etcd", "etcd 3.5.9 may"),
-        (of_cluster(metadata=Etcd(is_full=True)), "etcd", "etcd is full"),
+        (cluster_inputs(metadata=Etcd(is_full=True)), "etcd", "etcd is full"),
         ({"status": drives(metadata=FULL_DISK)}, "space", "The disk of /srv, which holds"),
         ({"status": drives("uuuuuf")}, "space", "is full: /mnt/d6"),
         ({"disks": (disk("/srv", 9, free_share=0.02),)}, "space", "the disk of /srv has 2% free"),
@@ -55,7 +55,7 @@ def test_healthy_store_has_no_findings() -> None:
         ({"round_trips": {"m1": 0.08}}, "network", "takes 80 ms"),
         ({"certificates": {"/c.pem": 5.0}}, "certificates", "expires in 5 days"),
         ({"certificates": {"/c.pem": -1.0}}, "certificates", "has expired"),
-        (of_cluster(versions={"m1": "a", "m2": "b"}), "versions", "a (m1); b (m2)"),
+        (cluster_inputs(versions={"m1": "a", "m2": "b"}), "versions", "a (m1); b (m2)"),
         ({"disks": (disk("/mnt/d1", 1), disk("/mnt/d2", 1))}, "settings", "on one disk"),
         ({"disks": (disk("/mnt/d1", 1, "tmpfs"),)}, "settings", "in memory"),
         ({"disks": (disk("/mnt/d1", 1, "nfs4"),)}, "settings", "on nfs4"),
@@ -66,11 +66,11 @@ def test_healthy_store_has_no_findings() -> None:
     ],
 )
 def test_each_problem_produces_only_its_own_finding(
-    facts: dict[str, Any], check: str, said: str
+    overrides: dict[str, Any], check: str, message: str
 ) -> None:
-    (finding,) = run_checks(DoctorInputs(**{"status": drives(), **facts}))
+    (finding,) = run_checks(DoctorInputs(**{"status": drives(), **overrides}))
     assert finding.check == check
-    assert said in finding.sentence
+    assert message in finding.sentence
     assert Path(runbook_path(finding.runbook)).is_file()
 
 

@@ -33,33 +33,33 @@ def views(cluster: ClusterMap, conditions: dict[int, str]) -> list[DriveView]:
     ]
 
 
-def seven() -> ClusterMap:
+def seven_drive_map() -> ClusterMap:
     return first_map([record(n) for n in range(7)], Scheme(4, 2), 16)
 
 
 @pytest.mark.parametrize("condition", ["up", "full", "recovering"])
 def test_online_drive_cannot_be_marked_out(condition: str) -> None:
     with raises_code(MapChangeError, "drive_online"):
-        plan_out(seven(), views(seven(), {3: condition}), ["3"])
+        plan_out(seven_drive_map(), views(seven_drive_map(), {3: condition}), ["3"])
 
 
 @pytest.mark.parametrize("condition", ["away", "missing", "failed"])
 def test_one_of_seven_drives_is_marked_out_without_warnings_even_during_a_move(
     condition: str,
 ) -> None:
-    now = drain(eight(), ids(7))
+    now = drain(eight_drive_map(), ids(7))
     plan = plan_out(now, views(now, {3: condition}), ["3"])
     assert [d.slot for d in plan.new.drives if d.state is DriveState.OUT] == [3]
     assert plan.new.open_epochs == (2, 1)
     assert not [w for w in plan.warnings if w.code in ("too_many_lost", "node_still_registered")]
 
 
-def eight() -> ClusterMap:
+def eight_drive_map() -> ClusterMap:
     return first_map([record(n) for n in range(8)], Scheme(4, 2), 16)
 
 
 def test_warnings_name_data_that_cannot_be_rebuilt_or_read() -> None:
-    now = seven()
+    now = seven_drive_map()
     (silent, *_) = plan_out(now, views(now, {3: "silent"}), ["3"]).warnings
     assert silent.code == "node_still_registered"
     (few,) = [
@@ -73,7 +73,7 @@ def test_warnings_name_data_that_cannot_be_rebuilt_or_read() -> None:
 
 
 def test_marking_a_drive_out_twice_does_not_change_the_map() -> None:
-    now = mark_out(seven(), ids(3))
+    now = mark_out(seven_drive_map(), ids(3))
     assert plan_out(now, views(now, {3: "away"}), ["3"]).new == now
 
 
@@ -96,7 +96,7 @@ def test_marking_a_drive_out_twice_does_not_change_the_map() -> None:
 def test_drive_is_removed_only_when_known_to_be_empty(
     state: str, condition: str, shards: int, why: str | None
 ) -> None:
-    (drive, *_) = views(seven(), {0: condition})
+    (drive, *_) = views(seven_drive_map(), {0: condition})
     drive = dataclasses.replace(drive, state=state, shards=shards)
     if why is None:
         require_empty(drive)

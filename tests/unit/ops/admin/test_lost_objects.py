@@ -137,9 +137,9 @@ def test_object_replaced_deleted_or_moved_during_the_search_is_not_lost() -> Non
         change: Callable[[], Awaitable[None]]
 
         async def located(blobs: Any) -> Any:
-            answer = await locate(blobs)
+            result = await locate(blobs)
             await change()
-            return answer
+            return result
 
         async def replaced() -> None:
             for number in range(40):

@@ -19,8 +19,8 @@ from tests.support.doubles.metadata_doubles import Rig
 URL = "https://store.example:9000"
 
 
-def made(*said: str) -> RemoteRecord:
-    return asyncio.run(Rig().metadata.remotes.create(*said))
+def create_remote(*arguments: str) -> RemoteRecord:
+    return asyncio.run(Rig().metadata.remotes.create(*arguments))
 
 
 @pytest.mark.parametrize(
@@ -32,7 +32,7 @@ def made(*said: str) -> RemoteRecord:
     ],
 )
 def test_remote_url_is_normalized(url: str, stored: str) -> None:
-    assert made("other", url, "AKIA", "secret").url == stored
+    assert create_remote("other", url, "AKIA", "secret").url == stored
 
 
 @pytest.mark.parametrize(
@@ -44,12 +44,12 @@ def test_remote_url_is_normalized(url: str, stored: str) -> None:
 )
 def test_invalid_url_is_rejected_without_revealing_its_password(url: str) -> None:
     with pytest.raises(RemoteInvalid) as raised:
-        made("other", url, "AKIA", "secret")
+        create_remote("other", url, "AKIA", "secret")
     assert "hidden" not in str(raised.value)
 
 
 @pytest.mark.parametrize(
-    "said",
+    "arguments",
     [
         ("", URL, "AKIA", "hidden"),
         ("a/b", URL, "AKIA", "hidden"),
@@ -60,9 +60,9 @@ def test_invalid_url_is_rejected_without_revealing_its_password(url: str) -> Non
         ("other", URL, "AKIA", "hidden", "a/b"),
     ],
 )
-def test_credentials_that_cannot_sign_are_rejected(said: tuple[str, ...]) -> None:
+def test_credentials_that_cannot_sign_are_rejected(arguments: tuple[str, ...]) -> None:
     with pytest.raises(RemoteInvalid) as raised:
-        made(*said)
+        create_remote(*arguments)
     assert "hidden" not in str(raised.value)
 
 

@@ -10,13 +10,13 @@ from ops.cli import main as cli
 
 
 @pytest.fixture
-def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+def workspace(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     """Create a store, a cluster key, two drives (one in use) and a file, and occupy `PORT`."""
     monkeypatch.chdir(tmp_path)
     for name in ("OSTRAKA_ROOT_ACCESS_KEY", "OSTRAKA_ROOT_SECRET_KEY", "OSTRAKA_ETCD"):
         monkeypatch.delenv(name, raising=False)
-    for folder in ("store", "d1", "d2", "used"):
-        (tmp_path / folder).mkdir()
+    for directory in ("store", "d1", "d2", "used"):
+        (tmp_path / directory).mkdir()
     (tmp_path / "store/ostraka.json").write_text("{}")
     (tmp_path / "used/letters.txt").touch()
     (tmp_path / "cluster.key").write_bytes(b"k" * 32)
@@ -93,21 +93,21 @@ def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     ],
 )
 def test_mistake_prints_a_single_sentence(
-    typed: str, way_out: str, place: Path, capfd: pytest.CaptureFixture[str]
+    typed: str, way_out: str, workspace: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     import os
 
-    before = sorted(str(path) for path in place.rglob("*"))
+    before = sorted(str(path) for path in workspace.rglob("*"))
     status = cli.run(typed.replace("$PORT", os.environ["PORT"]).split())
-    said = capfd.readouterr()
+    output = capfd.readouterr()
     assert status in (1, 2)
-    assert way_out in said.err
-    assert said.err.startswith("ostraka: ")
-    assert said.err.count("\n") == 1, said.err
-    assert said.out == ""
-    marked = [path for path in place.rglob("ostraka.*") if path.parent.name != "store"]
+    assert way_out in output.err
+    assert output.err.startswith("ostraka: ")
+    assert output.err.count("\n") == 1, output.err
+    assert output.out == ""
+    marked = [path for path in workspace.rglob("ostraka.*") if path.parent.name != "store"]
     assert not marked, "a rejected command writes nothing"
-    after = sorted(str(path) for path in place.rglob("*"))
+    after = sorted(str(path) for path in workspace.rglob("*"))
     if typed.startswith("serve"):
         assert after == before
     assert [path for path in after if "new" not in path] == [p for p in before if "new" not in p]

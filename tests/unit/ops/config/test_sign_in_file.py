@@ -20,15 +20,15 @@ GOOD: dict[str, Any] = {
 }
 
 
-def written(folder: Path, content: dict[str, Any]) -> Path:
-    (folder / "secret").write_text("s")
-    path = folder / "sign-in.json"
+def write_settings(directory: Path, content: dict[str, Any]) -> Path:
+    (directory / "secret").write_text("s")
+    path = directory / "sign-in.json"
     path.write_text(json.dumps(content))
     return path
 
 
 def test_the_secret_stays_in_its_file(tmp_path: Path) -> None:
-    found = read_sign_in_file(written(tmp_path, GOOD))
+    found = read_sign_in_file(write_settings(tmp_path, GOOD))
     assert found == SignInSettings(
         "login.example.com",
         "https://login.example.com/realms/main",
@@ -43,7 +43,7 @@ def test_the_secret_stays_in_its_file(tmp_path: Path) -> None:
 
 def test_plain_http_is_allowed_only_for_loopback(tmp_path: Path) -> None:
     local = {"issuer": "http://localhost:8080/realms/main", "console_url": "http://127.0.0.1:9002"}
-    assert read_sign_in_file(written(tmp_path, {**GOOD, **local})) is not None
+    assert read_sign_in_file(write_settings(tmp_path, {**GOOD, **local})) is not None
 
 
 @pytest.mark.parametrize(
@@ -58,4 +58,4 @@ def test_plain_http_is_allowed_only_for_loopback(tmp_path: Path) -> None:
 )
 def test_invalid_settings_are_rejected_at_startup(tmp_path: Path, change: dict[str, Any]) -> None:
     with pytest.raises(ConfigError, match="--sign-in"):
-        read_sign_in_file(written(tmp_path, {**GOOD, **change}))
+        read_sign_in_file(write_settings(tmp_path, {**GOOD, **change}))

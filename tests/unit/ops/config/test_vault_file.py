@@ -10,22 +10,22 @@ from ops.config.errors import ConfigError
 from ops.config.vault_file import read_vault_file
 
 
-def written(folder: Path, **content: str) -> Path:
-    path = folder / "vault.json"
+def write_settings(directory: Path, **content: str) -> Path:
+    path = directory / "vault.json"
     path.write_text(json.dumps(content))
-    (folder / "token").write_text("s.x")
+    (directory / "token").write_text("s.x")
     return path
 
 
 def test_paths_are_relative_to_the_file(tmp_path: Path) -> None:
-    path = written(tmp_path, url="https://vault:8200", token_file="token")
+    path = write_settings(tmp_path, url="https://vault:8200", token_file="token")
     assert read_vault_file(path) == VaultSettings("https://vault:8200", str(tmp_path / "token"))
     assert read_vault_file(None) is None
 
 
 @pytest.mark.parametrize("url", ["http://127.0.0.1:8200", "http://localhost", "http://[::1]:1"])
 def test_plain_http_is_allowed_only_for_loopback(tmp_path: Path, url: str) -> None:
-    assert read_vault_file(written(tmp_path, url=url, token_file="token")) is not None
+    assert read_vault_file(write_settings(tmp_path, url=url, token_file="token")) is not None
 
 
 @pytest.mark.parametrize(
@@ -45,7 +45,7 @@ def test_plain_http_is_allowed_only_for_loopback(tmp_path: Path, url: str) -> No
 )
 def test_invalid_settings_are_rejected(tmp_path: Path, content: dict[str, str]) -> None:
     with pytest.raises(ConfigError):
-        read_vault_file(written(tmp_path, **content))
+        read_vault_file(write_settings(tmp_path, **content))
 
 
 def test_missing_file_is_rejected(tmp_path: Path) -> None:

@@ -26,9 +26,11 @@ async def send(store: Any, address: str, **form: str) -> int:
         return Response(status_code=status)
 
     pages: Any = IdentityPages(show)  # type: ignore[arg-type]
-    page = next(page for way, path, page in pages.routes() if (way, path) == ("POST", address))
-    asked = Request({"type": "http", "method": "POST", "headers": []}, receive)
-    status: int = (await page(asked, store)).status_code
+    page = next(
+        page for method, path, page in pages.routes() if (method, path) == ("POST", address)
+    )
+    request = Request({"type": "http", "method": "POST", "headers": []}, receive)
+    status: int = (await page(request, store)).status_code
     return status
 
 

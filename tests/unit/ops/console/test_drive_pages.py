@@ -22,11 +22,11 @@ WARNING = (
 NOTICE = {"code": "no_spare_drive", "message": WARNING, "values": {"left": 5, "scheme": "4+2"}}
 
 
-def drive(number: int, **told: Any) -> dict[str, Any]:
-    usual = {"path": f"/mnt/d{number}", "map_state": "up", "state": "up", "shards": 9, "reason": "",
+def drive(number: int, **overrides: Any) -> dict[str, Any]:
+    defaults = {"path": f"/mnt/d{number}", "map_state": "up", "state": "up", "shards": 9, "reason": "",
              "mended": "", "capacity_bytes": 10**12, "free_bytes": 7 * 10**10, "disk": f":{number}",
              "last_seen_seconds": None, "made_here": False}  # fmt: skip
-    return {**usual, "id": f"{number:032x}", **told}
+    return {**defaults, "id": f"{number:032x}", **overrides}
 
 
 def inputs_of(drives, *, moving):
@@ -34,17 +34,17 @@ def inputs_of(drives, *, moving):
     return machine("".join(letters[d["state"], d["map_state"]] for d in drives), moving=moving)
 
 
-def page(address: str, language: str = "en", *drives: dict[str, Any], **told: Any) -> str:
+def page(address: str, language: str = "en", *drives: dict[str, Any], **overrides: Any) -> str:
     """Render a page as root, and return its text and links."""
     status = {"state": "ok", "tolerance": 2, "scheme": "4+2", "epoch": 0, "duties": {}, "moving": False,
-              "repairs_pending": 0, "drives": drives, **told}  # fmt: skip
+              "repairs_pending": 0, "drives": drives, **overrides}  # fmt: skip
     status["health"] = document(inputs_of(drives, moving=status["moving"]))["health"]
     places = {"slot": 0, "node": "", "host": "", "zone": ""}
     by_map = [
         {**one, **places, "state": one["map_state"], "condition": one["state"], "share": 1 / 7}
         for one in drives
     ]
-    answers: dict[str, Any] = {
+    responses: dict[str, Any] = {
         "v1/status": status,
         "v1/drives": {"drives": by_map, "examples": [], "warnings": [], "scheme": {"k": 4, "m": 2},
                       "epoch": 2, "is_cluster": False, "is_moving": status["moving"]},
@@ -56,9 +56,9 @@ def page(address: str, language: str = "en", *drives: dict[str, Any], **told: An
     async def admin_request(
         self: StoreClient, method: str, path: str, *_: object, **__: object
     ) -> Any:
-        return answers.get(path, {})
+        return responses.get(path, {})
 
-    async def asked() -> str:
+    async def fetch() -> str:
         clock = TestClock()
         sessions = SessionCookies(bytes(32), clock, SeededRandomness(0))
         cookie = sessions.begin(Session("AKIA", "secret", 0, is_operator=True))
@@ -69,39 +69,39 @@ def page(address: str, language: str = "en", *drives: dict[str, Any], **told: An
         async with httpx.AsyncClient(
             transport=httpx.ASGITransport(app), base_url="http://console", headers=headers
         ) as browser:
-            answer = await browser.get(address)
-        assert answer.status_code == 200, answer.text
-        return answer.text
+            response = await browser.get(address)
+        assert response.status_code == 200, response.text
+        return response.text
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(StoreClient, "admin_request", admin_request)
-        text = asyncio.run(asked()).partition("<main")[2]
+        text = asyncio.run(fetch()).partition("<main")[2]
     return re.sub(r"\s+", " ", re.sub(r"<(?!a )[^>]*>", "", text))
 
 
 def test_shared_disk_warning_appears_on_the_store_and_drives_pages() -> None:
     drives = [drive(number, disk=":8") for number in range(7)]
     for address in ("/store", "/drives"):
-        shown = page(address, "en", *drives)
-        assert "All drives are on the same disk. If that disk fails, all data is lost." in shown
+        content = page(address, "en", *drives)
+        assert "All drives are on the same disk. If that disk fails, all data is lost." in content
     assert "70 GB free of 1 TB" in page("/store", "en", *drives)
 
 
 def test_drained_drive_has_a_remove_link() -> None:
     drives = [*map(drive, range(6)), drive(6, map_state="draining", shards=0)]
-    leads = f'href="/drives/plan?change=remove&amp;drive={6:032x}">Remove drive'
-    shown = page("/drives", "en", *drives)
-    assert "6 of 7 drives online" in shown
-    assert f"Drained <a {leads}" in shown
-    assert leads in page("/store", "en", *drives)
+    link = f'href="/drives/plan?change=remove&amp;drive={6:032x}">Remove drive'
+    content = page("/drives", "en", *drives)
+    assert "6 of 7 drives online" in content
+    assert f"Drained <a {link}" in content
+    assert link in page("/store", "en", *drives)
 
 
 def test_dead_drive_has_a_replace_link() -> None:
     drives = [*map(drive, range(6)), drive(6, state="missing", last_seen_seconds=1.0)]
     for address in ("/store", "/drives"):
-        shown = page(address, "en", *drives, state="degraded", tolerance=1)
-        assert f'change=adopt&amp;drive={6:032x}">Replace drive' in shown
-        assert "ostraka admin" not in shown.partition("What to do")[0]
+        content = page(address, "en", *drives, state="degraded", tolerance=1)
+        assert f'change=adopt&amp;drive={6:032x}">Replace drive' in content
+        assert "ostraka admin" not in content.partition("What to do")[0]
 
 
 def test_moving_shards_are_reported_once_and_not_as_a_fault() -> None:
@@ -114,10 +114,10 @@ def test_moving_shards_are_reported_once_and_not_as_a_fault() -> None:
 
 
 def test_drive_plan_is_translated() -> None:
-    shown = page(f"/drives/plan?change=lose&drive={0:032x}", "de", *map(drive, range(7)))
-    assert "14,5 % aller Teile" in shown
-    assert "Fällt danach noch ein Laufwerk aus, bleiben 5." in shown
-    assert "drives are left" not in shown
+    content = page(f"/drives/plan?change=lose&drive={0:032x}", "de", *map(drive, range(7)))
+    assert "14,5 % aller Teile" in content
+    assert "Fällt danach noch ein Laufwerk aus, bleiben 5." in content
+    assert "drives are left" not in content
 
 
 class _OldSession(msgspec.Struct, array_like=True):
@@ -132,11 +132,11 @@ class _OldSession(msgspec.Struct, array_like=True):
 def test_session_from_version_0_1_0_is_renewed_with_its_permissions(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    async def answered(self: StoreClient, *_: object, **__: object) -> dict[str, Any]:
+    async def fake_response(self: StoreClient, *_: object, **__: object) -> dict[str, Any]:
         return {"Arn": "arn:aws:iam::000000000000:root"}
 
     for name in ("list_buckets", "admin_request", "iam"):
-        monkeypatch.setattr(StoreClient, name, answered)
+        monkeypatch.setattr(StoreClient, name, fake_response)
 
     async def visit() -> None:
         clock = TestClock()
@@ -149,9 +149,9 @@ def test_session_from_version_0_1_0_is_renewed_with_its_permissions(
         async with httpx.AsyncClient(
             transport=httpx.ASGITransport(app), base_url="http://console", cookies=cookies
         ) as browser:
-            answer = await browser.get("/buckets/new?a=b")
-        assert (answer.status_code, answer.headers["location"]) == (303, "/buckets/new?a=b")
-        renewed = sessions.find(answer.cookies[SESSION_COOKIE])
+            response = await browser.get("/buckets/new?a=b")
+        assert (response.status_code, response.headers["location"]) == (303, "/buckets/new?a=b")
+        renewed = sessions.find(response.cookies[SESSION_COOKIE])
         assert renewed is not None
         assert (renewed.is_operator, renewed.can_manage_users, renewed.is_root) == (
             True,

@@ -30,9 +30,9 @@ from storage_node.interface import IDENTITY_REPAIRED, INDEX_REBUILDING, INDEX_RE
 TAG = "<img src=x onerror=…>"
 
 
-def told(*drives: dict[str, Any], is_cluster: bool = True) -> DriveList:
+def drive_list(*drives: dict[str, Any], is_cluster: bool = True) -> DriveList:
     """Return a drive list like the one from the admin port."""
-    usual = {"slot": 0, "node": "n:1", "host": "a", "zone": "z", "path": "/d", "state": "up", "reason": "",
+    defaults = {"slot": 0, "node": "n:1", "host": "a", "zone": "z", "path": "/d", "state": "up", "reason": "",
              "condition": "up", "capacity_bytes": 9, "free_bytes": 4, "shards": 3}  # fmt: skip
     document = {
         "examples": [],
@@ -42,7 +42,7 @@ def told(*drives: dict[str, Any], is_cluster: bool = True) -> DriveList:
         "is_cluster": is_cluster,
         "is_moving": False,
         "drives": [
-            {**usual, "id": f"{number:032x}", "share": 1 / len(drives), **drive}
+            {**defaults, "id": f"{number:032x}", "share": 1 / len(drives), **drive}
             for number, drive in enumerate(drives)
         ],
     }
@@ -69,12 +69,12 @@ def last_known(number: int, path: str = "/d", **values: Any) -> DriveStatus:
     ],
 )
 def test_available_actions_for_a_cluster_drive(drive: dict[str, Any], changes: list[str]) -> None:
-    (machine,) = group_by_machine(told(drive))
+    (machine,) = group_by_machine(drive_list(drive))
     assert [action.change for action in machine.drives[0].actions] == changes
 
 
 def test_new_drive_can_replace_an_offline_one() -> None:
-    _, new = group_by_machine(told({"condition": "away"}, {"host": "b", "state": "new"}))
+    _, new = group_by_machine(drive_list({"condition": "away"}, {"host": "b", "state": "new"}))
     taken, replacing = new.drives[0].actions
     assert (taken.change, replacing.change) == ("add", "replace")
     assert (replacing.drives, replacing.new) == (("0" * 32,), f"{1:032x}")
@@ -83,18 +83,20 @@ def test_new_drive_can_replace_an_offline_one() -> None:
 
 def test_lost_drive_on_a_single_machine_is_replaced_in_place() -> None:
     gone = {"condition": "missing", "host": "", "zone": ""}
-    (machine,) = group_by_machine(told(gone, {**gone, "condition": "up"}, is_cluster=False))
+    (machine,) = group_by_machine(drive_list(gone, {**gone, "condition": "up"}, is_cluster=False))
     changes = [[action.change for action in drive.actions] for drive in machine.drives]
     assert changes == [["adopt", "out"], ["drain", "lose"]]
     assert machine.actions == ()
     made_here = [last_known(0, made_here=True)]
-    (machine,) = group_by_machine(told(gone, is_cluster=False), made_here)
+    (machine,) = group_by_machine(drive_list(gone, is_cluster=False), made_here)
     assert machine.drives[0].actions == (), "it is refilled automatically"
 
 
 def test_offline_drives_show_their_last_known_path() -> None:
     remembered = [last_known(0, "m:9100:/mnt/d1")]
-    machines = group_by_machine(told({"path": "", "condition": "away"}, {"host": "b"}), remembered)
+    machines = group_by_machine(
+        drive_list({"path": "", "condition": "away"}, {"host": "b"}), remembered
+    )
     assert drive_names(machines, ["0" * 32]) == "a"
     assert machines[0].drives[0].path == "/mnt/d1"
 
@@ -103,11 +105,11 @@ def test_drive_states_reflect_the_current_condition() -> None:
     """Past repairs do not affect the state, and a missing drive does not show another disk's
     data.
     """
-    mended = [{"code": "index_rebuilt", "message": ""}]
-    drives = told(
+    repair_notices = [{"code": "index_rebuilt", "message": ""}]
+    drives = drive_list(
         {"state": "draining", "shards": 0},
         {"state": "draining"},
-        {"repair_notices": mended},
+        {"repair_notices": repair_notices},
         {"condition": "missing", "shards": 0, "reason": "the folder was replaced by another"},
     )
     remembered = [
@@ -115,10 +117,10 @@ def test_drive_states_reflect_the_current_condition() -> None:
         last_known(3, shards=590),
     ]
     (machine,) = group_by_machine(drives, remembered)
-    _, _, well, missing = machine.drives
+    _, _, healthy, missing = machine.drives
     assert [drive.state for drive in machine.drives] == ["emptied", "draining", "up", "missing"]
     assert machine.online_count == 2
-    assert (well.reason, well.repairs, well.busy) == (
+    assert (healthy.reason, healthy.repairs, healthy.busy) == (
         "",
         translate("drive_notices.index_rebuilt"),
         3.5,
@@ -141,18 +143,18 @@ def test_every_drive_notice_has_a_translation(tmp_path: Path) -> None:
         Scheme(4, 2),
         16,
     )
-    said = [*map_warnings(lone), *map_warnings(dataclasses.replace(lone, scheme=Scheme(6, 0)))]
+    notices = [*map_warnings(lone), *map_warnings(dataclasses.replace(lone, scheme=Scheme(6, 0)))]
     (tmp_path / "file").touch()
     for path in (tmp_path / "nowhere", tmp_path):
         with pytest.raises(StoreDirectoryError) as refused:
             require_usable_drive(DriveSetting(str(path), may_adopt=False))
-        said.append(Notice(refused.value.code, str(refused.value), refused.value.values))
+        notices.append(Notice(refused.value.code, str(refused.value), refused.value.values))
     seen = [
         DriveView(one.drive_id, one.slot, "", "", "", "/d", "up", condition, 9, 9, 9)
         for one, condition in zip(lone.drives, ["silent"] * 3 + ["up"] * 3, strict=True)
     ]
-    said += out_warnings(lone, seen, seen[:3])
-    for refusing in (
+    notices += out_warnings(lone, seen, seen[:3])
+    for rejected_change in (
         lambda: drain(lone, [lone.drives[0].drive_id]),
         lambda: find_lost_drives(seen, ["5"]),
         lambda: require_empty(seen[5]),
@@ -161,14 +163,14 @@ def test_every_drive_notice_has_a_translation(tmp_path: Path) -> None:
         lambda: drain(dataclasses.replace(lone, open_epochs=(Epoch(0),), scheme=Scheme(2, 1)), []),
     ):
         with pytest.raises(MapChangeError) as not_done:
-            refusing()
-        said.append(Notice(not_done.value.code, str(not_done.value), not_done.value.values))
+            rejected_change()
+        notices.append(Notice(not_done.value.code, str(not_done.value), not_done.value.values))
     repairs = "; ".join([IDENTITY_REPAIRED, INDEX_REBUILT, INDEX_REBUILDING])
-    said += dataclasses.replace(seen[5], repairs=repairs).to_info(0.0).repair_notices
+    notices += dataclasses.replace(seen[5], repairs=repairs).to_info(0.0).repair_notices
     set_language("de", "")
     try:
-        assert [each for each in said if notice_text(each) == each.message] == []
-        assert "bleiben 5" in notice_text(said[0])
+        assert [each for each in notices if notice_text(each) == each.message] == []
+        assert "bleiben 5" in notice_text(notices[0])
         assert notice_text(Notice("drive_already_in_use", "", {"path": "/a"})) == (
             "/a ist schon in Gebrauch."
         )
@@ -178,10 +180,10 @@ def test_every_drive_notice_has_a_translation(tmp_path: Path) -> None:
 
 
 def test_the_ring_is_closed_and_shows_files() -> None:
-    machines = group_by_machine(told({}, {}, {"host": TAG}, {"host": TAG, "share": 0.0}))
+    machines = group_by_machine(drive_list({}, {}, {"host": TAG}, {"host": TAG, "share": 0.0}))
     ring = draw_ring(machines, [["0" * 32, f"{2:032x}", "unknown"]])
     assert [arc.color for arc in ring.arcs] == [0, 1, 1]
     assert ring.files[0].count("M0 0L") == 2
-    (alone,) = draw_ring(group_by_machine(told({})), ()).arcs
+    (alone,) = draw_ring(group_by_machine(drive_list({})), ()).arcs
     begin, end = re.findall(r"(-?[\d.]+ -?[\d.]+)(?:A|$)", alone.path)
     assert begin != end, "an arc with equal ends would be invisible"

@@ -7,7 +7,7 @@ from gateway.s3.errors import ErrorCode
 from ops.console.errors import describe_error
 from ops.text.language import DEFAULT_LANGUAGE, has_text, languages, set_language
 
-NOT_MET = {
+NEVER_DISPLAYED = {
     *("InvalidToken", "AuthorizationHeaderMalformed", "AuthorizationQueryParametersError"),
     *("MissingSecurityHeader", "XAmzContentSHA256Mismatch", "InvalidURI", "InvalidRange"),
     *("PreconditionFailed", "AccessForbidden", "BadRequest", "BadDigest", "InvalidDigest"),
@@ -28,18 +28,18 @@ def test_every_error_that_users_can_see_has_a_text() -> None:
     codes = {str(error.value[0]) for error in (*ErrorCode, *IamErrorCode)}
     missing = {code for code in codes if not has_text(f"errors.{code}")}
     is_absence = {code for code in missing if code.startswith("NoSuch") or "NotFound" in code}
-    assert missing - is_absence == NOT_MET
+    assert missing - is_absence == NEVER_DISPLAYED
 
 
-@pytest.mark.parametrize("spoken", sorted(languages()))
-def test_invalid_name_is_explained_without_api_jargon(spoken: str) -> None:
-    set_language(spoken, "")
+@pytest.mark.parametrize("language", sorted(languages()))
+def test_invalid_name_is_explained_without_api_jargon(language: str) -> None:
+    set_language(language, "")
     try:
-        told = describe_error(
+        message = describe_error(
             "ValidationError", "1 validation error detected: Value 'a b' at 'userName' failed"
         )
-        assert "+=,.@_-" in told
-        assert "validation" not in told
+        assert "+=,.@_-" in message
+        assert "validation" not in message
         assert "X." in describe_error("Unheard", "X.")
     finally:
         set_language(DEFAULT_LANGUAGE, "")

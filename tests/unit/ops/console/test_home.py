@@ -11,13 +11,13 @@ from placement.ids import DriveId
 from storage_node.interface import DriveCondition, DriveReport
 
 
-def status(*states: str, **told: Any) -> dict[str, Any]:
+def status(*states: str, **overrides: Any) -> dict[str, Any]:
     drives = [
         {"path": f"/mnt/d{number}", "id": f"{number:032x}", "state": state, "reason": "<b>",
          "capacity_bytes": 1000, "free_bytes": 500 + number}
         for number, state in enumerate(states)
     ]  # fmt: skip
-    return {"state": "ok", "tolerance": 2, "drives": drives, "duties": {}, **told}
+    return {"state": "ok", "tolerance": 2, "drives": drives, "duties": {}, **overrides}
 
 
 def test_graph_stays_within_its_bounds() -> None:
@@ -29,8 +29,8 @@ def test_graph_stays_within_its_bounds() -> None:
 
 def test_rates_use_readable_units() -> None:
     names = ("requests", "failures", "received_bytes", "sent_bytes", "half_seconds", "most_seconds")
-    told = zip(names, (1234.0, 1 / 30, 2e6, 0.0, 0.0042, 0.0), strict=True)
-    graphs = traffic_graphs({"rates": {name: [value] for name, value in told}})
+    rates = zip(names, (1234.0, 1 / 30, 2e6, 0.0, 0.0042, 0.0), strict=True)
+    graphs = traffic_graphs({"rates": {name: [value] for name, value in rates}})
     assert [graph.now for graph in graphs] == [
         *("1,234/s", "2/min", "2 MB/s", "0 B/s", "4.2 ms", "–"),
     ]
@@ -82,8 +82,8 @@ def test_forecast_is_rounded() -> None:
 
 def test_idle_jobs_are_omitted() -> None:
     repair = {"unit": "objects", "per_second": 2.0, "left": 600, "eta_seconds": 300.0}
-    resting = {"unit": "bytes", "per_second": 0.0, "left": 0, "eta_seconds": 0.0}
-    (job,) = active_jobs(status("up", duties={"repair": repair, "moves": resting}))
+    idle = {"unit": "bytes", "per_second": 0.0, "left": 0, "eta_seconds": 0.0}
+    (job,) = active_jobs(status("up", duties={"repair": repair, "moves": idle}))
     assert (job.rate, job.left, job.until) == (
         "2 objects per second",
         "600 objects left",
@@ -93,11 +93,11 @@ def test_idle_jobs_are_omitted() -> None:
 
 def test_every_runbook_renders() -> None:
     for path in RUNBOOK_DIRECTORY.glob("*.md"):
-        shown = runbook(path.stem)
-        assert "<h3>What to do</h3>" in shown, path
-        assert "```" not in shown
-        assert "](" not in shown
-        assert "Severity:" not in shown
+        html = runbook(path.stem)
+        assert "<h3>What to do</h3>" in html, path
+        assert "```" not in html
+        assert "](" not in html
+        assert "Severity:" not in html
     assert "<ul>" in runbook("OstrakaMetadataFull").partition("</ol>")[0], "a nested list"
     assert runbook("../docs/console") == ""
     assert runbook("Nothing") == ""

@@ -26,10 +26,10 @@ SOURCES += [
     CONSOLE.parent / name for name in ("health/text.py", "text/units.py", "admin/shared_disks.py")
 ]
 """The console also shows the texts of these modules."""
-OF_NO_LANGUAGE = {"Ostraka", "ms", "groups", "storage", "https://login.example.com/realms/main"}
+LANGUAGE_NEUTRAL = {"Ostraka", "ms", "groups", "storage", "https://login.example.com/realms/main"}
 """Names and examples that need no translation."""
 PLACEHOLDER = re.compile(r"\{(\w+)\}")
-SHOWN_ATTRIBUTES = {"title", "placeholder", "aria-label", "alt", "data-confirm"}
+VISIBLE_ATTRIBUTES = {"title", "placeholder", "aria-label", "alt", "data-confirm"}
 
 
 def shape(text: Text) -> tuple[bool, set[str]]:
@@ -64,7 +64,7 @@ def test_every_state_of_a_drive_has_a_text() -> None:
     } == set()
 
 
-class Shown(HTMLParser):
+class VisibleText(HTMLParser):
     """A parser that collects the visible text of a page."""
 
     def __init__(self) -> None:
@@ -72,16 +72,16 @@ class Shown(HTMLParser):
         self.texts: list[str] = []
 
     def handle_starttag(self, tag: str, attributes: list[tuple[str, str | None]]) -> None:
-        self.texts += [value or "" for name, value in attributes if name in SHOWN_ATTRIBUTES]
+        self.texts += [value or "" for name, value in attributes if name in VISIBLE_ATTRIBUTES]
 
     def handle_data(self, data: str) -> None:
         self.texts.append(data)
 
 
-def own_texts(template: str) -> list[str]:
+def untranslated_texts(template: str) -> list[str]:
     """Return the untranslated texts of a template, including those in expressions."""
     tokens = [(kind, text) for _, kind, text in Environment().lex(template)]
-    page = Shown()
+    page = VisibleText()
     page.feed("".join(text for kind, text in tokens if kind == "data"))
     strings = (text.strip("\"'") for kind, text in tokens if kind == "string")
     prose = [
@@ -89,20 +89,22 @@ def own_texts(template: str) -> list[str]:
         for text in strings
         if re.search(r"[a-z]{2}\W? \w", text) and not re.search("[<=/]", text)
     ]
-    shown = [text.strip() for text in page.texts if '="' not in text]  # skip macro attributes
-    texts = [text for text in shown if re.search(r"[A-Za-z]{2}", text)] + prose
-    return [text for text in texts if text.strip(" –") not in OF_NO_LANGUAGE]
+    visible = [text.strip() for text in page.texts if '="' not in text]  # skip macro attributes
+    texts = [text for text in visible if re.search(r"[A-Za-z]{2}", text)] + prose
+    return [text for text in texts if text.strip(" –") not in LANGUAGE_NEUTRAL]
 
 
 def test_check_finds_untranslated_text_in_templates() -> None:
-    found = own_texts(
+    found = untranslated_texts(
         '<a title="Go">{{ translate("x") }} on</a>{{ "not yet" if x else ("a" ~ "s") }}'
     )
     assert found == ["Go", "on", "not yet"]
 
 
 def test_templates_have_no_untranslated_text() -> None:
-    found = {path.name: own_texts(path.read_text()) for path in CONSOLE.glob("templates/*")}
+    found = {
+        path.name: untranslated_texts(path.read_text()) for path in CONSOLE.glob("templates/*")
+    }
     assert {name: texts for name, texts in found.items() if texts} == {}
 
 
@@ -111,32 +113,34 @@ def test_templates_use_localized_number_formatting() -> None:
     assert {name for name, formats in found.items() if formats} == set()
 
 
-def own_messages(module: str) -> list[str]:
+def untranslated_messages(module: str) -> list[str]:
     """Return the string constants that look like sentences, except docstrings and log messages."""
     tree = ast.parse(module)
-    aside = set()
+    excluded = set()
     for node in ast.walk(tree):
         is_docstring = isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant)
         is_log = isinstance(node, ast.Call) and ast.unparse(node.func).startswith("log.")
         if is_docstring or is_log:
-            aside |= {id(each) for each in ast.walk(node) if isinstance(each, ast.Constant)}
+            excluded |= {id(each) for each in ast.walk(node) if isinstance(each, ast.Constant)}
     texts = [node for node in ast.walk(tree) if isinstance(node, ast.Constant)]
     return [
         node.value
         for node in texts
-        if id(node) not in aside
+        if id(node) not in excluded
         and isinstance(node.value, str)
         and re.match(r"[A-Z][a-z]+ [a-z]+ .*[a-z]|.*[a-z]{2} [a-z]+\.$", node.value)
     ]
 
 
 def test_check_finds_untranslated_sentences_in_code() -> None:
-    found = own_messages('"""A page."""\nlog.info("It is so.")\nf(f"{x} is gone.", "It is not so")')
+    found = untranslated_messages(
+        '"""A page."""\nlog.info("It is so.")\nf(f"{x} is gone.", "It is not so")'
+    )
     assert sorted(found) == [" is gone.", "It is not so"]
 
 
 def test_code_has_no_untranslated_text() -> None:
-    found = {str(path): own_messages(path.read_text()) for path in CONSOLE.glob("**/*.py")}
+    found = {str(path): untranslated_messages(path.read_text()) for path in CONSOLE.glob("**/*.py")}
     assert {name: texts for name, texts in found.items() if texts} == {}
 
 

@@ -20,13 +20,13 @@ class Locked(StoreClient):
     def __init__(self) -> None:
         self.changes: list[tuple[str, str, bool]] = []
 
-    async def request(self, method: str, *about: Any, **told: Any) -> Any:
-        ((name, _),), body = about[2], about[3].decode().partition('/">')[2]
-        self.changes.append((name, body, "x-amz-bypass-governance-retention" in told["headers"]))
+    async def request(self, method: str, *args: Any, **options: Any) -> Any:
+        ((name, _),), body = args[2], args[3].decode().partition('/">')[2]
+        self.changes.append((name, body, "x-amz-bypass-governance-retention" in options["headers"]))
         return SimpleNamespace(headers={}, body=b"")
 
 
-SHOWN = {
+GOVERNANCE_HEADERS = {
     "x-amz-object-lock-mode": "GOVERNANCE",
     "x-amz-object-lock-retain-until-date": "2026-01-31T08:00:00Z",
 }
@@ -38,18 +38,18 @@ LOCKED = (
 
 
 @pytest.mark.parametrize(
-    ("shown", "typed", "changes"),
+    ("current", "typed", "changes"),
     [
-        (SHOWN, {}, []),
-        (SHOWN, {"hold": "on"}, [HELD]),
-        (SHOWN, {"mode": "", "until": ""}, [ENDED]),
+        (GOVERNANCE_HEADERS, {}, []),
+        (GOVERNANCE_HEADERS, {"hold": "on"}, [HELD]),
+        (GOVERNANCE_HEADERS, {"mode": "", "until": ""}, [ENDED]),
         ({}, {"mode": "COMPLIANCE", "until": "2026-02-01"}, [("retention", LOCKED, False)]),
     ],
 )
 def test_only_edited_lock_fields_are_sent(
-    shown: dict[str, str], typed: dict[str, str], changes: list[tuple[str, str, bool]]
+    current: dict[str, str], typed: dict[str, str], changes: list[tuple[str, str, bool]]
 ) -> None:
-    lock = lock_values(shown)
+    lock = lock_values(current)
     form = {"bucket": "b", "key": "k", **{f"was_{name}": lock[name] for name in lock}, **lock}
 
     async def receive() -> dict[str, Any]:
@@ -75,8 +75,8 @@ def test_object_replaced_since_the_page_was_opened_is_not_changed(path: str, mor
         async def get_tags(self, *_: str) -> tuple[()]:
             return ()
 
-    async def corrected(*about: Any) -> None:
-        raise about[-1]
+    async def corrected(*args: Any) -> None:
+        raise args[-1]
 
     seen = fingerprint(object_state({"x-amz-version-id": "1"}, more))
     form = {"bucket": "b", "key": "k", "hold": "on", "name": "a", "value": "b", "seen": seen}

@@ -12,15 +12,15 @@ from ops.console.store import ConsoleError, StoreClient
 SOURCE, TARGET = ObjectRef("a", "k"), ObjectRef("b", "k")
 
 
-class Large(StoreClient):
+class MultipartSource(StoreClient):
     """A store whose source is replaced while it is copied in parts."""
 
     def __init__(self) -> None:
-        self.asked: list[str] = []
+        self.methods: list[str] = []
 
-    async def request(self, method: str, *about: Any, **told: Any) -> Any:
-        self.asked.append(method)
-        if "x-amz-copy-source-if-match" in (told.get("headers") or {}):
+    async def request(self, method: str, *args: Any, **options: Any) -> Any:
+        self.methods.append(method)
+        if "x-amz-copy-source-if-match" in (options.get("headers") or {}):
             raise ConsoleError(412, "PreconditionFailed", "")
         described = {"etag": '"1"', "content-length": str(1 << 30), "last-modified": "now"}
         body = (
@@ -39,8 +39,8 @@ class Objects(StoreClient):
         self.stored = {SOURCE[:2]: '"1"'}
         self.later = later
 
-    async def request(self, method: str, *about: Any, **told: Any) -> Any:
-        place, headers = about[:2], told.get("headers") or {}
+    async def request(self, method: str, *args: Any, **options: Any) -> Any:
+        place, headers = args[:2], options.get("headers") or {}
         tag = self.stored.get(place, "")
         if headers.get("if-match", tag) != tag:
             raise ConsoleError(412, "PreconditionFailed", "")
@@ -67,7 +67,7 @@ def test_source_overwritten_during_a_move_is_kept() -> None:
 
 
 def test_multipart_copy_is_aborted_if_the_source_is_replaced() -> None:
-    store = Large()
+    store = MultipartSource()
     with pytest.raises(ConsoleError, match="Try again"):
         asyncio.run(copy_object(store, SOURCE, TARGET))
-    assert store.asked[-1] == "DELETE", "the upload is aborted"
+    assert store.methods[-1] == "DELETE", "the upload is aborted"

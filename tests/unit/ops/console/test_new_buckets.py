@@ -12,16 +12,16 @@ from ops.console.store import ConsoleError, StoreClient
 from tests.support.doubles.metadata_doubles import TestClock
 
 
-class OnlyNew(StoreClient):
+class CreateOnlyStore(StoreClient):
     """A store that permits only creating buckets."""
 
     def __init__(self) -> None:
         self.made: list[str] = []
 
-    async def request(self, method: str, *about: Any, **told: Any) -> Any:
-        if method != "PUT" or told.get("query"):
+    async def request(self, method: str, *args: Any, **options: Any) -> Any:
+        if method != "PUT" or options.get("query"):
             raise ConsoleError(403, "AccessDenied", "No.")
-        self.made += about
+        self.made += args
         return SimpleNamespace(headers={}, body=b"")
 
 
@@ -33,10 +33,10 @@ def test_bucket_is_reported_as_created_even_if_its_settings_fail() -> None:
         }
 
     pages: Any = BucketPages(None, TestClock())  # type: ignore[arg-type]
-    store = OnlyNew()
+    store = CreateOnlyStore()
     request = Request({"type": "http", "method": "POST", "headers": []}, receive)
-    answer = asyncio.run(pages._create(request, store))
-    assert (answer.status_code, store.made) == (303, ["new"])
+    response = asyncio.run(pages._create(request, store))
+    assert (response.status_code, store.made) == (303, ["new"])
     assert "Created new, but some settings could not be applied: No." in unquote(
-        answer.headers["set-cookie"]
+        response.headers["set-cookie"]
     )

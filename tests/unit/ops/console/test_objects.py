@@ -47,8 +47,8 @@ def test_download_is_named_after_its_folder() -> None:
 
     pages: Any = BrowsePages(None, TestClock())  # type: ignore[arg-type]
     request = Request({"type": "http", "method": "POST", "headers": []}, receive)
-    told = asyncio.run(pages._download(request, Listed())).headers["content-disposition"]
-    assert told.endswith("; filename*=UTF-8''%D0%A4%D0%BE%D1%82%D0%BE%201.zip")
+    disposition = asyncio.run(pages._download(request, Listed())).headers["content-disposition"]
+    assert disposition.endswith("; filename*=UTF-8''%D0%A4%D0%BE%D1%82%D0%BE%201.zip")
 
 
 @pytest.mark.parametrize(
@@ -71,7 +71,7 @@ def test_preview_kind_follows_content_type_or_extension(
 
 
 @pytest.mark.parametrize(
-    ("version", "headers", "told"),
+    ("version", "headers", "expected"),
     [
         ("", {"x-amz-version-id": "f00"}, "can be restored"),
         ("", {"x-amz-version-id": "null"}, "Delete a/b?"),
@@ -80,12 +80,12 @@ def test_preview_kind_follows_content_type_or_extension(
     ],
 )
 def test_delete_prompt_names_the_object_and_whether_it_can_be_restored(
-    version: str, headers: dict[str, str], told: str
+    version: str, headers: dict[str, str], expected: str
 ) -> None:
-    question = delete_prompt(ObjectRef("bucket", "a/b", version), headers)
-    assert "a/b" in question
-    assert told in question
-    assert ("restored" in question) == ("restored" in told)
+    prompt = delete_prompt(ObjectRef("bucket", "a/b", version), headers)
+    assert "a/b" in prompt
+    assert expected in prompt
+    assert ("restored" in prompt) == ("restored" in expected)
 
 
 def test_text_truncated_within_a_character_is_decoded() -> None:
@@ -101,8 +101,8 @@ def test_object_is_deleted_only_if_its_etag_is_unchanged(stored: str, is_deleted
         def __init__(self) -> None:
             self.stored = stored
 
-        async def request(self, method: str, *_: Any, **told: Any) -> Any:
-            if told["headers"] != {"if-match": self.stored}:
+        async def request(self, method: str, *_: Any, **options: Any) -> Any:
+            if options["headers"] != {"if-match": self.stored}:
                 raise ConsoleError(412, "PreconditionFailed", "")
             self.stored = ""
             return SimpleNamespace(headers={"x-amz-delete-marker": "true"})
@@ -112,12 +112,12 @@ def test_object_is_deleted_only_if_its_etag_is_unchanged(stored: str, is_deleted
         return {"type": "http.request", "body": urlencode(form).encode()}
 
     pages: Any = BrowsePages(None, TestClock())  # type: ignore[arg-type]
-    about = {"type": "http", "method": "POST", "headers": [], "path_params": {"action": "delete"}}
+    scope = {"type": "http", "method": "POST", "headers": [], "path_params": {"action": "delete"}}
     store = Replaced()
     if is_deleted:
-        answer = asyncio.run(pages._run_bulk_action(Request(about, receive), store))
-        assert "Deleted k." in unquote(answer.headers["set-cookie"])
+        response = asyncio.run(pages._run_bulk_action(Request(scope, receive), store))
+        assert "Deleted k." in unquote(response.headers["set-cookie"])
     else:
         with pytest.raises(ConsoleError, match="k was replaced"):
-            asyncio.run(pages._run_bulk_action(Request(about, receive), store))
+            asyncio.run(pages._run_bulk_action(Request(scope, receive), store))
     assert bool(store.stored) != is_deleted

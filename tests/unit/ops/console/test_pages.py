@@ -34,7 +34,7 @@ def test_redirect_after_sign_in_stays_within_the_console() -> None:
 
 
 @pytest.mark.parametrize(
-    ("body", "shown"),
+    ("body", "formatted"),
     [
         (b'{"a":[1]}', '{\n  "a": [\n    1\n  ]\n}'),
         (b'<?xml version="1.0"?>\n<A xmlns="x"><B>1 &lt; 2</B><C/><D><E>2</E></D></A>',
@@ -43,8 +43,8 @@ def test_redirect_after_sign_in_stays_within_the_console() -> None:
         (b"<A/>", ""),
     ],
 )  # fmt: skip
-def test_settings_documents_are_pretty_printed(body: bytes, shown: str) -> None:
-    assert format_setting(body) == shown
+def test_settings_documents_are_pretty_printed(body: bytes, formatted: str) -> None:
+    assert format_setting(body) == formatted
 
 
 def test_listed_keys_are_url_decoded() -> None:

@@ -9,7 +9,7 @@ from ops.console.access_grants import folder_policy
 from ops.console.views.policy_summary import describe_policy
 
 
-def words(**statement: Any) -> list[str]:
+def describe_statement(**statement: Any) -> list[str]:
     return describe_policy(json.dumps({"Statement": [statement]}))
 
 
@@ -18,13 +18,13 @@ def test_policy_is_summarized_in_plain_language() -> None:
         "Allowed on b/f/*: Read object, Read version. Conditions apply.",
         "Allowed on b: List objects. Conditions apply.",
     ]
-    assert words(Effect="Deny", Action="s3:*", Resource="*") == [
+    assert describe_statement(Effect="Deny", Action="s3:*", Resource="*") == [
         "Denied on all buckets: all actions."
     ]
-    assert words(Effect="Allow", Action=["s3:PutBucketTagging"], Resource="b") == [
+    assert describe_statement(Effect="Allow", Action=["s3:PutBucketTagging"], Resource="b") == [
         "Allowed on b: s3:PutBucketTagging."
     ]
-    assert words(Effect="Allow", NotAction="s3:*", Resource="*") == [
+    assert describe_statement(Effect="Allow", NotAction="s3:*", Resource="*") == [
         "This statement uses NotAction or NotResource. See the document for details."
     ]
 

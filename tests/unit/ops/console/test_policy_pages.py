@@ -47,14 +47,16 @@ class Browser:
         )._templates
         self._store = store
         pages = PrincipalPages(self._show, clock), IdentityPages(self._show)
-        self._routes = {(way, path): page for one in pages for way, path, page in one.routes()}
+        self._routes = {
+            (method, path): page for one in pages for method, path, page in one.routes()
+        }
         self.page = ""
 
     def _show(
-        self, request: Request, template: str, status: int = 200, **told: Any
+        self, request: Request, template: str, status: int = 200, **context: Any
     ) -> HTMLResponse:
         common = {"session": None, "note": "", "current_path": "/identity", "back": "/"}
-        self.page = self._templates.get_template(f"{template}.html").render(common | told)
+        self.page = self._templates.get_template(f"{template}.html").render(common | context)
         return HTMLResponse(status_code=status)
 
     async def request(self, method: str, path: str, **form: str) -> int:
@@ -63,9 +65,9 @@ class Browser:
         async def receive() -> dict[str, Any]:
             return {"type": "http.request", "body": text}
 
-        about = {"type": "http", "method": method, "headers": [], "query_string": text}
-        answer = await self._routes[method, path](Request(about, receive), self._store)  # type: ignore[arg-type]
-        return answer.status_code
+        scope = {"type": "http", "method": method, "headers": [], "query_string": text}
+        response = await self._routes[method, path](Request(scope, receive), self._store)  # type: ignore[arg-type]
+        return response.status_code
 
     def seen(self, about: dict[str, str]) -> str:
         """Return the fingerprint in the form that edits the given document."""

@@ -24,18 +24,18 @@ def test_truncated_preview_shows_a_notice(size_bytes: int, monkeypatch: pytest.M
         "last-modified": "Thu, 01 Jan 2026 00:00:00 GMT",
     }
 
-    async def request(*_: Any, **told: Any) -> Any:
+    async def request(*_: Any, **options: Any) -> Any:
         return SimpleNamespace(headers=headers, body=b"x" * TEXT_SIZE_BYTES_MAX)
 
-    async def answer(found: Any) -> Any:
+    async def resolved(found: Any) -> Any:
         return found
 
     monkeypatch.setattr(StoreClient, "request", request)
-    monkeypatch.setattr(StoreClient, "get_tags", lambda *_: answer(()))
-    monkeypatch.setattr(StoreClient, "list_versions", lambda *_: answer(VersionPage((), "")))
-    monkeypatch.setattr(StoreClient, "get_setting", lambda *_: answer(""))
+    monkeypatch.setattr(StoreClient, "get_tags", lambda *_: resolved(()))
+    monkeypatch.setattr(StoreClient, "list_versions", lambda *_: resolved(VersionPage((), "")))
+    monkeypatch.setattr(StoreClient, "get_setting", lambda *_: resolved(""))
 
-    async def look() -> str:
+    async def fetch_page() -> str:
         clock = TestClock()
         sessions = SessionCookies(bytes(32), clock, SeededRandomness(0))
         app = Console(StoreEndpoints("http://h", "", "us-east-1"), sessions, clock).create_app()
@@ -46,6 +46,6 @@ def test_truncated_preview_shows_a_notice(size_bytes: int, monkeypatch: pytest.M
         ) as client:
             return (await client.get("/object?bucket=b&key=a.log")).text
 
-    page = asyncio.run(look())
+    page = asyncio.run(fetch_page())
     assert "xxx</pre>" in page
     assert ("only the beginning" in page) == (size_bytes > TEXT_SIZE_BYTES_MAX)

@@ -18,15 +18,15 @@ class Versions(StoreClient):
     def __init__(self, *versions: tuple[str, str, bool]) -> None:
         self.stored = list(versions)
 
-    async def request(self, method: str, *_: Any, **told: Any) -> Any:
+    async def request(self, method: str, *_: Any, **options: Any) -> Any:
         if method == "POST":
-            gone = re.findall("<VersionId>(.+?)<", told["body"].decode())
+            gone = re.findall("<VersionId>(.+?)<", options["body"].decode())
             self.stored = [each for each in self.stored if each[1] not in gone]
             return SimpleNamespace(body=b"<DeleteResult/>")
-        query = dict(told["query"])
+        query = dict(options["query"])
         return SimpleNamespace(body=self._page(query, int(query["max-keys"])).encode())
 
-    def _page(self, query: dict[str, str], peak: int) -> str:
+    def _page(self, query: dict[str, str], limit: int) -> str:
         key, version = query.get("key-marker", ""), query.get("version-id-marker", "")
         left = [
             each
@@ -34,7 +34,7 @@ class Versions(StoreClient):
             if each[0] > key or (version and each[0] == key and each[1] > version)
         ]
         listed, latest = "", {each[0]: each[1] for each in reversed(self.stored)}
-        for name, number, is_marker in left[:peak]:
+        for name, number, is_marker in left[:limit]:
             kind = "DeleteMarker" if is_marker else "Version"
             is_latest = str(latest[name] == number).lower()
             listed += (
@@ -42,8 +42,8 @@ class Versions(StoreClient):
                 f"<IsLatest>{is_latest}</IsLatest><LastModified>2026-01-01T00:00:00.000Z"
                 f"</LastModified></{kind}>"
             )
-        if left[peak:]:
-            name, number, _ = left[peak - 1]
+        if left[limit:]:
+            name, number, _ = left[limit - 1]
             listed += f"<NextKeyMarker>{name}</NextKeyMarker>"
             listed += f"<NextVersionIdMarker>{number}</NextVersionIdMarker>"
         return f"<ListVersionsResult>{listed}</ListVersionsResult>"
@@ -71,10 +71,10 @@ def test_an_emptied_bucket_has_no_unfinished_uploads() -> None:
         def __init__(self) -> None:
             self.left = list(range(5))
 
-        async def request(self, method: str, *_: Any, **told: Any) -> Any:
+        async def request(self, method: str, *_: Any, **options: Any) -> Any:
             if method == "DELETE":
                 self.left.pop(0)
-            if "uploads" not in dict(told.get("query", ())):
+            if "uploads" not in dict(options.get("query", ())):
                 return SimpleNamespace(body=b"<ListVersionsResult/>")
             listed = "".join(
                 f"<Upload><Key>k</Key><UploadId>{each}</UploadId></Upload>"

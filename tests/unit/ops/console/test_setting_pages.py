@@ -49,22 +49,22 @@ def test_enabling_object_lock_requires_confirmation(lock: str) -> None:
     store.texts["object-lock"] = lock
     page = ""
 
-    def show(_: Request, template: str, status: int = 200, **told: Any) -> Response:
+    def show(_: Request, template: str, status: int = 200, **context: Any) -> Response:
         nonlocal page
-        page = templates.get_template(f"{template}.html").render(common | told)
+        page = templates.get_template(f"{template}.html").render(common | context)
         return Response(status_code=status)
 
     pages: Any = SettingPages(show)  # type: ignore[arg-type]
-    about = {"type": "http", "method": "GET", "headers": [], "query_string": b"bucket=b"}
-    asyncio.run(pages._settings(Request(about), store))
+    scope = {"type": "http", "method": "GET", "headers": [], "query_string": b"bucket=b"}
+    asyncio.run(pages._settings(Request(scope), store))
     assert ("Enable object lock for b?" in page) == (not lock)
 
 
 def test_saving_a_setting_does_not_overwrite_a_concurrent_change() -> None:
-    shown: dict[str, Any] = {}
+    settings: dict[str, Any] = {}
 
-    def show(_: Request, __: str, status: int = 200, **told: Any) -> Response:
-        shown.update({each.name: each for each in told["settings"]})
+    def show(_: Request, __: str, status: int = 200, **context: Any) -> Response:
+        settings.update({each.name: each for each in context["settings"]})
         return Response(status_code=status)
 
     pages: Any = SettingPages(show)  # type: ignore[arg-type]
@@ -75,19 +75,22 @@ def test_saving_a_setting_does_not_overwrite_a_concurrent_change() -> None:
         async def receive() -> dict[str, Any]:
             return {"type": "http.request", "body": urlencode(form).encode()}
 
-        about = {"type": "http", "method": method, "headers": [], "query_string": b"bucket=b"}
-        status: int = (await routes[method](Request(about, receive), store)).status_code
+        scope = {"type": "http", "method": method, "headers": [], "query_string": b"bucket=b"}
+        status: int = (await routes[method](Request(scope, receive), store)).status_code
         return status
 
-    async def meet() -> None:
+    async def scenario() -> None:
         await request("GET")
-        seen = shown["tagging"].seen
+        seen = settings["tagging"].seen
         store.texts["tagging"] = TAG.format("of-somebody-else")
         mine = {"bucket": "b", "name": "tagging", "text": TAG.format("mine")}
         assert await request("POST", **mine, seen=seen) == 409
         assert "of-somebody-else" in store.texts["tagging"]
-        assert ("mine" in shown["tagging"].text, shown["tagging"].error[:7]) == (True, "Someone")
-        assert await request("POST", **mine, seen=shown["tagging"].seen) == 303
+        assert ("mine" in settings["tagging"].text, settings["tagging"].error[:7]) == (
+            True,
+            "Someone",
+        )
+        assert await request("POST", **mine, seen=settings["tagging"].seen) == 303
         assert "mine" in store.texts["tagging"]
 
-    asyncio.run(meet())
+    asyncio.run(scenario())

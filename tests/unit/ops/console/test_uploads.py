@@ -14,7 +14,7 @@ from ops.console.store import ConsoleError, StoreClient
 PARTS = {"1": '"a"', "2": '"b"'}
 
 
-class Done(StoreClient):
+class CompletedUploadStore(StoreClient):
     """A store that has completed the upload. It only accepts another completion with the same
     parts.
     """
@@ -22,9 +22,9 @@ class Done(StoreClient):
     def __init__(self) -> None:
         pass
 
-    async def request(self, method: str, *about: Any, **_: Any) -> Any:
+    async def request(self, method: str, *args: Any, **_: Any) -> Any:
         if method == "POST" and all(
-            f"&quot;{tag[1]}&quot;" in about[3].decode() for tag in PARTS.values()
+            f"&quot;{tag[1]}&quot;" in args[3].decode() for tag in PARTS.values()
         ):
             return SimpleNamespace(body=b"<CompleteMultipartUploadResult/>")
         raise ConsoleError(404, "NoSuchUpload", "")
@@ -35,8 +35,8 @@ def complete(form: dict[str, str]) -> int:
         return {"type": "http.request", "body": urlencode(form).encode()}
 
     query = b"bucket=b&key=k&upload=u&size=2"
-    about = {"type": "http", "method": "POST", "headers": [], "query_string": query}
-    response = asyncio.run(UploadPages()._complete(Request(about, receive), Done()))
+    scope = {"type": "http", "method": "POST", "headers": [], "query_string": query}
+    response = asyncio.run(UploadPages()._complete(Request(scope, receive), CompletedUploadStore()))
     return response.status_code
 
 

@@ -221,8 +221,8 @@ def test_adopt_is_recommended_only_in_a_form_that_would_work(found, expected):
 
 
 def test_recommended_commands_target_the_queried_cluster():
-    answer = with_target(response(cluster("uu uu uu o")), "http://m1:9001", Path("/srv/m1"))
-    (problem,) = answer.known_health().problems
+    result = with_target(response(cluster("uu uu uu o")), "http://m1:9001", Path("/srv/m1"))
+    (problem,) = result.known_health().problems
     assert problem.command[-4:] == ("--url", "http://m1:9001", "--dir", "/srv/m1")
     held = response(cluster(THREE, keeper=KeeperFindings(is_deletion_held=True)))
     (problem,) = with_target(held, "http://m1:9001", Path("/srv/m1")).known_health().problems

@@ -44,8 +44,8 @@ def test_gateway_stays_ready_with_full_drives(
     backend: Any, conditions: list[DriveCondition], ready: bool
 ) -> None:
     surveyor = SimpleNamespace(recent_clock_offsets=dict)
-    asked = SimpleNamespace(_clients=clients(conditions), _surveyor=surveyor)
-    reason = asyncio.run(backend.why_unready(asked))
+    gateway = SimpleNamespace(_clients=clients(conditions), _surveyor=surveyor)
+    reason = asyncio.run(backend.why_unready(gateway))
     assert reason == (
         "" if ready else "2 of 6 drives are online, but 3 are needed: see `ostraka admin status`"
     )
@@ -53,8 +53,8 @@ def test_gateway_stays_ready_with_full_drives(
 
 def test_metadata_outage_is_not_reported_as_missing_drives() -> None:
     """A message that blames the drives while etcd is down misleads the operator."""
-    asked = SimpleNamespace(_clients=clients([UP] * 6))
-    asked._clients.metastore.range.side_effect = MetastoreUnavailable("gone")
-    assert "etcd does not respond" in asyncio.run(ClusterDeployment.why_unready(asked))  # type: ignore[arg-type]
-    asked._clients.metastore.compact.side_effect = MetastoreUnavailable("gone")
-    assert "storage process" in asyncio.run(ServeDeployment.why_unready(asked))  # type: ignore[arg-type]
+    gateway = SimpleNamespace(_clients=clients([UP] * 6))
+    gateway._clients.metastore.range.side_effect = MetastoreUnavailable("gone")
+    assert "etcd does not respond" in asyncio.run(ClusterDeployment.why_unready(gateway))  # type: ignore[arg-type]
+    gateway._clients.metastore.compact.side_effect = MetastoreUnavailable("gone")
+    assert "storage process" in asyncio.run(ServeDeployment.why_unready(gateway))  # type: ignore[arg-type]

@@ -63,12 +63,12 @@ def test_a_year_of_samples_fits_in_a_small_record() -> None:
 def test_forecast_of_time_until_drives_are_full(
     days: float, used: Callable[[float], float], wanted_days: float | None
 ) -> None:
-    told = full_in_seconds(samples(days, used))
+    forecast = full_in_seconds(samples(days, used))
     if wanted_days is None:
-        assert told is None
+        assert forecast is None
     else:
-        assert told is not None
-        assert told / DAY_SECONDS == pytest.approx(wanted_days, rel=0.15, abs=0.3)
+        assert forecast is not None
+        assert forecast / DAY_SECONDS == pytest.approx(wanted_days, rel=0.15, abs=0.3)
 
 
 def test_fluctuating_usage_has_no_forecast() -> None:

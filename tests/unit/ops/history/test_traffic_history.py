@@ -38,12 +38,12 @@ class Gateway:
 
     def __init__(self, metastore: FaultyMetastore, clock: Clock, seed: int = 0) -> None:
         self.counts = RequestCounts(operations={"GetObject": self._nothing()})
-        self.log = TrafficLog(metastore, clock, SeededRandomness(seed), self._told)
+        self.log = TrafficLog(metastore, clock, SeededRandomness(seed), self._read_counts)
 
     def _nothing(self) -> OperationCounts:
         return OperationCounts({}, Histogram.empty(), Histogram.empty())
 
-    async def _told(self) -> RequestCounts:
+    async def _read_counts(self) -> RequestCounts:
         return self.counts
 
     async def serve(self, requests: int, code: str = "200") -> None:
@@ -137,5 +137,5 @@ def test_client_errors_do_not_count_as_server_errors() -> None:
     operation = OperationCounts(
         {"NoSuchKey": 3, "SlowDown": 1}, Histogram.empty(), Histogram.empty()
     )
-    told = traffic_of(RequestCounts(operations={"GetObject": operation}))
-    assert (told.requests, told.failures) == (4, 1)
+    traffic = traffic_of(RequestCounts(operations={"GetObject": operation}))
+    assert (traffic.requests, traffic.failures) == (4, 1)

@@ -9,7 +9,7 @@ from ops.keeper.job_status import RatedStatus
 from ops.keeper.progress import ProgressEstimates, Work
 
 
-class SetClock:
+class ManualClock:
     def __init__(self) -> None:
         self.seconds = 100.0
 
@@ -27,33 +27,33 @@ class SetClock:
 
 
 def test_steady_rate_is_reported_with_remaining_work_and_time() -> None:
-    clock = SetClock()
-    headways = ProgressEstimates(clock)
+    clock = ManualClock()
+    estimates = ProgressEstimates(clock)
     for second in range(301):
         clock.seconds = 100.0 + second
-        told = headways.estimate("repair", Work("objects", 20 * second, 10_000 - 20 * second))
-    assert told.unit == "objects"
-    assert told.per_second == pytest.approx(20, rel=0.01)
-    assert told.left == 4000
-    assert told.eta_seconds == pytest.approx(200, rel=0.01)
+        estimate = estimates.estimate("repair", Work("objects", 20 * second, 10_000 - 20 * second))
+    assert estimate.unit == "objects"
+    assert estimate.per_second == pytest.approx(20, rel=0.01)
+    assert estimate.left == 4000
+    assert estimate.eta_seconds == pytest.approx(200, rel=0.01)
 
 
 def test_completed_fraction_is_relative_to_the_peak_backlog() -> None:
-    headways = ProgressEstimates(SetClock())
+    estimates = ProgressEstimates(ManualClock())
     lefts = (None, 40, 100, 25, 0, 10)
-    told = [headways.estimate("garbage", Work("entries", 0.0, left)) for left in lefts]
-    assert [each.part for each in told] == [None, 0.0, 0.0, 0.75, None, 0.0]
+    estimate = [estimates.estimate("garbage", Work("entries", 0.0, left)) for left in lefts]
+    assert [each.part for each in estimate] == [None, 0.0, 0.0, 0.75, None, 0.0]
 
 
 def test_pause_or_rate_change_shows_within_two_minutes() -> None:
-    clock = SetClock()
-    headways = ProgressEstimates(clock)
+    clock = ManualClock()
+    estimates = ProgressEstimates(clock)
     done, rates = 0.0, []
     for pace in (100, 0, 50):
         for _ in range(24):
             clock.seconds += 5
             done += 5 * pace
-            rates.append(headways.estimate("moves", Work("bytes", done)).per_second)
+            rates.append(estimates.estimate("moves", Work("bytes", done)).per_second)
     assert rates[23] == pytest.approx(100, rel=0.05)
     assert rates[47] < 5
     assert rates[71] == pytest.approx(50, rel=0.05)
@@ -61,38 +61,40 @@ def test_pause_or_rate_change_shows_within_two_minutes() -> None:
 
 
 def test_unknown_values_are_omitted_and_no_backlog_takes_no_time() -> None:
-    clock = SetClock()
-    headways = ProgressEstimates(clock)
+    clock = ManualClock()
+    estimates = ProgressEstimates(clock)
     works = {
         "moves": Work("bytes", 5.0),
         "garbage": Work("entries", 5.0, 0),
         "repair": Work("objects", 0.0, 12),
     }
-    told = {name: headways.estimate(name, work) for name, work in works.items()}
-    assert (told["moves"].left, told["moves"].eta_seconds) == (None, None)
-    assert (told["garbage"].left, told["garbage"].eta_seconds) == (0, 0.0)
-    assert told["repair"].eta_seconds is None, "a rate of zero has no estimate"
+    estimate = {name: estimates.estimate(name, work) for name, work in works.items()}
+    assert (estimate["moves"].left, estimate["moves"].eta_seconds) == (None, None)
+    assert (estimate["garbage"].left, estimate["garbage"].eta_seconds) == (0, 0.0)
+    assert estimate["repair"].eta_seconds is None, "a rate of zero has no estimate"
 
 
 def test_job_with_a_fixed_schedule_supplies_its_own_estimate() -> None:
-    told = ProgressEstimates(SetClock()).estimate("scrub", Work("bytes", 0.0, eta_seconds=3600.0))
-    assert told.eta_seconds == 3600.0
+    estimate = ProgressEstimates(ManualClock()).estimate(
+        "scrub", Work("bytes", 0.0, eta_seconds=3600.0)
+    )
+    assert estimate.eta_seconds == 3600.0
 
 
 def test_repeated_estimates_and_counter_resets_are_harmless() -> None:
-    clock = SetClock()
-    headways = ProgressEstimates(clock)
-    headways.estimate("sweep", Work("shards", 0))
+    clock = ManualClock()
+    estimates = ProgressEstimates(clock)
+    estimates.estimate("sweep", Work("shards", 0))
     clock.seconds += 30
-    first = headways.estimate("sweep", Work("shards", 300))
-    assert headways.estimate("sweep", Work("shards", 300)) == first
+    first = estimates.estimate("sweep", Work("shards", 300))
+    assert estimates.estimate("sweep", Work("shards", 300)) == first
     clock.seconds += 30
-    again = headways.estimate("sweep", Work("shards", 0))
+    again = estimates.estimate("sweep", Work("shards", 0))
     assert again.per_second == first.per_second > 0
 
 
 @pytest.mark.parametrize(
-    ("told", "line"),
+    ("estimate", "line"),
     [
         ({"closed": 3}, ""),
         ({"unit": "entries", "per_second": 0.0, "left": 0, "eta_seconds": 0.0}, ""),
@@ -110,8 +112,8 @@ def test_repeated_estimates_and_counter_resets_are_harmless() -> None:
         ),
     ],
 )
-def test_progress_line_format(told: dict[str, object], line: str) -> None:
-    assert progress_line("repair", msgspec.convert(told, RatedStatus)) == line
+def test_progress_line_format(estimate: dict[str, object], line: str) -> None:
+    assert progress_line("repair", msgspec.convert(estimate, RatedStatus)) == line
 
 
 def test_status_names_the_drives_that_moves_wait_for() -> None:

@@ -12,7 +12,7 @@ from tests.support.doubles.snapshot_store import Store, run
 def test_snapshot_of_damaged_metadata_never_becomes_valid(monkeypatch: pytest.MonkeyPatch) -> None:
     """The snapshot would replace the good one that is needed to repair the metadata."""
 
-    async def story(store: Store) -> None:
+    async def scenario(store: Store) -> None:
         async def lacks_keys(*, afresh: bool = False) -> None:
             raise MetastoreUnavailable("rows are missing")
 
@@ -27,7 +27,7 @@ def test_snapshot_of_damaged_metadata_never_becomes_valid(monkeypatch: pytest.Mo
         await store.work()
         assert (await store.state()).is_restorable
 
-    run(story, monkeypatch)
+    run(scenario, monkeypatch)
 
 
 def test_changes_are_still_copied_during_verification(
@@ -35,7 +35,7 @@ def test_changes_are_still_copied_during_verification(
 ) -> None:
     """Verification can take minutes, during which a busy store compacts its oldest changes."""
 
-    async def story(store: Store) -> None:
+    async def scenario(store: Store) -> None:
         ended = asyncio.Event()
 
         async def verify(*, afresh: bool = False) -> None:
@@ -44,26 +44,26 @@ def test_changes_are_still_copied_during_verification(
         monkeypatch.setattr(duty, "VERIFY_WAIT_SECONDS", 0.01)
         monkeypatch.setattr(store.metastore, "verify", verify)
         await store.fill(300)
-        told = []
+        results = []
         for number in range(40):
             await store.put({b"j/later-%d" % number: bytes(2000)})
             await asyncio.wait_for(store.duty.work(), 5)
             store.clock.now += 6
-            told.append((await store.state()).told)
+            results.append((await store.state()).told)
         assert (await store.state()).paged
         assert not (await store.state()).whole
-        assert told[-1] > told[20] > 0
+        assert results[-1] > results[20] > 0
         ended.set()
         await store.work()
         assert (await store.state()).whole
         assert (await store.state()).number == 1
         assert (await store.rebuilt())[0] == await store.content()
 
-    run(story, monkeypatch)
+    run(scenario, monkeypatch)
 
 
 def test_stopping_the_keeper_cancels_verification(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def story(store: Store) -> None:
+    async def scenario(store: Store) -> None:
         ends = []
 
         async def verify(*, afresh: bool = False) -> None:
@@ -82,4 +82,4 @@ def test_stopping_the_keeper_cancels_verification(monkeypatch: pytest.MonkeyPatc
         await asyncio.sleep(0)
         assert ends == [True]
 
-    run(story, monkeypatch)
+    run(scenario, monkeypatch)

@@ -36,15 +36,15 @@ from tests.support.doubles.certificates import certificate_for_loopback
 from tests.support.doubles.machine_directories import first_machine
 
 
-def etcd_of(folder: Path, version: str) -> str:
-    program = folder / "etcd"
+def fake_etcd(directory: Path, version: str) -> str:
+    program = directory / "etcd"
     program.write_text(f"#!/bin/sh\necho 'etcd Version: {version}'\n")
     program.chmod(0o755)
     return str(program)
 
 
-def refusal(*words: str) -> str:
-    done = CliRunner().invoke(app, list(words))
+def error_of(*argv: str) -> str:
+    done = CliRunner().invoke(app, list(argv))
     assert done.exit_code == 2
     return done.stderr
 
@@ -52,9 +52,9 @@ def refusal(*words: str) -> str:
 def test_etcd_with_known_bugs_is_rejected_with_install_instructions(
     tmp_path: Path,
 ) -> None:
-    good = etcd_of(tmp_path, "3.6.17")
+    good = fake_etcd(tmp_path, "3.6.17")
     assert find_etcd(good, accept_faulty=False) == good
-    faulty = etcd_of(tmp_path, "3.5.1")
+    faulty = fake_etcd(tmp_path, "3.5.1")
     with pytest.raises(ConfigError, match="may lose acknowledged writes") as refused:
         find_etcd(faulty, accept_faulty=False)
     assert "curl -fL" in str(refused.value)
@@ -65,33 +65,35 @@ def test_etcd_with_known_bugs_is_rejected_with_install_instructions(
 
 def test_first_start_reports_what_is_missing(tmp_path: Path) -> None:
     state = ("--dir", str(tmp_path / "state"))
-    assert "--drive /mnt/d1" in refusal("up", *state)
-    assert "mount it first" in refusal("up", *state, "--drive", str(tmp_path / "none"))
+    assert "--drive /mnt/d1" in error_of("up", *state)
+    assert "mount it first" in error_of("up", *state, "--drive", str(tmp_path / "none"))
     drive = ("--drive", str(tmp_path))
-    assert "the same directory" in refusal("up", *state, *drive, *drive)
-    assert "Set --dir" in refusal("invite", *state)
+    assert "the same directory" in error_of("up", *state, *drive, *drive)
+    assert "Set --dir" in error_of("invite", *state)
     assert not (tmp_path / "state").exists()
 
 
 def test_machine_identity_cannot_be_changed(tmp_path: Path) -> None:
-    folder, _ = first_machine(tmp_path)
-    assert "--name cannot be changed" in refusal("up", "--dir", str(folder.path), "--name", "m2")
-    folder.mark_left()
-    assert "has left its cluster" in refusal("up", "--dir", str(folder.path))
+    directory, _ = first_machine(tmp_path)
+    assert "--name cannot be changed" in error_of(
+        "up", "--dir", str(directory.path), "--name", "m2"
+    )
+    directory.mark_left()
+    assert "has left its cluster" in error_of("up", "--dir", str(directory.path))
 
 
 def test_leave_can_be_repeated_if_it_was_not_recorded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def leave_cluster(folder: MachineDirectory, *_: object) -> None:
-        assert folder.has_left()
+    async def leave_cluster(directory: MachineDirectory, *_: object) -> None:
+        assert directory.has_left()
 
     monkeypatch.setattr("ops.machine.leaving.leave_cluster", leave_cluster)
-    folder = MachineDirectory(tmp_path / "state")
-    folder.create()
-    folder.write_settings(MachineSettings(name="m1", address="m1", drives=[str(tmp_path)]))
-    folder.mark_left()
-    done = CliRunner().invoke(app, ["leave", "--dir", str(folder.path)])
+    directory = MachineDirectory(tmp_path / "state")
+    directory.create()
+    directory.write_settings(MachineSettings(name="m1", address="m1", drives=[str(tmp_path)]))
+    directory.mark_left()
+    done = CliRunner().invoke(app, ["leave", "--dir", str(directory.path)])
     assert done.exit_code == 0, done.output
 
 
@@ -103,7 +105,7 @@ def test_readiness_check_works_with_a_tls_gateway(tmp_path: Path) -> None:
         writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
         writer.close()
 
-    async def scene() -> None:
+    async def scenario() -> None:
         tls = server_context(str(certificate), str(key))
         server = await asyncio.start_server(serve, "127.0.0.1", 0, ssl=tls)
         settings = MachineSettings(
@@ -118,7 +120,7 @@ def test_readiness_check_works_with_a_tls_gateway(tmp_path: Path) -> None:
         server.close()
         assert not await find_ready_url(settings)
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def changed(
@@ -129,15 +131,15 @@ def changed(
 
 
 def test_option_given_on_a_later_start_changes_no_other_setting(tmp_path: Path) -> None:
-    folder = MachineDirectory(tmp_path / "state")
-    folder.create()
+    directory = MachineDirectory(tmp_path / "state")
+    directory.create()
     first = changed(
         new_machine([str(tmp_path)]),
         {"port": 9010},
         {"domain": ["s3.example"], "encrypt_at_rest": True, "region": "eu-1"},
     )
-    folder.write_settings(first)
-    known = folder.settings()
+    directory.write_settings(first)
+    known = directory.settings()
     assert known == first
     later = changed(known, {}, {"audit_log": str(tmp_path / "audit"), "region": "us-east-1"})
     assert (later.bind, later.port, later.admin_port) == ("0.0.0.0", 9010, 9001)
@@ -155,13 +157,13 @@ def test_port_in_use_is_reported_before_anything_is_created(tmp_path: Path) -> N
     drive = tmp_path / "drive"
     drive.mkdir()
     with socket.create_server(("127.0.0.1", 0)) as taken:
-        words = ["up", "--foreground", "--dir", str(tmp_path / "state"), "--drive", str(drive)]
-        words += ["--bind", "127.0.0.1", "--cluster-port", str(taken.getsockname()[1] - 1)]
-        words += ["--address", "127.0.0.1", "--etcd-program", etcd_of(tmp_path, "3.6.17")]
-        assert "another port with --cluster-port" in refusal(*words)
+        argv = ["up", "--foreground", "--dir", str(tmp_path / "state"), "--drive", str(drive)]
+        argv += ["--bind", "127.0.0.1", "--cluster-port", str(taken.getsockname()[1] - 1)]
+        argv += ["--address", "127.0.0.1", "--etcd-program", fake_etcd(tmp_path, "3.6.17")]
+        assert "another port with --cluster-port" in error_of(*argv)
     assert not (tmp_path / "state").exists()
     (drive / IDENTITY_NAME).write_bytes(b"another store's")
-    assert "drive already belongs to a store. To turn that store" in refusal(*words)
+    assert "drive already belongs to a store. To turn that store" in error_of(*argv)
 
 
 def test_new_machine_requires_the_disk_of_its_directory_to_be_mounted(
@@ -171,8 +173,8 @@ def test_new_machine_requires_the_disk_of_its_directory_to_be_mounted(
     monkeypatch.setattr(
         demands, "find_missing_mount", lambda path: str(state) if state in path.parents else None
     )
-    words = ["up", "--foreground", "--dir", str(state), "--drive", str(tmp_path)]
-    assert f"nothing is mounted at {state}. Run `mount {state}` first" in refusal(*words)
+    argv = ["up", "--foreground", "--dir", str(state), "--drive", str(tmp_path)]
+    assert f"nothing is mounted at {state}. Run `mount {state}` first" in error_of(*argv)
     assert not state.exists()
 
 
@@ -216,12 +218,12 @@ def test_service_runs_as_the_owner_of_the_store(tmp_path: Path) -> None:
 
 def test_machine_that_has_left_does_not_start_at_boot(tmp_path: Path) -> None:
     """`leave` cannot disable the service, because it runs as the owner of the directory."""
-    folder = MachineDirectory(tmp_path)
+    directory = MachineDirectory(tmp_path)
     settings = MachineSettings(name="m1", address="m1", drives=["/mnt/d1"])
-    text = service.render_unit(folder, settings, "/bin/true")
+    text = service.render_unit(directory, settings, "/bin/true")
     (condition,) = re.findall(r"(?m)^ConditionPathExists=!(.*)$", text)
     assert not Path(condition).exists()
-    folder.mark_left()
+    directory.mark_left()
     assert Path(condition).exists()
 
 

@@ -193,7 +193,7 @@ def test_leave_retries_until_its_member_is_removed_and_keeps_other_endpoints(
     class Store(MemoryMetastore):
         member_api = Api()
 
-    async def scene() -> None:
+    async def scenario() -> None:
         store: Any = Store(SystemClock())
         own = machine(2, leaving=True)
         for one in (machine(1), machine(2)):  # its agent restarted, which cancels the leave
@@ -201,11 +201,11 @@ def test_leave_retries_until_its_member_is_removed_and_keeps_other_endpoints(
         view = SimpleNamespace(nodes={"m1:9100": SimpleNamespace(host="m1")})
         clients: Any = SimpleNamespace(clock=SystemClock(), member=SimpleNamespace(view=view))
         settings = MachineSettings(name="m2", address="10.0.0.2", drives=[])
-        await leaving._hand_over_member(clients, store, own, folder, settings, print)
+        await leaving._hand_over_member(clients, store, own, directory, settings, print)
         assert (await read_machines(store))["m2"].leaving
 
-    folder = MachineDirectory(tmp_path)
-    folder.write_endpoints(["https://10.0.0.2:9104"])
-    asyncio.run(scene())
+    directory = MachineDirectory(tmp_path)
+    directory.write_endpoints(["https://10.0.0.2:9104"])
+    asyncio.run(scenario())
     assert members == [member(1)]
-    assert folder.endpoints.read_text().split() == ["https://10.0.0.1:9104"]
+    assert directory.endpoints.read_text().split() == ["https://10.0.0.1:9104"]

@@ -22,33 +22,33 @@ from placement.runtime.clock import SystemClock
 from tests.support.doubles.machine_directories import first_machine
 
 
-def put_etcd_data(folder: MachineDirectory, content: str) -> None:
+def put_etcd_data(directory: MachineDirectory, content: str) -> None:
     """Create the data directory as etcd does."""
-    (folder.etcd_data / "member" / "wal").mkdir(parents=True)
-    (folder.etcd_data / "member" / "wal" / "0-0.wal").touch()
-    (folder.etcd_data / "member" / "db").write_text(content)
+    (directory.etcd_data / "member" / "wal").mkdir(parents=True)
+    (directory.etcd_data / "member" / "wal" / "0-0.wal").touch()
+    (directory.etcd_data / "member" / "db").write_text(content)
 
 
 def test_only_the_data_of_the_last_removed_member_is_kept(tmp_path: Path) -> None:
-    folder, settings = first_machine(tmp_path)
+    directory, settings = first_machine(tmp_path)
     metastore: Any = MemoryMetastore(SystemClock())
-    keeping = agent.Agent(folder, settings, metastore, b"")
-    (folder.path / "etcd.removed-1").mkdir()  # the location used by early releases
+    keeping = agent.Agent(directory, settings, metastore, b"")
+    (directory.path / "etcd.removed-1").mkdir()  # the location used by early releases
     for number in (1, 2):
-        put_etcd_data(folder, str(number))
+        put_etcd_data(directory, str(number))
         keeping._archive_etcd_data()
-        assert not folder.has_etcd_data()
-        (removed,) = folder.path.rglob("*removed-*")
+        assert not directory.has_etcd_data()
+        (removed,) = directory.path.rglob("*removed-*")
         assert (removed / "db").read_text() == str(number)
 
 
 def test_new_cluster_discards_the_data_of_an_interrupted_attempt(tmp_path: Path) -> None:
     """A killed `up --restore` may have written all keys, and a retry needs an empty etcd."""
-    folder, settings = first_machine(tmp_path)
-    put_etcd_data(folder, "all keys")
-    bootstrap_etcd(folder, settings)
-    assert not folder.has_etcd_data()
-    (removed,) = folder.etcd_data.iterdir()
+    directory, settings = first_machine(tmp_path)
+    put_etcd_data(directory, "all keys")
+    bootstrap_etcd(directory, settings)
+    assert not directory.has_etcd_data()
+    (removed,) = directory.etcd_data.iterdir()
     assert (removed / "db").read_text() == "all keys"
 
 
@@ -56,35 +56,35 @@ def test_member_with_missing_data_does_not_start_an_empty_cluster(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The disk may be unmounted, or an operator may have deleted damaged data."""
-    folder, settings = first_machine(tmp_path)
+    directory, settings = first_machine(tmp_path)
     metastore: Any = MemoryMetastore(SystemClock())
-    here = agent.Agent(folder, settings, metastore, b"")
-    machine = Machine(folder, settings)
+    here = agent.Agent(directory, settings, metastore, b"")
+    machine = Machine(directory, settings)
     assert here._has_member()  # a member that has not run yet
     assert "etcd" in machine._wanted_programs()
-    put_etcd_data(folder, "all keys")
+    put_etcd_data(directory, "all keys")
     assert here._has_member()
     assert "etcd" in machine._wanted_programs()
-    shutil.rmtree(folder.etcd_data / "member" / "wal")
+    shutil.rmtree(directory.etcd_data / "member" / "wal")
     assert not here._has_member()
     assert "etcd" not in machine._wanted_programs()
     assert "no other machine has a copy. Put it back or mount its disk" in capsys.readouterr().err
     assert "etcd" not in machine._wanted_programs()
     assert not capsys.readouterr().err
-    folder.archive_etcd_data(0)
-    put_etcd_data(folder, "all keys")
+    directory.archive_etcd_data(0)
+    put_etcd_data(directory, "all keys")
     assert "etcd" in machine._wanted_programs()
 
 
 def test_etcd_keeps_running_without_its_data_while_others_may_need_it(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    folder, settings = first_machine(tmp_path)
-    begun = folder.state()
+    directory, settings = first_machine(tmp_path)
+    begun = directory.state()
     assert begun.etcd is not None
     etcd = msgspec.structs.replace(begun.etcd, has_run=True)
-    folder.write_state(msgspec.structs.replace(begun, etcd=etcd))
-    machine = Machine(folder, settings)
+    directory.write_state(msgspec.structs.replace(begun, etcd=etcd))
+    machine = Machine(directory, settings)
     running: Any = SimpleNamespace(process=object())
     machine._supervisor._states["etcd"] = running
     assert "etcd" in machine._wanted_programs()
@@ -126,17 +126,17 @@ def test_machine_waits_for_the_etcd_disk_to_be_mounted(
     class Store(MemoryMetastore):
         member_api = maintenance = Api()
 
-    folder, settings = first_machine(tmp_path)
+    directory, settings = first_machine(tmp_path)
     monkeypatch.setattr("ops.machine.etcd.program.read_etcd_version", lambda _: "3.6.18")
     store: Any = Store(SystemClock())
-    here = agent.Agent(folder, settings, store, b"")
-    put_etcd_data(folder, "all keys")
+    here = agent.Agent(directory, settings, store, b"")
+    put_etcd_data(directory, "all keys")
     assert not asyncio.run(here._reconcile_member(own, {"m1": own}))
-    shutil.rmtree(folder.etcd_data / "member")
+    shutil.rmtree(directory.etcd_data / "member")
     monkeypatch.setattr(machine_folder, "find_missing_mount", lambda _: "/etcd")
     with pytest.raises(OperationFailed, match="/etcd is not mounted"):
         asyncio.run(here._reconcile_member(own, {"m1": own}))
-    assert "etcd" not in Machine(folder, settings)._wanted_programs()
+    assert "etcd" not in Machine(directory, settings)._wanted_programs()
     assert "/etcd is not mounted" in capsys.readouterr().err
     assert not changes
     monkeypatch.setattr(machine_folder, "find_missing_mount", lambda _: None)

@@ -49,14 +49,14 @@ def test_a_replacement_does_not_share_its_name_with_the_lost_member():
 
 
 def test_a_member_that_never_started_begins_at_the_new_address(tmp_path):
-    folder = MachineDirectory(tmp_path)
-    folder.write_endpoints([BEFORE.etcd_url()])
+    directory = MachineDirectory(tmp_path)
+    directory.write_endpoints([BEFORE.etcd_url()])
     first = EtcdBootstrap(state="new", members="m1=https://10.0.0.2:9105")
     for kind, expected in (("new", first), ("existing", None)):
         start = EtcdBootstrap(state=kind, members="m1=https://10.0.0.1:9105")
-        folder.write_state(MachineState(etcd=start))
-        prepare_move(folder, MOVED)
-        assert folder.state().etcd == expected
+        directory.write_state(MachineState(etcd=start))
+        prepare_move(directory, MOVED)
+        assert directory.state().etcd == expected
 
 
 def test_peers_may_have_other_ports_and_ipv6_addresses():

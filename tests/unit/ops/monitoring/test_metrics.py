@@ -36,12 +36,12 @@ def test_object_headroom_is_exported_if_the_quota_is_known(
     counts = StoreCounts(
         counts_of(b"a", 0), metadata=MetadataStats(in_use + 1000, in_use, quota, full=False)
     )
-    shown = {
+    exported = {
         sample.name: sample.value
         for family in text_string_to_metric_families(render(counts).decode())
         for sample in family.samples
     }
-    assert shown.get("ostraka_metadata_objects_left") == left
+    assert exported.get("ostraka_metadata_objects_left") == left
 
 
 @pytest.mark.parametrize("tolerance", [None, 0, 2])
@@ -50,14 +50,14 @@ def test_unknown_tolerance_is_not_exported_as_zero(tolerance: int | None) -> Non
     health = Health(
         state=State.OK, reads_work=True, writes_work=True, tolerance=Tolerance(drives=tolerance)
     )
-    shown = {
+    exported = {
         sample.name: sample.value
         for family in text_string_to_metric_families(
             render(StoreCounts(counts_of(b"a", 0), health=health)).decode()
         )
         for sample in family.samples
     }
-    assert shown.get("ostraka_remaining_tolerance") == tolerance
+    assert exported.get("ostraka_remaining_tolerance") == tolerance
 
 
 def test_every_count_of_a_worker_is_added_up() -> None:

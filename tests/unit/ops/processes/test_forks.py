@@ -56,31 +56,31 @@ finally:
 def test_child_exits_even_if_its_output_cannot_be_flushed(tmp_path: Path) -> None:
     program = """
 def program():
-    print("said")
+    print("text")
     sys.stderr.write("warned")
     return 0
 
-with open(sys.argv[1], "a", buffering=1) as told:
+with open(sys.argv[1], "a", buffering=1) as report:
     try:
         child = fork(program, "child", [])
         child.wait(math.inf)
         fork(program, "one more", []).wait(math.inf)
-        told.write(f"{child.returncode}\\n")
+        report.write(f"{child.returncode}\\n")
     except OSError as error:
-        told.write(f"{error}\\n")
+        report.write(f"{error}\\n")
 """
-    told = tmp_path / "told"
+    report = tmp_path / "report"
     environment = {**os.environ, "PYTHONUNBUFFERED": ""}  # as users start it
     with open("/dev/full", "w") as full:
         subprocess.run(
-            [sys.executable, "-c", PRELUDE + program, str(told)],
+            [sys.executable, "-c", PRELUDE + program, str(report)],
             stdout=full,
             stderr=full,
             env=environment,
             timeout=60,
             check=False,
         )
-    assert told.read_text() == "0\n"
+    assert report.read_text() == "0\n"
 
 
 def test_child_inherits_neither_signal_handlers_nor_excluded_descriptors() -> None:
@@ -135,7 +135,7 @@ child = fork(lambda: print(score.read_text()) or 0, "child", [])
 child.wait(math.inf)
 print(score.read_text())
 """)
-    child, parent = (int(said) for said in done.stdout.split())
+    child, parent = (int(text) for text in done.stdout.split())
     assert child > parent or parent == 1000
 
 

@@ -18,23 +18,25 @@ WORKER = Child("worker 0", lambda _: 0)
 SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGCHLD)
 
 
-class EnoughSeen(Exception):
+class StopSupervisor(Exception):
     """An exception that ends the supervisor's loop."""
 
 
 def test_a_process_that_cannot_be_started_now_is_started_later(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    outcomes = iter([OSError(errno.EAGAIN, os.strerror(errno.EAGAIN)), EnoughSeen()])
+    outcomes = iter([OSError(errno.EAGAIN, os.strerror(errno.EAGAIN)), StopSupervisor()])
 
     def fork(*_: Any, **__: Any) -> None:
         raise next(outcomes)
 
     monkeypatch.setattr(supervisor, "fork", fork)
-    said: list[str] = []
-    with pytest.raises(EnoughSeen):
-        Supervisor([WORKER], said.append).run()
-    assert said == ["worker 0 cannot be started: Resource temporarily unavailable; trying again"]
+    messages: list[str] = []
+    with pytest.raises(StopSupervisor):
+        Supervisor([WORKER], messages.append).run()
+    assert messages == [
+        "worker 0 cannot be started: Resource temporarily unavailable; trying again"
+    ]
 
 
 def test_fork_failure_at_startup_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -31,7 +31,7 @@ from tests.unit.ops.store.test_drive_matching import format_drive
 KEY, CLUSTER_ID = b"k" * 32, b"c" * 16
 
 
-def written(folder: Path) -> Path:
+def write_test_backup(directory: Path) -> Path:
     """Write a backup of a store that has one extra key, and return its path."""
     new = first_map([record(n) for n in range(3)], Scheme(2, 1), 4096)
     data = encode_changes(
@@ -52,18 +52,18 @@ def written(folder: Path) -> Path:
     about = BackupManifest(
         cluster_id=CLUSTER_ID.hex(), incarnation=4, revision=9, as_of_ms=5, parts=[named]
     )
-    file = folder / "backup.tar"
+    file = directory / "backup.tar"
     with pytest.raises(OperationFailed, match="damaged in transfer"):
         write_backup(file, about, [data + b"x"], {KEY_NAME: KEY})
-    assert list(folder.iterdir()) == [], "a backup is complete or absent"
+    assert list(directory.iterdir()) == [], "a backup is complete or absent"
     write_backup(file, about, [data], {KEY_NAME: KEY})
     return file
 
 
 def test_a_cluster_gets_its_metadata_back_and_deletes_nothing(tmp_path: Path) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         metastore = MemoryMetastore(SystemClock())
-        backup = BackupFile(written(tmp_path))
+        backup = BackupFile(write_test_backup(tmp_path))
         await put_backup(backup, metastore, KEY)
         found = await metastore.get_many(
             [b"b/bucket", keys.MAP_CURRENT, keys.REBUILT, keys.snapshot_part(7, 0), CLUSTER]
@@ -73,11 +73,11 @@ def test_a_cluster_gets_its_metadata_back_and_deletes_nothing(tmp_path: Path) ->
             await put_backup(backup, metastore, KEY)
         backup.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_unreadable_backup_is_rejected(tmp_path: Path) -> None:
-    file = written(tmp_path)
+    file = write_test_backup(tmp_path)
     target = str(tmp_path / "metadata.sqlite")
     backup = BackupFile(file)
     assert backup.restore(target, KEY, keep=False) == 5
@@ -98,7 +98,7 @@ def test_unreadable_backup_is_rejected(tmp_path: Path) -> None:
 
 
 def test_backup_that_cannot_be_restored_is_deleted(tmp_path: Path) -> None:
-    backup = BackupFile(written(tmp_path))
+    backup = BackupFile(write_test_backup(tmp_path))
     about, parts = backup.manifest, [backup.read("parts/0")]
     backup.close()
     file = tmp_path / "new.tar"
@@ -123,7 +123,7 @@ def store_without_key(path, cluster_id=CLUSTER_ID):
 
 
 def test_a_lost_or_damaged_key_is_restored_and_the_metadata_stays(tmp_path):
-    file, store = written(tmp_path), store_without_key(tmp_path / "store")
+    file, store = write_test_backup(tmp_path), store_without_key(tmp_path / "store")
     for number, damaged in enumerate((None, b"short", b"j" + KEY[1:])):
         if damaged:
             (store / "cluster.key").write_bytes(damaged)
@@ -138,7 +138,7 @@ def test_a_lost_or_damaged_key_is_restored_and_the_metadata_stays(tmp_path):
 
 
 def test_a_key_that_may_be_another_stores_is_not_overwritten(tmp_path):
-    file, store = written(tmp_path), store_without_key(tmp_path / "store", b"o" * 16)
+    file, store = write_test_backup(tmp_path), store_without_key(tmp_path / "store", b"o" * 16)
     (store / "cluster.key").write_bytes(b"o" * 32)
     assert "belongs to a different store" in restore(file, store).stderr
     (store / "ostraka.json").unlink()
@@ -147,24 +147,24 @@ def test_a_key_that_may_be_another_stores_is_not_overwritten(tmp_path):
 
 
 def test_a_key_that_was_damaged_in_the_backup_is_not_restored(tmp_path):
-    file, store = written(tmp_path), store_without_key(tmp_path / "store")
+    file, store = write_test_backup(tmp_path), store_without_key(tmp_path / "store")
     file.write_bytes(file.read_bytes().replace(KEY, b"j" + KEY[1:]))
     assert "cluster key is not the one" in restore(file, store).stderr
     assert not (store / "cluster.key").exists()
 
 
 def test_a_machine_of_a_cluster_gets_only_its_key_back(tmp_path):
-    file, folder, drive = (
-        written(tmp_path),
+    file, directory, drive = (
+        write_test_backup(tmp_path),
         MachineDirectory(tmp_path / "machine"),
         tmp_path / "drive",
     )
-    folder.create()
-    folder.write_settings(MachineSettings(name="m", address="127.0.0.1", drives=[str(drive)]))
+    directory.create()
+    directory.write_settings(MachineSettings(name="m", address="127.0.0.1", drives=[str(drive)]))
     format_drive(drive, b"o" * 16, 0)
-    assert "a different store" in restore(file, folder.path).stderr
+    assert "a different store" in restore(file, directory.path).stderr
     format_drive(drive, CLUSTER_ID, 0)
-    assert "start `ostraka up" in restore(file, folder.path).stdout
-    assert folder.cluster_key.read_bytes() == KEY
-    assert "up --restore" in restore(file, folder.path).stderr
-    assert not (folder.path / "metadata").exists()
+    assert "start `ostraka up" in restore(file, directory.path).stdout
+    assert directory.cluster_key.read_bytes() == KEY
+    assert "up --restore" in restore(file, directory.path).stderr
+    assert not (directory.path / "metadata").exists()

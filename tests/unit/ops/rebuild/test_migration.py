@@ -52,10 +52,10 @@ KEYS = 450
 class Move:
     """A stopped store with a few hundred keys, and an empty target."""
 
-    def __init__(self, folder: Path, lost_responses: float) -> None:
-        made = open_directory(folder, (), SystemRandomness())
+    def __init__(self, directory: Path, lost_responses: float) -> None:
+        made = open_directory(directory, (), SystemRandomness())
         write_marker(made)
-        self.folder = folder
+        self.folder = directory
         self.directory: StoreDirectory = made
         self.clock = SystemClock()
         self.source = SqliteOwner(
@@ -63,7 +63,7 @@ class Move:
         )
         self.target = MemoryMetastore(self.clock)
         self.faulty = FaultyMetastore(self.target, 5, lost_responses=lost_responses)
-        self.told: list[str] = []
+        self.messages: list[str] = []
 
     async def fill(self) -> None:
         await join_cluster(
@@ -94,7 +94,7 @@ class Move:
         (stage,) = [stage for stage in MigrationStage if (self.folder / stage.value).exists()]
         self.directory = dataclasses.replace(self.directory, stage=stage)
         return migration._Migration(
-            self.source, self.faulty, self.directory, PLACE, self.clock, self.told.append
+            self.source, self.faulty, self.directory, PLACE, self.clock, self.messages.append
         )
 
     async def everything(self) -> dict[bytes, bytes]:
@@ -106,13 +106,13 @@ class Move:
 
 
 def run(
-    folder: Path, story: Callable[[Move], Awaitable[None]], *, lost_responses: float = 0.0
+    directory: Path, scenario: Callable[[Move], Awaitable[None]], *, lost_responses: float = 0.0
 ) -> None:
     async def main() -> None:
-        move = Move(folder, lost_responses)
+        move = Move(directory, lost_responses)
         await move.fill()
         try:
-            await story(move)
+            await scenario(move)
         finally:
             await move.close()
 
@@ -120,12 +120,12 @@ def run(
 
 
 @pytest.fixture(autouse=True)
-def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
+def short_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(migration, "RETRY_SECONDS", 0.0)
 
 
 def test_all_keys_are_copied_in_requests_within_the_etcd_size_limit(tmp_path: Path) -> None:
-    async def story(move: Move) -> None:
+    async def scenario(move: Move) -> None:
         done = await move.once().run()
         there = await move.everything()
         assert {key for key in there if key.startswith(b"o/")} == {
@@ -146,11 +146,11 @@ def test_all_keys_are_copied_in_requests_within_the_etcd_size_limit(tmp_path: Pa
         assert {(d.node, d.host, d.zone) for d in new.drives} == {("first", "first", "here")}
         assert there[keys.MAP_CURRENT] == encode(MapCurrent(epoch=5))
 
-    run(tmp_path, story)
+    run(tmp_path, scenario)
 
 
 def test_lost_responses_neither_lose_nor_repeat_a_batch(tmp_path: Path) -> None:
-    async def story(move: Move) -> None:
+    async def scenario(move: Move) -> None:
         for _ in range(20):
             try:
                 done = await move.once().run()
@@ -165,11 +165,11 @@ def test_lost_responses_neither_lose_nor_repeat_a_batch(tmp_path: Path) -> None:
         assert MIGRATION not in there
         assert done.epoch == 5
 
-    run(tmp_path, story, lost_responses=0.4)
+    run(tmp_path, scenario, lost_responses=0.4)
 
 
 def test_migration_does_not_finish_if_the_copy_differs(tmp_path: Path) -> None:
-    async def story(move: Move) -> None:
+    async def scenario(move: Move) -> None:
         copy, spoil = migration._Migration._copy, Txn((), (Put(b"o/0007", b"other"),))
 
         async def spoiled(self: migration._Migration, state: MigrationRecord) -> MigrationRecord:
@@ -186,11 +186,11 @@ def test_migration_does_not_finish_if_the_copy_differs(tmp_path: Path) -> None:
                 await move.once().run()
         assert keys.MAP_CURRENT not in await move.everything()
 
-    run(tmp_path, story)
+    run(tmp_path, scenario)
 
 
 def test_store_changed_after_an_interrupted_migration_is_copied_again(tmp_path: Path) -> None:
-    async def story(move: Move) -> None:
+    async def scenario(move: Move) -> None:
         finish = migration._Migration._finish
 
         async def cut_off(self: migration._Migration, now: ClusterMap) -> int:
@@ -208,11 +208,11 @@ def test_store_changed_after_an_interrupted_migration_is_copied_again(tmp_path: 
         assert b"o/0001" not in there
         assert there[b"o/new"] == b"new"
 
-    run(tmp_path, story)
+    run(tmp_path, scenario)
 
 
 def test_migration_requires_an_empty_etcd(tmp_path: Path) -> None:
-    async def story(move: Move) -> None:
+    async def scenario(move: Move) -> None:
         await move.target.txn(Txn((), (Put(b"q/other", b"x"),)))
         with pytest.raises(OperationFailed, match="not empty"):
             await move.once().run()
@@ -223,7 +223,7 @@ def test_migration_requires_an_empty_etcd(tmp_path: Path) -> None:
         with pytest.raises(OperationFailed, match="another store"):
             await move.once().run()
 
-    run(tmp_path, story)
+    run(tmp_path, scenario)
 
 
 @pytest.mark.parametrize("command", ["migrate", "cancel"])
@@ -235,12 +235,12 @@ def test_unreachable_etcd_is_reported_quickly_in_one_sentence(
         url = f"http://127.0.0.1:{taken.getsockname()[1]}"
     # Nothing listens on this port.
 
-    async def story(move: Move) -> None:
+    async def scenario(move: Move) -> None:
         os.close(move.directory.lock)
         await move.source.close()
         settings = ClusterSettings(etcd=[url], cluster_key=move.directory.cluster_key)
         work: Awaitable[object] = (
-            migration.migrate(move.folder, settings, PLACE, move.told.append)
+            migration.migrate(move.folder, settings, PLACE, move.messages.append)
             if command == "migrate"
             else migration.cancel_migration(move.folder, settings)
         )
@@ -249,7 +249,7 @@ def test_unreachable_etcd_is_reported_quickly_in_one_sentence(
         assert (move.folder / "ostraka.json").exists()  # the store is unchanged
         move.directory = open_for_migration(move.folder)
 
-    run(tmp_path, story)
+    run(tmp_path, scenario)
 
 
 def test_comparison_waits_for_a_briefly_offline_etcd(
@@ -257,7 +257,7 @@ def test_comparison_waits_for_a_briefly_offline_etcd(
 ) -> None:
     compare = migration._Migration._compare
 
-    async def story(move: Move) -> None:
+    async def scenario(move: Move) -> None:
         async def away(self: migration._Migration) -> None:
             move.faulty.unreachable = True
             if migration.METASTORE_WAIT_SECONDS > 0:
@@ -273,7 +273,7 @@ def test_comparison_waits_for_a_briefly_offline_etcd(
         done = await move.once().run()
         assert done.resumed
 
-    run(tmp_path, story)
+    run(tmp_path, scenario)
 
 
 def test_directory_under_migration_cannot_be_served(tmp_path: Path) -> None:

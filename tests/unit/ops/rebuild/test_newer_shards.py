@@ -47,7 +47,7 @@ TRUE = ShardEnvelope(
 )
 
 
-class Decaying(MemoryNode):
+class CorruptingNode(MemoryNode):
     """A node whose verification reports `decayed` shards as damaged, or fails if `silent` is
     set.
     """
@@ -63,16 +63,18 @@ class Decaying(MemoryNode):
             raise PeerUnavailable("it does not answer")
         found = await super().stat(shards)
         return tuple(
-            Outcome.DAMAGED if shard.index in self.decayed else answer
-            for (_, shard), answer in zip(shards, found, strict=True)
+            Outcome.DAMAGED if shard.index in self.decayed else result
+            for (_, shard), result in zip(shards, found, strict=True)
         )
 
 
-def told(envelopes: Sequence[ShardEnvelope], decayed: Sequence[int]) -> list[UnrecordedWrite]:
+def find_writes(
+    envelopes: Sequence[ShardEnvelope], decayed: Sequence[int]
+) -> list[UnrecordedWrite]:
     """Return the unrecorded writes found for one object whose copies have these envelopes."""
 
     async def main() -> list[UnrecordedWrite]:
-        node = Decaying(DRIVES)
+        node = CorruptingNode(DRIVES)
         node.decayed = frozenset(decayed)
         puts = [
             PutShard(drive, BLOB, index, encode_envelope(envelope), 0, 13)
@@ -114,28 +116,30 @@ def copies(*changed: int, **change: object) -> list[ShardEnvelope]:
 
 
 def test_object_is_reconstructed_from_its_shards() -> None:
-    (item,) = told(copies(), decayed=())
+    (item,) = find_writes(copies(), decayed=())
     assert (item.bucket, item.key, item.readable) == ("bucket", "key", True)
 
 
 def test_corrupt_header_is_ignored() -> None:
     record = encode(msgspec.structs.replace(RECORD, etag=b"decayed"))
-    (item,) = told(copies(0, record=record, owner_key=keys.object_(BUCKET_ID, b"kez")), decayed=[0])
+    (item,) = find_writes(
+        copies(0, record=record, owner_key=keys.object_(BUCKET_ID, b"kez")), decayed=[0]
+    )
     assert (item.key, item.readable) == ("key", True)
     assert decode(ObjectRecord, item.envelope.record).etag == b"e"
 
 
 def test_corrupt_header_does_not_hide_the_intact_ones() -> None:
-    (item,) = told(copies(0, created_ms=1), decayed=[0])
+    (item,) = find_writes(copies(0, created_ms=1), decayed=[0])
     assert item.key == "key"
 
 
 def test_object_without_an_intact_shard_is_reported_and_not_restored() -> None:
-    (item,) = told(copies(), decayed=[0, 1, 2])
+    (item,) = find_writes(copies(), decayed=[0, 1, 2])
     assert not item.readable
 
 
 def test_one_intact_copy_is_enough() -> None:
-    (item,) = told(copies(), decayed=[0, 2])
+    (item,) = find_writes(copies(), decayed=[0, 2])
     assert item.readable
     assert item.envelope.index == 1

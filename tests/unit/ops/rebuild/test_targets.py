@@ -18,7 +18,7 @@ from tests.support.waiting import eventually_async
 DRIVES = [DriveId(bytes([n]) * 16) for n in range(1, 4)]
 
 
-class Starting(MemoryNode):
+class StartingNode(MemoryNode):
     """A node with one drive that is not ready yet."""
 
     last = DriveCondition.FAILED
@@ -30,11 +30,11 @@ class Starting(MemoryNode):
 
 def test_rebuild_waits_for_failed_and_recovering_drives() -> None:
     async def main() -> None:
-        node, said = Starting(DRIVES), list[str]()
-        waiting = asyncio.create_task(wait_for_drives({"n": node}, 3, said.append))
-        await eventually_async(lambda: "2 of 3 drives can be read: start the nodes" in said)
+        node, messages = StartingNode(DRIVES), list[str]()
+        waiting = asyncio.create_task(wait_for_drives({"n": node}, 3, messages.append))
+        await eventually_async(lambda: "2 of 3 drives can be read: start the nodes" in messages)
         node.last = DriveCondition.RECOVERING
-        await eventually_async(lambda: "waiting for /d3" in said)
+        await eventually_async(lambda: "waiting for /d3" in messages)
         assert not waiting.done()
         node.last = DriveCondition.FULL
         await asyncio.wait_for(waiting, 5)

@@ -30,7 +30,7 @@ def test_deletion_is_held_once_restored_drives_exceed_the_tolerance(tmp_path):
     placed = [(host, report.drive) for host in HOSTS for report in reports[host]]
     drives = tuple(MapDrive(Slot(n), d, host, host, "zone") for n, (host, d) in enumerate(placed))
 
-    async def scene():
+    async def scenario():
         store = MemoryMetastore(SystemClock())
         await store.txn(Txn((), (Put(CLUSTER, encode(cluster_record(CLUSTER_ID, 1, KEY))),)))
         await MapStore(store).replace(balance_map(ClusterMap(Epoch(1), drives, Scheme(4, 2))), 0)
@@ -59,4 +59,4 @@ def test_deletion_is_held_once_restored_drives_exceed_the_tolerance(tmp_path):
         assert await is_held_after_running("b")
         await store.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

@@ -29,10 +29,10 @@ def open_store(path, drives=(), count=None):
     return opened
 
 
-def format_drive(folder, cluster_id, slot, **fields):
-    folder.mkdir(exist_ok=True)
+def format_drive(directory, cluster_id, slot, **fields):
+    directory.mkdir(exist_ok=True)
     identity = DriveIdentity(cluster_id, DriveId(bytes([slot]) * 16), Slot(slot), 1, False)
-    (folder / IDENTITY_NAME).write_bytes(replace(identity, **fields).encode())
+    (directory / IDENTITY_NAME).write_bytes(replace(identity, **fields).encode())
 
 
 def names(directory):
@@ -68,7 +68,7 @@ class Store:
     def files(self):
         return {path: path.is_file() and path.read_bytes() for path in self.root.rglob("*")}
 
-    def refusal(self, drives=""):
+    def open_error(self, drives=""):
         before = self.files()
         with pytest.raises(StoreDirectoryError) as refused:
             self.open(drives)
@@ -105,7 +105,7 @@ def test_a_dead_drive_is_expected_at_the_path_that_is_left(store):
     assert names(store.open()) == ["d1", "d0", "d2", "d3"]
     store.move(d0="a", d1="b", d2="c", d3="d")
     assert names(store.open("a b c d")) == ["b", "a", "c", "d"]
-    assert "d1 is not among those given" in store.refusal("b c d")
+    assert "d1 is not among those given" in store.open_error("b c d")
 
 
 def test_a_drive_can_be_added_while_the_others_move(store):
@@ -116,7 +116,7 @@ def test_a_drive_can_be_added_while_the_others_move(store):
 
 def test_empty_directory_does_not_replace_a_drive_that_still_exists(store):
     (store.root / "new").mkdir()
-    assert "d3 is not among those given" in store.refusal("d0 d1 d2 new")
+    assert "d3 is not among those given" in store.open_error("d0 d1 d2 new")
 
 
 def test_directories_of_the_drives_option_do_not_replace_unmounted_drives(store):
@@ -147,25 +147,25 @@ def test_dir_moves_together_with_the_drives_inside_it(tmp_path):
 
 def test_drive_given_twice_or_with_its_copy_is_rejected(store):
     (store.root / "link").symlink_to("d1")
-    assert "d1 and link are the same directory" in store.refusal("d0 d1 d2 d3 link")
+    assert "d1 and link are the same directory" in store.open_error("d0 d1 d2 d3 link")
     shutil.copytree(store.root / "d1", store.root / "copy")
-    assert "d1 and copy are two copies of drive 2" in store.refusal("d0 d1 d2 d3 copy")
+    assert "d1 and copy are two copies of drive 2" in store.open_error("d0 d1 d2 d3 copy")
     shutil.copytree(store.root / "d1", store.root / "d2", dirs_exist_ok=True)
-    assert "d1 and d2 are two copies of drive 2" in store.refusal()
+    assert "d1 and d2 are two copies of drive 2" in store.open_error()
 
 
 def test_another_stores_drive_is_rejected_unless_it_hides_a_known_mount(store):
     format_drive(store.root / "other", b"o" * 16, 0)
-    assert "other belongs to another store" in store.refusal("d0 d1 d2 d3 other")
+    assert "other belongs to another store" in store.open_error("d0 d1 d2 d3 other")
     format_drive(store.root / "d2", b"o" * 16, 0)
     assert names(store.open()) == ["d0", "d1", "d2", "d3"]  # the storage process leaves d2 out
     shutil.rmtree(store.path)
-    assert "different stores (d0, d1, d3; d2)" in store.refusal("d0 d1 d2 d3")
+    assert "different stores (d0, d1, d3; d2)" in store.open_error("d0 d1 d2 d3")
 
 
 def test_a_replaced_drive_does_not_win_against_its_successor(store):
     format_drive(store.root / "new", store.cluster_id, 1, drive=b"n" * 16, replaces=b"\1" * 16)
-    assert "d1 no longer holds a drive" in store.refusal("d0 d1 d2 d3 new")
+    assert "d1 no longer holds a drive" in store.open_error("d0 d1 d2 d3 new")
     assert names(store.open("d0 d2 d3 new")) == ["d0", "new", "d2", "d3"]
 
 

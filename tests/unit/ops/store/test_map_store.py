@@ -13,7 +13,7 @@ from placement.runtime.clock import SystemClock
 from tests.support.doubles.membership import drive
 
 
-class Late(MemoryMetastore):
+class LateCommitMetastore(MemoryMetastore):
     """A metastore that fails the next transaction and then applies it just before the following
     one.
     """
@@ -34,8 +34,8 @@ class Late(MemoryMetastore):
 
 
 def test_change_that_commits_late_is_applied_once() -> None:
-    async def scene() -> None:
-        metastore = Late()
+    async def scenario() -> None:
+        metastore = LateCommitMetastore()
         maps = MapStore(metastore)
         one, other = drive(), drive(drive_id=DriveId(b"e" * 16))
         assert await maps.replace(first_map([one], None, PARTITIONS_DEFAULT), 0)
@@ -45,4 +45,4 @@ def test_change_that_commits_late_is_applied_once() -> None:
         now, _ = await maps.current()
         assert now == changed
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

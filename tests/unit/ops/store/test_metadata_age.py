@@ -34,12 +34,12 @@ KEY = bytes(32)
 MARK = MetadataMark(CLUSTER_ID, 1, 40, 3, 7)
 
 
-def drive_in(folder: Path) -> DriveId:
-    folder.mkdir()
+def drive_in(directory: Path) -> DriveId:
+    directory.mkdir()
     return create_identity(
         RealFiles(),
         SystemRandomness(),
-        str(folder),
+        str(directory),
         cluster_id=CLUSTER_ID,
         slot=Slot(0),
         incarnation=1,
@@ -60,8 +60,8 @@ def test_mark_encoding() -> None:
 
 
 def test_newest_intact_mark_of_any_drive_is_used(tmp_path: Path) -> None:
-    folders = [tmp_path / name for name in "abc"]
-    drives = {str(folder): drive_in(folder) for folder in folders}
+    directories = [tmp_path / name for name in "abc"]
+    drives = {str(directory): drive_in(directory) for directory in directories}
     # like a drive of a release without marks
     assert read_newest_mark(RealFiles(), drives, CLUSTER_ID) is None
     memory = MetadataMarkWriter(RealFiles())
@@ -70,12 +70,12 @@ def test_newest_intact_mark_of_any_drive_is_used(tmp_path: Path) -> None:
     newest = MARK._replace(revision=42)
     assert read_newest_mark(RealFiles(), drives, CLUSTER_ID) == newest
     assert read_newest_mark(RealFiles(), drives, b"x" * 16) is None
-    (folders[0] / MARK_NAME).write_bytes(b"\x00" * 5000)
-    (folders[1] / MARK_NAME).unlink()
+    (directories[0] / MARK_NAME).write_bytes(b"\x00" * 5000)
+    (directories[1] / MARK_NAME).unlink()
     assert read_newest_mark(RealFiles(), drives, CLUSTER_ID) == newest
-    data = bytearray((folders[2] / MARK_NAME).read_bytes())
+    data = bytearray((directories[2] / MARK_NAME).read_bytes())
     data[0] ^= 1  # marks alternate between two places, so the previous one remains
-    (folders[2] / MARK_NAME).write_bytes(data)
+    (directories[2] / MARK_NAME).write_bytes(data)
     kept = read_newest_mark(RealFiles(), drives, CLUSTER_ID)
     assert kept is not None
     assert kept.revision in (41, 42)

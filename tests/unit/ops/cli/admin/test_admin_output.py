@@ -13,9 +13,11 @@ from ops.cli.admin.requests import TopSample, show_top
 def test_table_never_truncates_values(length: int, capsys: pytest.CaptureFixture[str]) -> None:
     made = {"email": "e" * length, "secret_key": "s" * 40, "url": "https://[fd00::1]:9000"}
     print_items([made], {name: name for name in made}, as_json=False)
-    shown = capsys.readouterr().out
-    assert [value for value in made.values() if value not in shown] == []
-    assert max(map(len, shown.splitlines())) < length + 90, "the table is no wider than its content"
+    output = capsys.readouterr().out
+    assert [value for value in made.values() if value not in output] == []
+    assert max(map(len, output.splitlines())) < length + 90, (
+        "the table is no wider than its content"
+    )
 
 
 def test_top_keeps_bucket_names_distinct_in_a_narrow_terminal(
@@ -27,8 +29,8 @@ def test_top_keeps_bucket_names_distinct_in_a_narrow_terminal(
     names = [f"logs-of-customer-number-{number}" for number in (1, 2)]
     sample = {"seconds": 2.0, "drives": [], "places": [{**place, "bucket": n} for n in names]}
     show_top(msgspec.convert(sample, TopSample))
-    shown = "".join(line.split(" ", 1)[0] for line in capsys.readouterr().out.splitlines())
-    assert [name for name in names if name not in shown] == []
+    output = "".join(line.split(" ", 1)[0] for line in capsys.readouterr().out.splitlines())
+    assert [name for name in names if name not in output] == []
 
 
 def test_user_text_cannot_inject_terminal_control_codes(capsys: pytest.CaptureFixture[str]) -> None:

@@ -16,7 +16,7 @@ from storage_node.drive.supervisor import REOPEN_SECONDS_MAX
 from storage_node.formats.identity import IDENTITY_NAME
 
 
-def gone(path: Path) -> DeadDrive:
+def dead_drive(path: Path) -> DeadDrive:
     """Return a dead drive that belongs to the owner of `path`."""
     return DeadDrive(DriveId(bytes(16)), Slot(0), "missing", b"c" * 16, owner_of(path))
 
@@ -30,10 +30,10 @@ def test_symlink_to_a_mount_point_counts_as_mounted(tmp_path, monkeypatch):
     )
     link.symlink_to(below)
     with pytest.raises(AdoptionError, match="nothing is mounted"):
-        require_adoptable(link, gone(tmp_path), no_mount=False)
+        require_adoptable(link, dead_drive(tmp_path), no_mount=False)
     link.unlink()
     link.symlink_to(mount)
-    require_adoptable(link, gone(tmp_path), no_mount=False)
+    require_adoptable(link, dead_drive(tmp_path), no_mount=False)
 
 
 def test_identity_written_by_root_belongs_to_the_store_user_from_the_start(
@@ -49,7 +49,7 @@ def test_identity_written_by_root_belongs_to_the_store_user_from_the_start(
 
     monkeypatch.setattr(os, "geteuid", lambda: owner.st_uid + 1)
     monkeypatch.setattr(os, "fchown", fchown)
-    adoption._write_identity(tmp_path, gone(tmp_path))
+    adoption._write_identity(tmp_path, dead_drive(tmp_path))
     assert given == [(owner.st_uid, owner.st_gid)]
 
 
@@ -59,7 +59,7 @@ def test_writable_volume_owned_by_root_is_accepted(
     """Kubernetes provides such volumes, and nothing in the pod can change their owner."""
     user = tmp_path.stat().st_uid + 1
     monkeypatch.setattr(os, "geteuid", lambda: user)
-    dead = gone(tmp_path)._replace(owner=Owner(user, tmp_path.stat().st_gid))
+    dead = dead_drive(tmp_path)._replace(owner=Owner(user, tmp_path.stat().st_gid))
     identity = adoption.prepare_successor(tmp_path, dead, no_mount=True)
     assert (tmp_path / IDENTITY_NAME).stat().st_uid == user - 1, "no owner was changed"
     assert identity != dead.drive

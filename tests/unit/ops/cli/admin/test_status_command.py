@@ -35,10 +35,10 @@ class OneNode:
 
 
 def test_offline_drives_are_remembered_across_a_restart() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         node, metastore = OneNode(), MemoryMetastore(SystemClock())
 
-        def duty() -> LastSeenRecorder:
+        def job() -> LastSeenRecorder:
             return LastSeenRecorder(
                 metastore,
                 {"n1": node},  # type: ignore[dict-item]
@@ -47,15 +47,15 @@ def test_offline_drives_are_remembered_across_a_restart() -> None:
                 named=lambda name, path: f"{name}:{path}",
             )
 
-        await duty().work()
+        await job().work()
         node.reported = (
             msgspec.structs.replace(node.reported[0], condition=DriveCondition.MISSING, shards=0),
         )
-        await duty().work()
+        await job().work()
         seen = await read_last_seen(metastore)
         assert {(one.path, one.shards) for one in seen.values()} == {("n1:/d1", 7), ("n1:/d2", 7)}
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_suggested_confirm_command_finds_the_local_store(

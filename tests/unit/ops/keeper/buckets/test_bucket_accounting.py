@@ -47,7 +47,7 @@ SEEDS = range(40)
 NAMES = [f"k{number}" for number in range(12)]
 
 
-class SlowAnswers(FaultyMetastore):
+class DelayedReads(FaultyMetastore):
     """A metastore that delays read responses, so that writes and watch events overtake them."""
 
     async def range(self, request: Range) -> RangeResult:
@@ -128,7 +128,7 @@ def _upload(upload_id: bytes, state: str) -> bytes:
     )
 
 
-async def recounted(rig: Rig, bucket_id: bytes) -> tuple[int, ...]:
+async def recount(rig: Rig, bucket_id: bytes) -> tuple[int, ...]:
     """Count the bucket's usage directly from its records, as a reference."""
 
     async def family(prefix: bytes, kind: Any) -> list[Any]:
@@ -149,7 +149,7 @@ async def recounted(rig: Rig, bucket_id: bytes) -> tuple[int, ...]:
     )
 
 
-def told(usage: UsageRecord | None) -> tuple[int, ...]:
+def counts_of(usage: UsageRecord | None) -> tuple[int, ...]:
     assert usage is not None
     return (
         *(usage.objects, usage.size_bytes, usage.noncurrent, usage.noncurrent_bytes),
@@ -157,17 +157,13 @@ def told(usage: UsageRecord | None) -> tuple[int, ...]:
     )
 
 
-async def settled(rig: Rig, duty: BucketAccounting) -> None:
+async def settle(rig: Rig, job: BucketAccounting) -> None:
     for _ in range(2000):
         rig.clock.seconds += 1.0
-        more = await duty.work()
+        more = await job.work()
         for _ in range(10):
             await asyncio.sleep(0)
-        if (
-            not more
-            and duty._is_watch_live
-            and not any(c.is_changed for c in duty._counts.values())
-        ):
+        if not more and job._is_watch_live and not any(c.is_changed for c in job._counts.values()):
             return
     raise AssertionError("accounting never settled")
 
@@ -180,7 +176,7 @@ def test_counts_are_correct_with_concurrent_writes(
 
     async def main() -> None:
         rig = Rig(seed)
-        rig.faulty = SlowAnswers(rig.memory, seed)
+        rig.faulty = DelayedReads(rig.memory, seed)
         rig.metadata = rig.gateway()
         await rig.ready()
         await rig.metadata.create_bucket("unlimited", OWNER, "us-east-1")
@@ -191,7 +187,7 @@ def test_counts_are_correct_with_concurrent_writes(
             await writers[0].step()
         await set_bucket_quota(rig.metadata, "bucket", Quota(size_bytes_max=1))
         await rig.metadata.quotas.mirror.load()
-        duty = BucketAccounting(rig.metadata, rig.clock, rig.randomness)
+        job = BucketAccounting(rig.metadata, rig.clock, rig.randomness)
         chance = random.Random(seed)
 
         async def write() -> None:
@@ -204,20 +200,20 @@ def test_counts_are_correct_with_concurrent_writes(
         writing = asyncio.create_task(write())
         while not writing.done():
             rig.clock.seconds += chance.random()
-            await duty.work()
+            await job.work()
             for _ in range(chance.randrange(4)):
                 await asyncio.sleep(0)
         await writing
-        await settled(rig, duty)
-        assert told(await read_usage(rig.metadata, bucket)) == await recounted(rig, bucket)
+        await settle(rig, job)
+        assert counts_of(await read_usage(rig.metadata, bucket)) == await recount(rig, bucket)
         assert await read_usage(rig.metadata, other) is None
         # From here on, the counts are updated only from watch events.
         for _ in range(50):
             await writers[0].step()
-        await settled(rig, duty)
-        assert told(await read_usage(rig.metadata, bucket)) == await recounted(rig, bucket)
-        assert duty.progress.recounts == 0
-        await duty.close()
+        await settle(rig, job)
+        assert counts_of(await read_usage(rig.metadata, bucket)) == await recount(rig, bucket)
+        assert job.progress.recounts == 0
+        await job.close()
 
     asyncio.run(main())
 
@@ -229,17 +225,17 @@ def test_broken_watch_triggers_a_recount() -> None:
         bucket = (await rig.metadata.bucket("bucket", OWNER)).bucket_id
         await set_bucket_quota(rig.metadata, "bucket", Quota(size_bytes_max=1))
         await rig.metadata.quotas.mirror.load()
-        duty = BucketAccounting(rig.metadata, rig.clock, rig.randomness)
+        job = BucketAccounting(rig.metadata, rig.clock, rig.randomness)
         writer = Writer(rig, bucket, 7)
-        await settled(rig, duty)
-        assert duty._following is not None
-        duty._following.cancel()
+        await settle(rig, job)
+        assert job._following is not None
+        job._following.cancel()
         for _ in range(40):
             await writer.step()
-        await settled(rig, duty)
-        assert told(await read_usage(rig.metadata, bucket)) == await recounted(rig, bucket)
-        assert duty.progress.recounts == 1
-        await duty.close()
+        await settle(rig, job)
+        assert counts_of(await read_usage(rig.metadata, bucket)) == await recount(rig, bucket)
+        assert job.progress.recounts == 1
+        await job.close()
 
     asyncio.run(main())
 
@@ -253,17 +249,17 @@ def test_counts_use_the_revisions_of_a_restored_older_metastore() -> None:
         bucket = (await rig.metadata.bucket("bucket", OWNER)).bucket_id
         await set_bucket_quota(rig.metadata, "bucket", Quota(size_bytes_max=1))
         await rig.metadata.quotas.mirror.load()
-        duty = BucketAccounting(rig.metadata, rig.clock, rig.randomness)
-        await settled(rig, duty)
-        assert duty._following is not None
-        duty._revision += 1000  # a revision of the replaced metastore
-        duty._following.cancel()
+        job = BucketAccounting(rig.metadata, rig.clock, rig.randomness)
+        await settle(rig, job)
+        assert job._following is not None
+        job._revision += 1000  # a revision of the replaced metastore
+        job._following.cancel()
         await Writer(rig, bucket, 7).step()
-        await settled(rig, duty)
+        await settle(rig, job)
         (published,) = await rig.memory.get_many([keys.usage(bucket)])
         assert published is not None
         assert decode(UsageRecord, published.value).revision < published.mod_revision
-        await duty.close()
+        await job.close()
 
     asyncio.run(main())
 
@@ -275,9 +271,9 @@ def test_error_in_the_watcher_only_causes_a_recount(monkeypatch: pytest.MonkeyPa
         bucket = (await rig.metadata.bucket("bucket", OWNER)).bucket_id
         await set_bucket_quota(rig.metadata, "bucket", Quota(size_bytes_max=1))
         await rig.metadata.quotas.mirror.load()
-        duty = BucketAccounting(rig.metadata, rig.clock, rig.randomness)
+        job = BucketAccounting(rig.metadata, rig.clock, rig.randomness)
         writer = Writer(rig, bucket, 7)
-        await settled(rig, duty)
+        await settle(rig, job)
 
         def fails(*_: object) -> None:
             raise KeyError("unexpected error")
@@ -286,11 +282,11 @@ def test_error_in_the_watcher_only_causes_a_recount(monkeypatch: pytest.MonkeyPa
             patch.setattr(BucketCount, "take", fails)
             for _ in range(40):
                 await writer.step()
-            assert duty._following is not None
-            await asyncio.wait((duty._following,))
-        await settled(rig, duty)
-        assert told(await read_usage(rig.metadata, bucket)) == await recounted(rig, bucket)
-        await duty.close()
+            assert job._following is not None
+            await asyncio.wait((job._following,))
+        await settle(rig, job)
+        assert counts_of(await read_usage(rig.metadata, bucket)) == await recount(rig, bucket)
+        await job.close()
 
     asyncio.run(main())
 
@@ -304,17 +300,17 @@ def test_damaged_record_is_skipped() -> None:
         await rig.memory.txn(Txn((), (Put(damaged, b"\x01damaged"),)))
         await set_bucket_quota(rig.metadata, "bucket", Quota(size_bytes_max=1))
         await rig.metadata.quotas.mirror.load()
-        duty = BucketAccounting(rig.metadata, rig.clock, rig.randomness)
+        job = BucketAccounting(rig.metadata, rig.clock, rig.randomness)
         writer = Writer(rig, bucket, 7)
         for _ in range(40):
             await writer.step()
-        await settled(rig, duty)
-        found = told(await read_usage(rig.metadata, bucket))
+        await settle(rig, job)
+        found = counts_of(await read_usage(rig.metadata, bucket))
         await rig.memory.txn(Txn((), (DeleteRange(damaged),)))
-        await settled(rig, duty)
-        assert told(await read_usage(rig.metadata, bucket)) == found
-        assert found == await recounted(rig, bucket)
-        await duty.close()
+        await settle(rig, job)
+        assert counts_of(await read_usage(rig.metadata, bucket)) == found
+        assert found == await recount(rig, bucket)
+        await job.close()
 
     asyncio.run(main())
 
@@ -324,14 +320,14 @@ def test_no_watch_runs_without_quotas() -> None:
         rig = Rig()
         await rig.ready()
         await rig.metadata.quotas.mirror.load()
-        duty = BucketAccounting(rig.metadata, rig.clock, rig.randomness)
+        job = BucketAccounting(rig.metadata, rig.clock, rig.randomness)
         before = len(rig.faulty.transactions)
         for _ in range(5):
             rig.clock.seconds += 1
-            assert not await duty.work()
-        assert duty._following is None
+            assert not await job.work()
+        assert job._following is None
         assert len(rig.faulty.transactions) == before
-        await duty.close()
+        await job.close()
 
     asyncio.run(main())
 
@@ -370,7 +366,7 @@ def test_late_counts_from_a_former_leader_are_replaced() -> None:
         await writer.step()
         old = BucketAccounting(former, rig.clock, rig.randomness)
         new = BucketAccounting(rig.metadata, rig.clock, rig.randomness)
-        await settled(rig, old)
+        await settle(rig, old)
         for _ in range(20):
             await writer.step()
         for _ in range(20):  # the old keeper sees and publishes these, but not the later ones
@@ -382,10 +378,10 @@ def test_late_counts_from_a_former_leader_are_replaced() -> None:
             await asyncio.sleep(0)
         for _ in range(20):
             await writer.step()
-        await settled(rig, new)
+        await settle(rig, new)
         held.free.set()
         await late
-        assert told(await read_usage(rig.metadata, bucket)) == await recounted(rig, bucket)
+        assert counts_of(await read_usage(rig.metadata, bucket)) == await recount(rig, bucket)
         await old.close()
         await new.close()
 

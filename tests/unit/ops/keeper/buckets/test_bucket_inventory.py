@@ -92,8 +92,8 @@ def test_maximum_number_of_maximum_size_configurations_can_be_read_back() -> Non
     rules = []
     for number in range(CONFIGURATIONS_MAX):
         identity = f"{number:064}"
-        said = parse_inventory(document(identity, *longest), identity, known)
-        rules.append(InventoryRule(**said))
+        parsed = parse_inventory(document(identity, *longest), identity, known)
+        rules.append(InventoryRule(**parsed))
     assert unpack_inventories(pack_inventories(tuple(rules)), "source") == tuple(rules)
     for place in range(3):
         longer = (text + "x" * (number == place) for number, text in enumerate(longest))
@@ -101,7 +101,7 @@ def test_maximum_number_of_maximum_size_configurations_can_be_read_back() -> Non
             parse_inventory(document("i", *longer), "i", known)
 
 
-class Stage:
+class InventoryHarness:
     """A bucket with seven objects and RULE, a keeper context, and the files written to bucket b."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -146,30 +146,30 @@ class Stage:
         return [line.split('"')[3] for line in "".join(lines).splitlines()]
 
 
-async def finish(duty: InventoryReports) -> None:
-    while await duty.work():
+async def finish(job: InventoryReports) -> None:
+    while await job.work():
         pass
 
 
 def test_another_keeper_resumes_an_interrupted_report(monkeypatch: pytest.MonkeyPatch) -> None:
-    stage = Stage(monkeypatch)
+    harness = InventoryHarness(monkeypatch)
 
     async def scenario() -> None:
-        await stage.begin()
-        stopped, other = InventoryReports(stage.context), InventoryReports(stage.context)
+        await harness.begin()
+        stopped, other = InventoryReports(harness.context), InventoryReports(harness.context)
         for _ in range(2):
             assert await stopped.work()
         await finish(other)
-        assert stage.listed() == [f"k{number}" for number in range(7)]
+        assert harness.listed() == [f"k{number}" for number in range(7)]
         assert other.listed == 3
-        before = dict(stage.put)
+        before = dict(harness.put)
         await finish(stopped)  # unaware of the other keeper; its files appear in no manifest
-        assert {key for key in stage.put.keys() - before.keys() if "/data/" not in key} == set()
+        assert {key for key in harness.put.keys() - before.keys() if "/data/" not in key} == set()
         await finish(other)  # nothing is due
-        stage.rig.clock.wall_ms += DAY_MS
-        stage.put.clear()
+        harness.rig.clock.wall_ms += DAY_MS
+        harness.put.clear()
         await finish(other)
-        assert stage.listed() == [f"k{number}" for number in range(7)]
+        assert harness.listed() == [f"k{number}" for number in range(7)]
 
     asyncio.run(scenario())
 
@@ -177,18 +177,18 @@ def test_another_keeper_resumes_an_interrupted_report(monkeypatch: pytest.Monkey
 def test_files_deleted_with_their_bucket_are_written_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    stage = Stage(monkeypatch)
+    harness = InventoryHarness(monkeypatch)
 
     async def scenario() -> None:
-        await stage.begin()
-        duty = InventoryReports(stage.context)
+        await harness.begin()
+        job = InventoryReports(harness.context)
         for _ in range(2):
-            assert await duty.work()
-        await stage.rig.metadata.delete_bucket("b", OWNER)
-        await stage.rig.metadata.create_bucket("b", OWNER, "us-east-1")
-        stage.put.clear()
-        await finish(InventoryReports(stage.context))
-        assert stage.listed() == [f"k{number}" for number in range(7)]
+            assert await job.work()
+        await harness.rig.metadata.delete_bucket("b", OWNER)
+        await harness.rig.metadata.create_bucket("b", OWNER, "us-east-1")
+        harness.put.clear()
+        await finish(InventoryReports(harness.context))
+        assert harness.listed() == [f"k{number}" for number in range(7)]
 
     asyncio.run(scenario())
 
@@ -196,21 +196,21 @@ def test_files_deleted_with_their_bucket_are_written_again(
 def test_damaged_record_blocks_no_other_report_and_stale_state_is_removed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    stage = Stage(monkeypatch)
+    harness = InventoryHarness(monkeypatch)
 
     async def scenario() -> None:
-        await stage.begin()
-        entry = await stage.rig.metadata.bucket("source", OWNER)
+        await harness.begin()
+        entry = await harness.rig.metadata.bucket("source", OWNER)
         for key in (entry.object_key("k3"), keys.bucket("damaged")):
-            await stage.rig.memory.txn(Txn((), (Put(key, b"\x01damaged"),)))
-        duty = InventoryReports(stage.context)
-        await finish(duty)
-        assert stage.listed() == ["k0", "k1", "k2", "k4", "k5", "k6"]
+            await harness.rig.memory.txn(Txn((), (Put(key, b"\x01damaged"),)))
+        job = InventoryReports(harness.context)
+        await finish(job)
+        assert harness.listed() == ["k0", "k1", "k2", "k4", "k5", "k6"]
         noted = Range(keys.REPORTS, prefix_end(keys.REPORTS))
-        assert len((await stage.rig.memory.range(noted)).kvs) == 1
-        await stage.rig.metadata.change_bucket("source", OWNER, stage.with_rules())
-        await finish(duty)
-        assert not (await stage.rig.memory.range(noted)).kvs
+        assert len((await harness.rig.memory.range(noted)).kvs) == 1
+        await harness.rig.metadata.change_bucket("source", OWNER, harness.with_rules())
+        await finish(job)
+        assert not (await harness.rig.memory.range(noted)).kvs
 
     asyncio.run(scenario())
 
@@ -220,25 +220,25 @@ def test_report_is_written_when_the_time_of_the_last_one_is_unknown(
     monkeypatch: pytest.MonkeyPatch, is_damaged: bool
 ) -> None:
     """The schedule record is damaged, or the keeper's clock was a month ahead."""
-    stage = Stage(monkeypatch)
+    harness = InventoryHarness(monkeypatch)
 
     async def scenario() -> None:
-        await stage.begin()
-        duty, clock = InventoryReports(stage.context), stage.rig.clock
+        await harness.begin()
+        job, clock = InventoryReports(harness.context), harness.rig.clock
         clock.wall_ms += 30 * DAY_MS
-        await finish(duty)
+        await finish(job)
         if is_damaged:
             noted = Range(keys.REPORTS, prefix_end(keys.REPORTS))
-            (kv,) = (await stage.rig.memory.range(noted)).kvs
-            await stage.rig.memory.txn(Txn((), (Put(kv.key, b"damaged"),)))
+            (kv,) = (await harness.rig.memory.range(noted)).kvs
+            await harness.rig.memory.txn(Txn((), (Put(kv.key, b"damaged"),)))
         else:
             clock.wall_ms -= 30 * DAY_MS
-        stage.put.clear()
-        await finish(duty)
-        assert stage.listed() == [f"k{number}" for number in range(7)]
-        stage.put.clear()
-        await finish(duty)
-        assert not stage.put
+        harness.put.clear()
+        await finish(job)
+        assert harness.listed() == [f"k{number}" for number in range(7)]
+        harness.put.clear()
+        await finish(job)
+        assert not harness.put
 
     asyncio.run(scenario())
 
@@ -246,18 +246,18 @@ def test_report_is_written_when_the_time_of_the_last_one_is_unknown(
 def test_failing_report_does_not_block_other_reports_of_its_bucket(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    stage = Stage(monkeypatch)
+    harness = InventoryHarness(monkeypatch)
 
     async def scenario() -> None:
-        await stage.begin()
+        await harness.begin()
         lost = InventoryRule(id="a", bucket="gone")
-        await stage.rig.metadata.change_bucket("source", OWNER, stage.with_rules(lost, RULE))
-        duty = InventoryReports(stage.context)
-        await finish(duty)
-        assert stage.listed() == [f"k{number}" for number in range(7)]
-        stage.put.clear()
-        await finish(duty)
-        assert not stage.put  # it is recorded as written
+        await harness.rig.metadata.change_bucket("source", OWNER, harness.with_rules(lost, RULE))
+        job = InventoryReports(harness.context)
+        await finish(job)
+        assert harness.listed() == [f"k{number}" for number in range(7)]
+        harness.put.clear()
+        await finish(job)
+        assert not harness.put  # it is recorded as written
 
     asyncio.run(scenario())
 
@@ -265,20 +265,20 @@ def test_failing_report_does_not_block_other_reports_of_its_bucket(
 def test_rejected_manifest_is_retried_and_its_files_are_kept(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    stage = Stage(monkeypatch)
-    stage.refused = ("manifest.json",)
+    harness = InventoryHarness(monkeypatch)
+    harness.refused = ("manifest.json",)
 
     async def scenario() -> None:
-        await stage.begin()
-        duty = InventoryReports(stage.context)
-        await finish(duty)
-        await finish(duty)
-        files = {key for key in stage.put if "/data/" in key}
+        await harness.begin()
+        job = InventoryReports(harness.context)
+        await finish(job)
+        await finish(job)
+        files = {key for key in harness.put if "/data/" in key}
         assert len(files) == 4
-        stage.refused = ()
-        await finish(duty)
-        assert stage.listed() == [f"k{number}" for number in range(7)]
-        assert {key for key in stage.put if "/data/" in key} == files
+        harness.refused = ()
+        await finish(job)
+        assert harness.listed() == [f"k{number}" for number in range(7)]
+        assert {key for key in harness.put if "/data/" in key} == files
 
     asyncio.run(scenario())
 
@@ -296,7 +296,10 @@ def test_rows_use_canonical_ids_and_whole_seconds() -> None:
         .decode()
     )
     (row,) = csv.reader([text])
-    told = dict(zip(columns_of(rule), row, strict=True))
-    assert (told["LastModifiedDate"], told["ObjectOwner"]) == ("1970-01-01T00:00:01.000Z", "one")
-    grants = json.loads(base64.b64decode(told["ObjectAccessControlList"]))["grants"]
+    values = dict(zip(columns_of(rule), row, strict=True))
+    assert (values["LastModifiedDate"], values["ObjectOwner"]) == (
+        "1970-01-01T00:00:01.000Z",
+        "one",
+    )
+    grants = json.loads(base64.b64decode(values["ObjectAccessControlList"]))["grants"]
     assert [grant.get("canonicalId") for grant in grants] == ["one", "two", None]

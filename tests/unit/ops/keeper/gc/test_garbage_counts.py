@@ -21,7 +21,7 @@ def small_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(garbage_backlog, "ENTRIES_BEFORE_SLOWDOWN", SLOWED)
 
 
-class Scene:
+class CountsHarness:
     """A garbage queue and the keepers that count it."""
 
     def __init__(self) -> None:
@@ -38,22 +38,22 @@ class Scene:
             key = keys.garbage(self._queued.to_bytes(16, "big"))
             await self.rig.memory.txn(Txn((), (Put(key, b""),)))
 
-    async def tell(self, keeper: GarbageCounts, collected: int = 0) -> None:
+    async def publish(self, keeper: GarbageCounts, collected: int = 0) -> None:
         self.rig.clock.seconds += COUNT_SECONDS
         await keeper.update(collected)
 
-    async def told(self) -> GarbageCountRecord | None:
+    async def published_record(self) -> GarbageCountRecord | None:
         (found,) = await self.rig.memory.get_many([keys.GARBAGE_WAITING])
         return None if found is None else decode(GarbageCountRecord, found.value)
 
-    async def entries_told(self) -> int:
-        told = await self.told()
-        return 0 if told is None else told.entries
+    async def published_entries(self) -> int:
+        record = await self.published_record()
+        return 0 if record is None else record.entries
 
 
-def run(scenario: Callable[[Scene], Awaitable[None]]) -> None:
+def run(scenario: Callable[[CountsHarness], Awaitable[None]]) -> None:
     async def main() -> None:
-        await scenario(Scene())
+        await scenario(CountsHarness())
 
     asyncio.run(main())
 
@@ -64,18 +64,18 @@ async def settled() -> None:
 
 
 def test_late_counts_from_a_former_leader_are_replaced() -> None:
-    async def scenario(scene: Scene) -> None:
-        await scene.queue(20)
-        scene.held.free.clear()
-        late = asyncio.create_task(scene.tell(scene.keeper(scene.held)))
+    async def scenario(harness: CountsHarness) -> None:
+        await harness.queue(20)
+        harness.held.free.clear()
+        late = asyncio.create_task(harness.publish(harness.keeper(harness.held)))
         await settled()
-        await scene.queue(100)
-        await scene.tell(scene.keeper())
-        told = await scene.told()
-        scene.held.free.set()
+        await harness.queue(100)
+        await harness.publish(harness.keeper())
+        record = await harness.published_record()
+        harness.held.free.set()
         await late
-        assert await scene.told() == told
-        assert await scene.entries_told() == 120
+        assert await harness.published_record() == record
+        assert await harness.published_entries() == 120
 
     run(scenario)
 
@@ -83,15 +83,15 @@ def test_late_counts_from_a_former_leader_are_replaced() -> None:
 def test_leader_corrects_counts_published_by_another_keeper() -> None:
     """A keeper that collected nothing publishes entries as pending although most are done."""
 
-    async def scenario(scene: Scene) -> None:
-        former, leader = scene.keeper(), scene.keeper()
-        await scene.queue(100)
-        await scene.tell(leader, collected=90)
-        assert await scene.entries_told() == 10
-        await scene.tell(former)
-        assert await scene.entries_told() == 100
-        await scene.tell(leader, collected=90)
-        assert await scene.entries_told() == 10
+    async def scenario(harness: CountsHarness) -> None:
+        former, leader = harness.keeper(), harness.keeper()
+        await harness.queue(100)
+        await harness.publish(leader, collected=90)
+        assert await harness.published_entries() == 10
+        await harness.publish(former)
+        assert await harness.published_entries() == 100
+        await harness.publish(leader, collected=90)
+        assert await harness.published_entries() == 10
 
     run(scenario)
 
@@ -101,47 +101,47 @@ def test_reelected_leader_continues_from_the_counts_of_its_predecessor() -> None
     writes.
     """
 
-    async def scenario(scene: Scene) -> None:
-        first, second = scene.keeper(), scene.keeper()
-        await scene.queue(500)
-        await scene.tell(first)
+    async def scenario(harness: CountsHarness) -> None:
+        first, second = harness.keeper(), harness.keeper()
+        await harness.queue(500)
+        await harness.publish(first)
         gone = DeleteRange(keys.GARBAGE, prefix_end(keys.GARBAGE))
-        await scene.rig.memory.txn(Txn((), (gone,)))
-        await scene.tell(second)
-        before = await scene.told()
-        await scene.queue(SLOWED // PUBLISH_DIVISOR)
+        await harness.rig.memory.txn(Txn((), (gone,)))
+        await harness.publish(second)
+        before = await harness.published_record()
+        await harness.queue(SLOWED // PUBLISH_DIVISOR)
         # collected as fast as it is queued
-        await scene.tell(first, collected=SLOWED // PUBLISH_DIVISOR)
-        assert await scene.told() != before
+        await harness.publish(first, collected=SLOWED // PUBLISH_DIVISOR)
+        assert await harness.published_record() != before
 
     run(scenario)
 
 
 def test_counts_that_lost_a_race_are_published_next_time() -> None:
-    async def scenario(scene: Scene) -> None:
-        keeper = scene.keeper(scene.held)
-        await scene.queue(20)
-        scene.held.free.clear()
-        telling = asyncio.create_task(scene.tell(keeper))
+    async def scenario(harness: CountsHarness) -> None:
+        keeper = harness.keeper(harness.held)
+        await harness.queue(20)
+        harness.held.free.clear()
+        publishing = asyncio.create_task(harness.publish(keeper))
         await settled()
-        await scene.tell(scene.keeper(), collected=20)
-        scene.held.free.set()
-        await telling
-        assert await scene.entries_told() == 0
-        await scene.tell(keeper)
-        assert await scene.entries_told() == 20
+        await harness.publish(harness.keeper(), collected=20)
+        harness.held.free.set()
+        await publishing
+        assert await harness.published_entries() == 0
+        await harness.publish(keeper)
+        assert await harness.published_entries() == 20
 
     run(scenario)
 
 
 def test_counts_from_another_history_or_a_later_release_are_replaced() -> None:
-    async def scenario(scene: Scene) -> None:
+    async def scenario(harness: CountsHarness) -> None:
         for value in (encode(GarbageCountRecord(entries=3, revision=1 << 40)), b"\xff"):
-            await scene.rig.memory.txn(Txn((), (Put(keys.GARBAGE_WAITING, value),)))
-            await scene.queue(20)
-            await scene.tell(scene.keeper())
-            assert await scene.entries_told() == 20
+            await harness.rig.memory.txn(Txn((), (Put(keys.GARBAGE_WAITING, value),)))
+            await harness.queue(20)
+            await harness.publish(harness.keeper())
+            assert await harness.published_entries() == 20
             gone = DeleteRange(keys.GARBAGE, prefix_end(keys.GARBAGE))
-            await scene.rig.memory.txn(Txn((), (gone,)))
+            await harness.rig.memory.txn(Txn((), (gone,)))
 
     run(scenario)

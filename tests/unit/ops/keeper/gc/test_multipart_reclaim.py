@@ -466,14 +466,14 @@ def test_completion_result_is_kept_for_an_hour_regardless_of_wall_clocks() -> No
         await case.commit(case.part())
         assert await case.complete() is not None
         clock = Clock()
-        duty = EndedUploads(case.rig.memory, clock)
-        answer = keys.finished_upload(case.upload_key)
+        job = EndedUploads(case.rig.memory, clock)
+        result_key = keys.finished_upload(case.upload_key)
         for clock.seconds in (0.0, 3599.0):
-            await duty.work()
-            assert await case.rig.memory.get_many([answer]) != (None,)
+            await job.work()
+            assert await case.rig.memory.get_many([result_key]) != (None,)
         clock.seconds = 3600.0
-        await duty.work()
-        assert await case.rig.memory.get_many([answer]) == (None,)
+        await job.work()
+        assert await case.rig.memory.get_many([result_key]) == (None,)
 
     asyncio.run(main())
 

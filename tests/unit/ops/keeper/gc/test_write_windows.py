@@ -24,64 +24,64 @@ from tests.support.doubles.garbage_collection import (
 
 
 def test_delayed_transaction_does_not_reopen_the_first_closed_window() -> None:
-    async def scene() -> None:
-        at = CollectorHarness()
+    async def scenario() -> None:
+        harness = CollectorHarness()
         sent: list[Txn] = []
-        apply = at.metastore.txn
+        apply = harness.metastore.txn
 
         async def noting(txn: Txn) -> TxnResult:
             sent.append(txn)
             return await apply(txn)
 
-        at.metastore.txn = noting  # type: ignore[method-assign]
-        windows = WriteWindowTracker(at.metastore, at.clock)
+        harness.metastore.txn = noting  # type: ignore[method-assign]
+        windows = WriteWindowTracker(harness.metastore, harness.clock)
         for _ in range(3):
             await windows.read()
-            at.clock.at += WINDOW_SECONDS
+            harness.clock.at += WINDOW_SECONDS
             await windows.advance()
-        assert await at.numbers() == [2, 3]
+        assert await harness.numbers() == [2, 3]
         assert [(await apply(txn)).succeeded for txn in sent] == [False] * 3
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_window_stays_open_until_two_newer_ones_exist() -> None:
-    async def scene() -> None:
-        at = CollectorHarness()
-        windows = WriteWindowTracker(at.metastore, at.clock)
-        before = window_compare(await at.numbers())
-        assert await at.admits(before)
+def test_only_the_two_newest_windows_are_open() -> None:
+    async def scenario() -> None:
+        harness = CollectorHarness()
+        windows = WriteWindowTracker(harness.metastore, harness.clock)
+        before = window_compare(await harness.numbers())
+        assert await harness.admits(before)
         for expected in ([1], [1, 2], [2, 3], [3, 4]):
             await windows.read()
             await windows.advance()  # too soon
-            at.clock.at += WINDOW_SECONDS
+            harness.clock.at += WINDOW_SECONDS
             await windows.advance()
-            assert await at.numbers() == expected
-        assert not await at.admits(before)
-        assert not await at.admits(exists(keys.window(2)))
-        assert await at.admits(exists(keys.window(3)))
+            assert await harness.numbers() == expected
+        assert not await harness.admits(before)
+        assert not await harness.admits(exists(keys.window(2)))
+        assert await harness.admits(exists(keys.window(3)))
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_new_keeper_restarts_the_wait_before_advancing_the_window() -> None:
-    async def scene() -> None:
-        at = CollectorHarness()
+    async def scenario() -> None:
+        harness = CollectorHarness()
         one, other = (
-            WriteWindowTracker(at.metastore, at.clock),
-            WriteWindowTracker(at.metastore, at.clock),
+            WriteWindowTracker(harness.metastore, harness.clock),
+            WriteWindowTracker(harness.metastore, harness.clock),
         )
         await one.read()
         await other.read()
-        at.clock.at += WINDOW_SECONDS
+        harness.clock.at += WINDOW_SECONDS
         await one.advance()
         await other.advance()
-        assert await at.numbers() == [1]
+        assert await harness.numbers() == [1]
         await other.read()
         await other.advance()
-        assert await at.numbers() == [1]
+        assert await harness.numbers() == [1]
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_commit_checks_that_its_window_is_open() -> None:
@@ -91,59 +91,61 @@ def test_commit_checks_that_its_window_is_open() -> None:
     assert not is_open(exists(keys.window(2)), (3, 4))
     assert is_open(absent(keys.WINDOWED), ())
     assert not is_open(absent(keys.WINDOWED), (1,))
-    relied = (exists(keys.MAP_CURRENT), exists(keys.window(7)))
-    assert window_of(relied) == exists(keys.window(7))
-    assert window_of(relied[:1]) is None
+    preconditions = (exists(keys.MAP_CURRENT), exists(keys.window(7)))
+    assert window_of(preconditions) == exists(keys.window(7))
+    assert window_of(preconditions[:1]) is None
 
 
 def test_garbage_entry_is_kept_until_windows_open_at_its_claim_are_closed() -> None:
-    async def scene() -> None:
-        at = CollectorHarness()
-        await at.metastore.txn(Txn((), (Put(keys.window(4), b"\x01"),)))
-        await at.metastore.txn(Txn((), (garbage_write(RECORD_KEY, make_record(), 1),)))
-        await at.work(0.0)
-        await at.work(GRACE_SECONDS)
-        entry = await at.entry()
+    async def scenario() -> None:
+        harness = CollectorHarness()
+        await harness.metastore.txn(Txn((), (Put(keys.window(4), b"\x01"),)))
+        await harness.metastore.txn(Txn((), (garbage_write(RECORD_KEY, make_record(), 1),)))
+        await harness.work(0.0)
+        await harness.work(GRACE_SECONDS)
+        entry = await harness.entry()
         assert entry is not None
         assert entry.claimed
         open_then = exists(keys.window(4))
-        while await at.entry() is not None:
-            assert await at.admits(open_then) or at.clock.at < 100.0 + 2 * RETENTION_SECONDS
-            await at.work(3.0)
-        assert not await at.admits(open_then)
+        while await harness.entry() is not None:
+            assert (
+                await harness.admits(open_then) or harness.clock.at < 100.0 + 2 * RETENTION_SECONDS
+            )
+            await harness.work(3.0)
+        assert not await harness.admits(open_then)
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_window_does_not_advance_without_garbage() -> None:
-    async def scene() -> None:
-        at = CollectorHarness()
+    async def scenario() -> None:
+        harness = CollectorHarness()
         for _ in range(5):
-            await at.work(2 * WINDOW_SECONDS)
-        assert await at.numbers() == []
+            await harness.work(2 * WINDOW_SECONDS)
+        assert await harness.numbers() == []
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_referenced_blob_is_not_claimed_until_its_last_reference_requeues_it() -> None:
-    async def scene() -> None:
-        at = CollectorHarness()
+    async def scenario() -> None:
+        harness = CollectorHarness()
         copy_key = keys.object_(b"b" * 8, b"copy")  # type: ignore[arg-type]
         reference = keys.reference(GROUP, copy_key)
         queued = garbage_write(RECORD_KEY, make_record(), 1)
-        await at.metastore.txn(Txn((), (queued, Put(reference, b""))))
-        await at.work(0.0)
-        await at.work(GRACE_SECONDS)
-        entry = await at.entry()
+        await harness.metastore.txn(Txn((), (queued, Put(reference, b""))))
+        await harness.work(0.0)
+        await harness.work(GRACE_SECONDS)
+        entry = await harness.entry()
         assert entry is not None
         assert not entry.claimed
-        assert at.garbage.pending == 0
-        await at.metastore.txn(Txn((), (queued, DeleteRange(reference))))
-        await at.work(0.0)
-        assert at.garbage.pending == 1
-        await at.work(GRACE_SECONDS)
-        entry = await at.entry()
+        assert harness.garbage.pending == 0
+        await harness.metastore.txn(Txn((), (queued, DeleteRange(reference))))
+        await harness.work(0.0)
+        assert harness.garbage.pending == 1
+        await harness.work(GRACE_SECONDS)
+        entry = await harness.entry()
         assert entry is not None
         assert entry.claimed
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

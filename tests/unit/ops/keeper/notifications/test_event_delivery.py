@@ -47,7 +47,7 @@ class Webhooks:
         self.taken.append((target.url.removeprefix("http://"), key))
 
 
-class Scene:
+class DeliveryHarness:
     """Two event destinations and the delivery job."""
 
     def __init__(self) -> None:
@@ -75,137 +75,139 @@ async def waiting(rig: Rig) -> tuple[KeyValue, ...]:
     return (await rig.memory.range(Range(keys.EVENTS, prefix_end(keys.EVENTS)))).kvs
 
 
-def play(scene: Callable[[Scene], Awaitable[None]]) -> None:
+def run_scenario(scenario: Callable[[DeliveryHarness], Awaitable[None]]) -> None:
     async def run() -> None:
-        rigged = Scene()
+        rigged = DeliveryHarness()
         for name in ("one", "two"):
             await rigged.rig.metadata.destinations.create(name, f"http://{name}")
-        await scene(rigged)
+        await scenario(rigged)
 
     asyncio.run(run())
 
 
 def test_events_are_delivered_in_order_and_only_once() -> None:
-    async def scene(it: Scene) -> None:
+    async def scenario(harness: DeliveryHarness) -> None:
         names = [f"{number:03}" for number in range(250)]
-        await it.queue("one", *names)
-        await it.later(0)
-        assert it.webhooks.taken == [("one", name) for name in names]
-        assert not await waiting(it.rig)
-        await it.later(100)
-        assert len(it.webhooks.taken) == 250
+        await harness.queue("one", *names)
+        await harness.later(0)
+        assert harness.webhooks.taken == [("one", name) for name in names]
+        assert not await waiting(harness.rig)
+        await harness.later(100)
+        assert len(harness.webhooks.taken) == 250
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_offline_destination_catches_up_and_does_not_block_others() -> None:
-    async def scene(it: Scene) -> None:
-        it.webhooks.down.add("http://one")
-        await it.queue("one", "a")
-        await it.queue("two", "b")
+    async def scenario(harness: DeliveryHarness) -> None:
+        harness.webhooks.down.add("http://one")
+        await harness.queue("one", "a")
+        await harness.queue("two", "b")
         for _ in range(10):
-            await it.later(PAUSE_SECONDS[1])
-        assert it.webhooks.taken == [("two", "b")]
-        assert it.duty.deliveries["one"].failed == 10
-        it.webhooks.down.clear()
-        await it.later(1)
-        assert it.webhooks.taken == [("two", "b")]  # no retry before the backoff ends
-        await it.later(PAUSE_SECONDS[1])
-        assert it.webhooks.taken == [("two", "b"), ("one", "a")]
+            await harness.later(PAUSE_SECONDS[1])
+        assert harness.webhooks.taken == [("two", "b")]
+        assert harness.duty.deliveries["one"].failed == 10
+        harness.webhooks.down.clear()
+        await harness.later(1)
+        assert harness.webhooks.taken == [("two", "b")]  # no retry before the backoff ends
+        await harness.later(PAUSE_SECONDS[1])
+        assert harness.webhooks.taken == [("two", "b"), ("one", "a")]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_hung_destination_does_not_block_others() -> None:
-    async def scene(it: Scene) -> None:
-        it.webhooks.hangs.add("http://one")
-        await it.queue("one", "a")
+    async def scenario(harness: DeliveryHarness) -> None:
+        harness.webhooks.hangs.add("http://one")
+        await harness.queue("one", "a")
         for name in ("b", "c"):
-            await it.queue("two", name)
+            await harness.queue("two", name)
             async with asyncio.timeout(5):
-                while ("two", name) not in it.webhooks.taken:
-                    await it.duty.work()
-        await it.duty.close()
-        assert len(await waiting(it.rig)) == 1
+                while ("two", name) not in harness.webhooks.taken:
+                    await harness.duty.work()
+        await harness.duty.close()
+        assert len(await waiting(harness.rig)) == 1
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_rejected_event_does_not_block_others_and_expires_after_a_day() -> None:
-    async def scene(it: Scene) -> None:
-        it.webhooks.never.add("b")
-        await it.queue("one", "a", "b", "c", "d", "e", "f")
-        await it.later(0)
-        assert [key for _, key in it.webhooks.taken] == ["a", "c", "d", "e", "f"]
-        assert len(await waiting(it.rig)) == 1
-        it.rig.clock.wall_ms += AGE_SECONDS_MAX * 1000
-        await it.later(PAUSE_SECONDS[1])
-        assert not await waiting(it.rig)
-        assert it.duty.deliveries["one"].dropped == 1
+    async def scenario(harness: DeliveryHarness) -> None:
+        harness.webhooks.never.add("b")
+        await harness.queue("one", "a", "b", "c", "d", "e", "f")
+        await harness.later(0)
+        assert [key for _, key in harness.webhooks.taken] == ["a", "c", "d", "e", "f"]
+        assert len(await waiting(harness.rig)) == 1
+        harness.rig.clock.wall_ms += AGE_SECONDS_MAX * 1000
+        await harness.later(PAUSE_SECONDS[1])
+        assert not await waiting(harness.rig)
+        assert harness.duty.deliveries["one"].dropped == 1
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_event_does_not_expire_before_its_first_attempt() -> None:
     """An event can look days old because the keeper's clock is ahead or no keeper was running."""
 
-    async def scene(it: Scene) -> None:
-        await it.queue("one", "a", "b", age_seconds=2 * AGE_SECONDS_MAX)
-        await it.later(0)
-        assert [key for _, key in it.webhooks.taken] == ["a", "b"]
-        assert it.duty.deliveries["one"].dropped == 0
+    async def scenario(harness: DeliveryHarness) -> None:
+        await harness.queue("one", "a", "b", age_seconds=2 * AGE_SECONDS_MAX)
+        await harness.later(0)
+        assert [key for _, key in harness.webhooks.taken] == ["a", "b"]
+        assert harness.duty.deliveries["one"].dropped == 0
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_event_does_not_expire_because_another_was_rejected() -> None:
-    async def scene(it: Scene) -> None:
+    async def scenario(harness: DeliveryHarness) -> None:
         names = [f"{number:03}" for number in range(3 * notifications.ROUND_EVENTS)]
-        it.webhooks.never |= {*names[: notifications.WEBHOOK_CONCURRENCY]}
-        await it.queue("one", *names, age_seconds=2 * AGE_SECONDS_MAX)
-        await it.later(0)
-        await it.later(PAUSE_SECONDS[0])
-        assert [key for _, key in it.webhooks.taken] == names[notifications.WEBHOOK_CONCURRENCY :]
-        assert it.duty.deliveries["one"].dropped == notifications.WEBHOOK_CONCURRENCY
+        harness.webhooks.never |= {*names[: notifications.WEBHOOK_CONCURRENCY]}
+        await harness.queue("one", *names, age_seconds=2 * AGE_SECONDS_MAX)
+        await harness.later(0)
+        await harness.later(PAUSE_SECONDS[0])
+        assert [key for _, key in harness.webhooks.taken] == names[
+            notifications.WEBHOOK_CONCURRENCY :
+        ]
+        assert harness.duty.deliveries["one"].dropped == notifications.WEBHOOK_CONCURRENCY
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_rejected_event_is_not_retried_with_every_page() -> None:
     """A timeout on every page would limit delivery to about ten events per second."""
 
-    async def scene(it: Scene) -> None:
-        it.webhooks.never.add("000")
+    async def scenario(harness: DeliveryHarness) -> None:
+        harness.webhooks.never.add("000")
         names = [f"{number:03}" for number in range(3 * notifications.ROUND_EVENTS)]
-        await it.queue("one", *names)
-        await it.later(0)
-        await it.later(PAUSE_SECONDS[0])
-        assert [key for _, key in it.webhooks.taken] == names[1:]
-        it.webhooks.never.clear()
-        await it.later(PAUSE_SECONDS[1])
-        assert not await waiting(it.rig)
+        await harness.queue("one", *names)
+        await harness.later(0)
+        await harness.later(PAUSE_SECONDS[0])
+        assert [key for _, key in harness.webhooks.taken] == names[1:]
+        harness.webhooks.never.clear()
+        await harness.later(PAUSE_SECONDS[1])
+        assert not await waiting(harness.rig)
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_many_rejected_events_do_not_block_others() -> None:
     """More events are rejected than fit in one send batch or one read page."""
 
-    async def scene(it: Scene) -> None:
+    async def scenario(harness: DeliveryHarness) -> None:
         names = [f"{number:03}" for number in range(notifications.ROUND_EVENTS + 10)]
-        it.webhooks.never.update(names)
-        await it.queue("one", *names, "then taken", "z")
-        it.webhooks.never.add("then taken")
+        harness.webhooks.never.update(names)
+        await harness.queue("one", *names, "then taken", "z")
+        harness.webhooks.never.add("then taken")
         for _ in range(len(names)):
-            await it.later(PAUSE_SECONDS[1])
-        assert [key for _, key in it.webhooks.taken] == ["z"]
-        it.webhooks.never.remove("then taken")
+            await harness.later(PAUSE_SECONDS[1])
+        assert [key for _, key in harness.webhooks.taken] == ["z"]
+        harness.webhooks.never.remove("then taken")
         for _ in range(len(names)):
-            await it.later(PAUSE_SECONDS[1])
-        assert [key for _, key in it.webhooks.taken] == ["z", "then taken"]
-        assert len(await waiting(it.rig)) == len(names)
+            await harness.later(PAUSE_SECONDS[1])
+        assert [key for _, key in harness.webhooks.taken] == ["z", "then taken"]
+        assert len(await waiting(harness.rig)) == len(names)
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_rejections_are_remembered_when_an_earlier_event_arrives() -> None:
@@ -213,27 +215,27 @@ def test_rejections_are_remembered_when_an_earlier_event_arrives() -> None:
     others.
     """
 
-    async def scene(it: Scene) -> None:
+    async def scenario(harness: DeliveryHarness) -> None:
         names = [f"{number:03}" for number in range(3 * notifications.ROUND_EVENTS)]
-        it.webhooks.never.update(names)
-        await it.queue("one", *names)
+        harness.webhooks.never.update(names)
+        await harness.queue("one", *names)
         for _ in names[:: notifications.WEBHOOK_CONCURRENCY]:
-            await it.later(PAUSE_SECONDS[1])
-        await it.queue("one", "early", age_seconds=9)
-        await it.later(PAUSE_SECONDS[1])
-        it.rig.clock.wall_ms += 1000
-        await it.queue("one", "late")
+            await harness.later(PAUSE_SECONDS[1])
+        await harness.queue("one", "early", age_seconds=9)
+        await harness.later(PAUSE_SECONDS[1])
+        harness.rig.clock.wall_ms += 1000
+        await harness.queue("one", "late")
         for _ in range(2):
-            await it.later(PAUSE_SECONDS[1])
-        assert [key for _, key in it.webhooks.taken] == ["early", "late"]
+            await harness.later(PAUSE_SECONDS[1])
+        assert [key for _, key in harness.webhooks.taken] == ["early", "late"]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_broker_receives_the_events_of_an_object_in_order() -> None:
-    async def scene(it: Scene) -> None:
+    async def scenario(harness: DeliveryHarness) -> None:
         broker = "kafka://one:9092/events"
-        await it.rig.metadata.destinations.create("one", broker, replace=True)
+        await harness.rig.metadata.destinations.create("one", broker, replace=True)
         sent: dict[str, list[str]] = {"b/0": [], "b/1": [], "b/2": []}
         refusals = 3
 
@@ -247,46 +249,46 @@ def test_broker_receives_the_events_of_an_object_in_order() -> None:
                 raise DeliveryFailed("no")
             sent[name].append(order)
 
-        duty = EventDelivery(it.rig.metadata, it.rig.clock, send)
+        job = EventDelivery(harness.rig.metadata, harness.rig.clock, send)
         for _ in range(15):
             for age_seconds in (0, 7):  # by the clocks of two gateways
-                await it.queue("one", "0", "1", "2", age_seconds=age_seconds)
-            it.rig.clock.wall_ms += 1
-        while await duty.work():
+                await harness.queue("one", "0", "1", "2", age_seconds=age_seconds)
+            harness.rig.clock.wall_ms += 1
+        while await job.work():
             pass
         assert [len(orders) for orders in sent.values()] == [30, 0, 30]
-        while refusals or await waiting(it.rig):
-            it.rig.clock.seconds += PAUSE_SECONDS[1]
-            await duty.work()
+        while refusals or await waiting(harness.rig):
+            harness.rig.clock.seconds += PAUSE_SECONDS[1]
+            await job.work()
         assert all(len(orders) == 30 for orders in sent.values())
         assert all(orders == sorted(orders) for orders in sent.values())
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_sequencers_keep_increasing_after_a_metadata_migration() -> None:
     """Revisions restart after a migration, but consumers order events by their sequencers."""
 
     async def sequencer(life: int, changes: int) -> str:
-        it, told = Scene(), list[str]()
-        await it.rig.metadata.destinations.create("one", "http://one")
+        harness, delivered = DeliveryHarness(), list[str]()
+        await harness.rig.metadata.destinations.create("one", "http://one")
         record = encode_membership(cluster_record(b"c" * 16, life, b"k" * 32))
         for _ in range(changes):
-            await it.rig.memory.txn(Txn((), (Put(CLUSTER, record),)))
+            await harness.rig.memory.txn(Txn((), (Put(CLUSTER, record),)))
 
         async def send(_: EventTarget, __: str, message: bytes) -> None:
-            told.append(json.loads(message)["Records"][0]["s3"]["object"]["sequencer"])
+            delivered.append(json.loads(message)["Records"][0]["s3"]["object"]["sequencer"])
 
-        duty = EventDelivery(it.rig.metadata, it.rig.clock, send)
-        await it.queue("one", "a")
-        while await duty.work():
+        job = EventDelivery(harness.rig.metadata, harness.rig.clock, send)
+        await harness.queue("one", "a")
+        while await job.work():
             pass
-        return told[0]
+        return delivered[0]
 
-    async def scene() -> None:
+    async def scenario() -> None:
         assert await sequencer(1, 100) < await sequencer(2, 1)
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_oldest_events_are_dropped_when_the_queue_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -294,48 +296,48 @@ def test_oldest_events_are_dropped_when_the_queue_is_full(monkeypatch: pytest.Mo
     monkeypatch.setattr(notifications, "WAITING_MAX", 5)
     monkeypatch.setattr(notifications, "_DROPPED_AT_ONCE", 2)
 
-    async def scene(it: Scene) -> None:
-        it.webhooks.down.add("http://one")
-        await it.queue("one", *"abcdefgh")
-        await it.later(0)
-        it.webhooks.down.clear()
-        await it.later(PAUSE_SECONDS[1])
-        assert sorted(key for _, key in it.webhooks.taken) == list("defgh")
-        assert it.duty.deliveries["one"].dropped == 3
+    async def scenario(harness: DeliveryHarness) -> None:
+        harness.webhooks.down.add("http://one")
+        await harness.queue("one", *"abcdefgh")
+        await harness.later(0)
+        harness.webhooks.down.clear()
+        await harness.later(PAUSE_SECONDS[1])
+        assert sorted(key for _, key in harness.webhooks.taken) == list("defgh")
+        assert harness.duty.deliveries["one"].dropped == 3
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_damaged_destination_record_does_not_block_others() -> None:
-    async def scene(it: Scene) -> None:
-        await it.rig.memory.txn(Txn((), (Put(keys.destination("one"), b"\xff"),)))
-        await it.queue("one", "a")
-        await it.queue("two", "b")
-        await it.later(0)
-        assert it.webhooks.taken == [("two", "b")]
-        await it.rig.metadata.destinations.create("one", "http://one", replace=True)
-        await it.later(PAUSE_SECONDS[1])
-        assert it.webhooks.taken == [("two", "b"), ("one", "a")]
+    async def scenario(harness: DeliveryHarness) -> None:
+        await harness.rig.memory.txn(Txn((), (Put(keys.destination("one"), b"\xff"),)))
+        await harness.queue("one", "a")
+        await harness.queue("two", "b")
+        await harness.later(0)
+        assert harness.webhooks.taken == [("two", "b")]
+        await harness.rig.metadata.destinations.create("one", "http://one", replace=True)
+        await harness.later(PAUSE_SECONDS[1])
+        assert harness.webhooks.taken == [("two", "b"), ("one", "a")]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_events_for_a_deleted_destination_are_dropped() -> None:
-    async def scene(it: Scene) -> None:
-        await it.queue("gone", "a", "b")
-        await it.queue("two", "c")
-        await it.later(0)
-        assert it.webhooks.taken == [("two", "c")]
-        assert it.duty.deliveries["gone"].dropped == 2
-        assert not await waiting(it.rig)
+    async def scenario(harness: DeliveryHarness) -> None:
+        await harness.queue("gone", "a", "b")
+        await harness.queue("two", "c")
+        await harness.later(0)
+        assert harness.webhooks.taken == [("two", "c")]
+        assert harness.duty.deliveries["gone"].dropped == 2
+        assert not await waiting(harness.rig)
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_write_and_delete_in_the_same_millisecond_are_separate_events() -> None:
     """The two timestamps can be equal because they come from different machines."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         rig = Rig()
         await rig.ready()
         events = ("s3:ObjectCreated:*", "s3:ObjectRemoved:*")
@@ -355,14 +357,14 @@ def test_write_and_delete_in_the_same_millisecond_are_separate_events() -> None:
         await rig.metadata.commits.delete(entry, key, previous=previous, cause=removal)
         assert len(await waiting(rig)) == 2
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("seed", range(30))
 def test_every_committed_change_has_exactly_one_event(seed: int) -> None:
     """Two gateways write and delete one key while metastore responses are lost."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         rig = Rig(seed, lost_responses=0.3)
         await rig.ready()
         rule = NotificationRule(
@@ -408,14 +410,14 @@ def test_every_committed_change_has_exactly_one_event(seed: int) -> None:
         async for batch in rig.memory.watch(record_key, start_revision=2):
             changes += [(each.kv.mod_revision, each.deleted) for each in batch.events]
             break
-        told = [
+        delivered = [
             (kv.create_revision, decode(EventRecord, kv.value).event == "ObjectRemoved:Delete")
             for kv in await waiting(rig)
         ]
-        assert sorted(told) == changes
+        assert sorted(delivered) == changes
         assert changes
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_destination_can_be_changed_at_the_destination_limit(
@@ -423,11 +425,11 @@ def test_destination_can_be_changed_at_the_destination_limit(
 ) -> None:
     monkeypatch.setattr(destinations, "DESTINATIONS_MAX", 2)
 
-    async def scene(it: Scene) -> None:
-        named = it.rig.metadata.destinations
+    async def scenario(harness: DeliveryHarness) -> None:
+        named = harness.rig.metadata.destinations
         with pytest.raises(DestinationInvalid, match="limit of 2 destinations"):
             await named.create("three", "http://three")
         changed = await named.create("two", "http://elsewhere", replace=True)
         assert changed.url == "http://elsewhere"
 
-    play(scene)
+    run_scenario(scenario)

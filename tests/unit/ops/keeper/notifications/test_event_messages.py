@@ -13,7 +13,7 @@ NOTHING = {"eTag": "d41d8cd98f00b204e9800998ecf8427e"}
 
 
 @pytest.mark.parametrize(
-    ("event", "version", "told"),
+    ("event", "version", "fields"),
     [
         ("ObjectCreated:Put", "2.1", SIZE | ETAG),
         ("ObjectCreated:CompleteMultipartUpload", "2.1", SIZE | ETAG),
@@ -27,7 +27,7 @@ NOTHING = {"eTag": "d41d8cd98f00b204e9800998ecf8427e"}
         ("ObjectAcl:Put", "2.3", ETAG),
     ],
 )
-def test_message_describes_the_object(event: str, version: str, told: dict[str, object]) -> None:
+def test_message_describes_the_object(event: str, version: str, fields: dict[str, object]) -> None:
     record = EventRecord(
         event=event,
         rule_id="rule",
@@ -48,7 +48,7 @@ def test_message_describes_the_object(event: str, version: str, told: dict[str, 
     (only,) = message["Records"]
     assert (only["eventName"], only["eventVersion"]) == (event, version)
     named = {"key": "a+b%40c/d", "versionId": "v", "sequencer": "00000000000000FF"}
-    assert only["s3"]["object"] == named | told
+    assert only["s3"]["object"] == named | fields
 
 
 def test_transitions_and_failed_replications_carry_their_data() -> None:
@@ -65,10 +65,10 @@ def test_transitions_and_failed_replications_carry_their_data() -> None:
         host_id="host",
         storage_class="STANDARD_IA",
     )
-    (told,) = json.loads(encode_event_message(plain, 1))["Records"]
-    assert told["responseElements"] == {"x-amz-request-id": "id", "x-amz-id-2": "host"}
+    (fields,) = json.loads(encode_event_message(plain, 1))["Records"]
+    assert fields["responseElements"] == {"x-amz-request-id": "id", "x-amz-id-2": "host"}
     moved = {"destinationStorageClass": "STANDARD_IA"}
-    assert told["lifecycleEventData"] == {"transitionEventData": moved}
+    assert fields["lifecycleEventData"] == {"transitionEventData": moved}
     failed = msgspec.structs.replace(
         plain,
         event="Replication:OperationFailedReplication",
@@ -76,9 +76,9 @@ def test_transitions_and_failed_replications_carry_their_data() -> None:
             rule_id="far", destination="arn:aws:s3:::far/b", made_ms=1, reason="EntityTooLarge"
         ),
     )
-    (told,) = json.loads(encode_event_message(failed, 1))["Records"]
-    assert "lifecycleEventData" not in told
-    assert told["replicationEventData"] == {
+    (fields,) = json.loads(encode_event_message(failed, 1))["Records"]
+    assert "lifecycleEventData" not in fields
+    assert fields["replicationEventData"] == {
         "replicationRuleId": "far",
         "destinationBucket": "arn:aws:s3:::far/b",
         "s3Operation": "OBJECT_PUT",

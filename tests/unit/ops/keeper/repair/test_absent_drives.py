@@ -33,11 +33,11 @@ from storage_node.interface import DriveCondition, DriveReport, NodeInterface
 T = TypeVar("T")
 
 
-def run(scene: Coroutine[Any, Any, T]) -> T:
-    return asyncio.run(scene)
+def run(scenario: Coroutine[Any, Any, T]) -> T:
+    return asyncio.run(scenario)
 
 
-class HandClock(SystemClock):
+class ManualClock(SystemClock):
     """A clock whose monotonic time is set by the test."""
 
     def __init__(self) -> None:
@@ -65,7 +65,7 @@ def drives(*numbers: int) -> frozenset[DriveId]:
     return frozenset(DriveId(record(number).drive) for number in numbers)
 
 
-class Fallible(MemoryMetastore):
+class FailingMetastore(MemoryMetastore):
     """A metastore that can be made to stop responding."""
 
     down = False
@@ -80,8 +80,8 @@ class Rig:
     """Seven drives on seven hosts, with scheme 4+2 and a grace period of ten seconds."""
 
     def __init__(self) -> None:
-        self.clock = HandClock()
-        self.metastore = Fallible(SystemClock())
+        self.clock = ManualClock()
+        self.metastore = FailingMetastore(SystemClock())
         self.maps = MapStore(self.metastore)
         view = MembershipView(self.metastore, self.clock)
         self.departures = OfflineDrives(self.metastore, self.maps, view, self.clock, 10.0)
@@ -90,17 +90,17 @@ class Rig:
         first = first_map([record(i) for i in range(count)], Scheme(4, 2), 16)
         assert await self.maps.replace(first, 0)
         for i in range(count):
-            await self.there(i)
+            await self.set_online(i)
         return self
 
-    async def there(self, number: int, condition: str = "up") -> None:
+    async def set_online(self, number: int, condition: str = "up") -> None:
         put = Put(drive_key(bytes([number]) * 16), encode(record(number, condition)))
         await self.metastore.txn(Txn((), (put,)))
 
-    async def gone(self, number: int) -> None:
+    async def set_offline(self, number: int) -> None:
         await self.metastore.txn(Txn((), (DeleteRange(drive_key(bytes([number]) * 16)),)))
 
-    async def pass_(self, seconds: float, *, decides: bool = True) -> None:
+    async def advance(self, seconds: float, *, decides: bool = True) -> None:
         for _ in range(round(seconds)):
             self.clock.at += 1.0
             await self.departures.work(decides=decides)
@@ -128,158 +128,158 @@ def test_offline_time_counts_only_while_it_is_observed() -> None:
 
 
 def test_drive_is_marked_out_only_after_the_grace_period() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         rig = await Rig().open()
-        await rig.pass_(3)
-        await rig.gone(3)
-        await rig.pass_(10)
+        await rig.advance(3)
+        await rig.set_offline(3)
+        await rig.advance(10)
         assert await rig.out() == set()
         assert rig.departures.waiting() == {DriveId(b"\x03" * 16)}
-        await rig.pass_(2)
+        await rig.advance(2)
         assert await rig.out() == {3}
         now, _ = await rig.maps.current()
         assert now is not None
         assert (now.epoch, now.open_epochs) == (2, (1,))
-        await rig.pass_(5)
+        await rig.advance(5)
         assert rig.departures.waiting() == frozenset()
         assert (await rig.maps.current())[0] == now
 
-    run(scene())
+    run(scenario())
 
 
 def test_drive_that_returns_within_the_grace_period_stays_in() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         rig = await Rig().open()
-        await rig.pass_(1)
+        await rig.advance(1)
         for _ in range(4):
-            await rig.gone(3)
-            await rig.pass_(8)
-            await rig.there(3)
-            await rig.pass_(1)
+            await rig.set_offline(3)
+            await rig.advance(8)
+            await rig.set_online(3)
+            await rig.advance(1)
         assert await rig.out() == set()
 
-    run(scene())
+    run(scenario())
 
 
 def test_no_drive_is_marked_out_while_several_failure_domains_are_missing(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         rig = await Rig().open(9)
-        await rig.gone(3)
-        await rig.pass_(8)
-        await rig.gone(4)  # the second goes offline within the first one's grace period
-        await rig.pass_(30)
+        await rig.set_offline(3)
+        await rig.advance(8)
+        await rig.set_offline(4)  # the second goes offline within the first one's grace period
+        await rig.advance(30)
         assert await rig.out() == set()
         assert rig.departures.status()["held_back"] == "more than one failure domain is missing"
-        await rig.there(4)
+        await rig.set_online(4)
         rig.clock.at += 0.5
         await rig.departures.work(decides=True)
         assert await rig.out() == set()  # it may only be slower to start
-        await rig.pass_(2)
+        await rig.advance(2)
         assert await rig.out() == {3}
 
-    run(scene())
+    run(scenario())
     assert caplog.text.count("more than one failure domain") == 1
 
 
 def test_losing_all_leases_at_once_marks_no_drive_out() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         rig = await Rig().open()
         for number in range(7):
-            await rig.gone(number)
-        await rig.pass_(60)
+            await rig.set_offline(number)
+        await rig.advance(60)
         assert await rig.out() == set()
 
-    run(scene())
+    run(scenario())
 
 
 def test_grace_period_pauses_while_the_metastore_is_unhealthy() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         rig = await Rig().open()
-        await rig.gone(3)
-        await rig.pass_(5)
+        await rig.set_offline(3)
+        await rig.advance(5)
         rig.metastore.down = True
         for _ in range(60):
             with pytest.raises(MetastoreUnavailable):
-                await rig.pass_(1)
+                await rig.advance(1)
         rig.metastore.down = False
-        await rig.pass_(4)
+        await rig.advance(4)
         assert await rig.out() == set()
-        await rig.pass_(4)
+        await rig.advance(4)
         assert await rig.out() == {3}
 
-    run(scene())
+    run(scenario())
 
 
 def test_standby_keeper_tracks_offline_drives_and_can_take_over() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         rig = await Rig().open()
-        await rig.gone(3)
-        await rig.pass_(20, decides=False)
+        await rig.set_offline(3)
+        await rig.advance(20, decides=False)
         assert await rig.out() == set()
-        await rig.pass_(1)
+        await rig.advance(1)
         assert await rig.out() == {3}
 
-    run(scene())
+    run(scenario())
 
 
 def test_failed_drive_is_marked_out_without_a_grace_period() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         rig = await Rig().open()
-        await rig.there(3, "failed")
-        await rig.pass_(2)
+        await rig.set_online(3, "failed")
+        await rig.advance(2)
         assert rig.departures.waiting() == frozenset()
-        await rig.pass_(12)
+        await rig.advance(12)
         assert await rig.out() == {3}
 
-    run(scene())
+    run(scenario())
 
 
 def test_drive_marked_out_is_used_again_after_it_stays_online() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         rig = await Rig().open()
-        await rig.gone(3)
-        await rig.pass_(12)
+        await rig.set_offline(3)
+        await rig.advance(12)
         assert await rig.out() == {3}
-        await rig.there(3)
-        await rig.pass_(1)
-        await rig.gone(3)  # it goes offline again
-        await rig.pass_(1)
-        await rig.there(3)
-        await rig.pass_(1)
+        await rig.set_online(3)
+        await rig.advance(1)
+        await rig.set_offline(3)  # it goes offline again
+        await rig.advance(1)
+        await rig.set_online(3)
+        await rig.advance(1)
         assert await rig.out() == {3}
-        await rig.pass_(1)
+        await rig.advance(1)
         assert await rig.out() == set()
         now, _ = await rig.maps.current()
         assert now is not None
         assert now.open_epochs == (2, 1)  # the running rebuild does not delay its return
         assert rig.departures.status()["taken_back"] == 1
 
-    run(scene())
+    run(scenario())
 
 
 def test_drive_that_was_draining_or_marked_out_by_an_operator_stays_out() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         rig = await Rig().open(9)
         emptied, declared = DriveId(record(3).drive), DriveId(record(4).drive)
         await rig.maps.change(lambda now: drain(now, [emptied]))
-        await rig.gone(3)
-        await rig.pass_(12)
-        await rig.there(3)
-        await rig.gone(4)
-        await rig.pass_(12)
+        await rig.set_offline(3)
+        await rig.advance(12)
+        await rig.set_online(3)
+        await rig.set_offline(4)
+        await rig.advance(12)
         assert await rig.out() == {3, 4}
         await rig.maps.change(lambda now: declare_out(now, [declared]))  # it will not come back
-        await rig.there(4)
-        await rig.pass_(30)
+        await rig.set_online(4)
+        await rig.advance(30)
         assert await rig.out() == {3, 4}
 
-    run(scene())
+    run(scenario())
 
 
 def test_epoch_closes_when_its_scan_finds_no_misplaced_shards() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         rig = await Rig().open()
         await rig.maps.change(lambda now: add_drives(now, [record(9)]))
         progress = RepairProgress(covered=drives(*range(7), 9))
@@ -305,13 +305,13 @@ def test_epoch_closes_when_its_scan_finds_no_misplaced_shards() -> None:
         assert progress.epoch == 3
         assert await epochs() == (3,)
 
-    run(scene())
+    run(scenario())
 
 
 def test_epoch_stays_open_while_an_unscanned_drive_may_return() -> None:
     """With a draining drive and its target both offline, the scan sees no misplaced shard."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         rig = await Rig().open(8)
         await rig.maps.change(lambda now: drain(now, [DriveId(record(7).drive)]))
         progress = RepairProgress(due=False, epoch=2, covered=drives(*range(7)), unseen=drives(7))
@@ -330,7 +330,7 @@ def test_epoch_stays_open_while_an_unscanned_drive_may_return() -> None:
         assert now is not None
         assert not now.open_epochs
 
-    run(scene())
+    run(scenario())
 
 
 def test_epoch_stays_open_until_a_draining_drive_was_scanned() -> None:
@@ -338,26 +338,26 @@ def test_epoch_stays_open_until_a_draining_drive_was_scanned() -> None:
     it.
     """
 
-    async def scene() -> None:
+    async def scenario() -> None:
         rig = await Rig().open(8)
         await rig.maps.change(lambda now: drain(now, [DriveId(record(7).drive)]))
         progress = RepairProgress(due=False, epoch=2, covered=drives(*range(7)))
         moves = EpochClosing(
             registered_conditions(rig.metastore), rig.maps, lambda: progress, tuple
         )
-        await rig.gone(7)
+        await rig.set_offline(7)
         await moves.work()
         assert moves.status() == {"closed": 0, "waits_for": [record(7).drive.hex()]}
-        await rig.there(7, "recovering")
+        await rig.set_online(7, "recovering")
         progress.covered = drives(*range(8))
         await moves.work()
         assert moves.status() == {"closed": 0, "waits_for": [record(7).drive.hex()]}
-        await rig.there(7, "full")
+        await rig.set_online(7, "full")
         progress.covered = drives(*range(7))
         await moves.work()
         assert moves.status() == {"closed": 1, "waits_for": []}
 
-    run(scene())
+    run(scenario())
 
 
 def test_unusable_drive_keeps_the_epoch_open_on_a_single_machine() -> None:
@@ -365,7 +365,7 @@ def test_unusable_drive_keeps_the_epoch_open_on_a_single_machine() -> None:
     operator.
     """
 
-    async def scene() -> None:
+    async def scenario() -> None:
         rig = await Rig().open(8)
         await rig.maps.change(lambda now: drain(now, [DriveId(record(7).drive)]))
         conditions = dict.fromkeys(drives(*range(8)), DriveCondition.UP)
@@ -385,34 +385,34 @@ def test_unusable_drive_keeps_the_epoch_open_on_a_single_machine() -> None:
         await moves.work()
         assert moves.status() == {"closed": 1, "waits_for": []}
 
-    run(scene())
+    run(scenario())
 
 
 def test_epoch_stays_open_until_a_scan_covers_a_new_drive() -> None:
     """A keeper that is not yet connected to the drive's node finds nothing to move there."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         rig = await Rig().open()
         await rig.maps.change(lambda now: add_drives(now, [record(8), record(9)]))
-        await rig.there(9)
+        await rig.set_online(9)
         progress = RepairProgress(due=False, epoch=2, covered=drives(*range(7), 8))
         moves = EpochClosing(
             registered_conditions(rig.metastore), rig.maps, lambda: progress, tuple
         )
         await moves.work()
         assert moves.status() == {"closed": 0, "waits_for": [record(9).drive.hex()]}
-        await rig.gone(9)  # an offline drive is still waited for
+        await rig.set_offline(9)  # an offline drive is still waited for
         await moves.work()
         assert moves.status()["closed"] == 0
-        await rig.there(9, "failed")
+        await rig.set_online(9, "failed")
         await moves.work()
         assert moves.status() == {"closed": 1, "waits_for": []}
 
-    run(scene())
+    run(scenario())
 
 
 def test_epoch_stays_open_if_the_leader_changed_during_the_scan() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         rig = await Rig().open()
         await rig.maps.change(lambda now: add_drives(now, [record(9)]))
         progress = RepairProgress(due=False, epoch=2, covered=drives(*range(7), 9))
@@ -426,11 +426,11 @@ def test_epoch_stays_open_if_the_leader_changed_during_the_scan() -> None:
         await moves.work()
         assert moves.status()["closed"] == 1
 
-    run(scene())
+    run(scenario())
 
 
 def test_map_change_is_applied_once_to_the_newest_map() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         empty = MapStore(MemoryMetastore(SystemClock()))
         with pytest.raises(OperationFailed, match="admin init"):
             await empty.change(lambda now: now)
@@ -446,12 +446,12 @@ def test_map_change_is_applied_once_to_the_newest_map() -> None:
         assert now is not None
         assert now.epoch == 2
 
-    run(scene())
+    run(scenario())
 
 
 def test_old_history_is_compacted_and_recent_history_is_kept() -> None:
-    async def scene() -> None:
-        clock = HandClock()
+    async def scenario() -> None:
+        clock = ManualClock()
         metastore = MemoryMetastore(SystemClock())
         history = HistoryCompaction(metastore, clock, kept_seconds=100)
         revisions = []
@@ -466,12 +466,12 @@ def test_old_history_is_compacted_and_recent_history_is_kept() -> None:
         found = await metastore.range(Range(keys.MAP_CURRENT, revision=revisions[3]))
         assert found.kvs[0].value == b"\x03"
 
-    run(scene())
+    run(scenario())
 
 
 def test_history_is_compacted_after_an_older_etcd_was_restored() -> None:
-    async def scene() -> None:
-        clock = HandClock()
+    async def scenario() -> None:
+        clock = ManualClock()
         newer, older = MemoryMetastore(SystemClock()), MemoryMetastore(SystemClock())
         history = HistoryCompaction(newer, clock, kept_seconds=100)
         for metastore, count in ((newer, 50), (older, 1)):
@@ -484,19 +484,19 @@ def test_history_is_compacted_after_an_older_etcd_was_restored() -> None:
         with pytest.raises(Compacted):
             await older.range(Range(keys.MAP_CURRENT, revision=2))
 
-    run(scene())
+    run(scenario())
 
 
 def test_keeper_compacts_without_being_leader() -> None:
     """A full etcd grants no lease for leadership, and only compaction frees space."""
     led: list[str] = []
 
-    def leading(duty: Job) -> Job:
-        led.append(duty.name)
-        return duty
+    def leading(job: Job) -> Job:
+        led.append(job.name)
+        return job
 
     keeper = MagicMock(_require_leadership=leading)
     keeper.duties.jobs.return_value = [Job("moves", MagicMock(), every_seconds=1.0)]
-    names = {duty.name for duty in ClusterJobs.keeper(cast("ClusterJobs", keeper))._jobs}
+    names = {job.name for job in ClusterJobs.keeper(cast("ClusterJobs", keeper))._jobs}
     assert "history" in names - set(led)
     assert led == ["moves"]

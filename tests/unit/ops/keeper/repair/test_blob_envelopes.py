@@ -35,11 +35,11 @@ def garble(cluster: Cluster, ref: BlobRef, *indexes: int, **fields: object) -> N
             shard = ShardId(BlobId(ref.blob), index)
             if shard in drive.shards:
                 body, envelope = drive.shards[shard]
-                told = decode_envelope(envelope)
-                wrong = fields or {"owner_key": told.owner_key[:-1] + b"\x7f"}
+                decoded = decode_envelope(envelope)
+                wrong = fields or {"owner_key": decoded.owner_key[:-1] + b"\x7f"}
                 drive.shards[shard] = (
                     body,
-                    encode_envelope(msgspec.structs.replace(told, **wrong)),
+                    encode_envelope(msgspec.structs.replace(decoded, **wrong)),
                 )
 
 

@@ -63,9 +63,9 @@ def test_damaged_record_can_be_overwritten_or_deleted_and_affects_no_other_key(r
         for read in (s.get, s.head):
             with pytest.raises(RecordError) as raised:
                 await read("b")
-            answer = to_s3_error(raised.value)
-            assert answer is not None
-            assert "is damaged" in answer.message
+            s3_error = to_s3_error(raised.value)
+            assert s3_error is not None
+            assert "is damaged" in s3_error.message
         assert (await s.put("b", b"new")).status == 200
         assert await bytes_of(await s.get("b")) == b"new"
         assert (await s.call("DeleteObject", "DELETE", "c")).status == 204
@@ -116,9 +116,9 @@ def test_unrepairable_record_is_reported_and_its_shards_are_kept() -> None:
         await cluster.metastore.txn(Txn((), (Put(key, b"\xffgibberish"),)))
         before = cluster.bodies()
         await cluster.repair.work()
-        told = cluster.repair.damaged_records.status()
-        assert told["count"] == 1
-        assert "6 in bucket" in str(told["keys"])
+        status = cluster.repair.damaged_records.status()
+        assert status["count"] == 1
+        assert "6 in bucket" in str(status["keys"])
         sweep = ImmediateSweep(cluster.metastore, {"local": cluster.node}, cluster.clock)
         cluster.clock.seconds += 2 * GRACE_SECONDS
         await sweep.work()

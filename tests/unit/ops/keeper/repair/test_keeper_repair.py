@@ -74,7 +74,7 @@ def test_unreadable_blob_is_counted_and_not_rebuilt() -> None:
     run(scenario)
 
 
-class NoLists:
+class UnreadablePartTables:
     """A blob reader that cannot read any part table."""
 
     async def read_bytes(self, ref: BlobRef) -> bytes:
@@ -92,7 +92,7 @@ def test_unreadable_part_table_blocks_only_the_closing_of_the_epoch() -> None:
         await cluster.metastore.txn(Txn((), (Put(listed, encode(record)),)))
         cluster.repair = Repair(
             cluster.metastore,
-            NoLists(),  # type: ignore[arg-type]
+            UnreadablePartTables(),  # type: ignore[arg-type]
             {"local": cluster.node},
             lambda: PlacementView(cluster.placement, cluster.live, cluster.waits),
             cluster.clock,
@@ -107,9 +107,9 @@ def test_unreadable_part_table_blocks_only_the_closing_of_the_epoch() -> None:
         for ref in cluster.refs:
             (blob,) = await locate_blobs([ref], {"local": cluster.node})
             assert blob.missing == ()
-        census = cluster.repair.redundancy.status(cluster.live)
-        assert census is not None
-        assert census["by_tolerance"]["lost"]["blobs"] == 1
+        counts = cluster.repair.redundancy.status(cluster.live)
+        assert counts is not None
+        assert counts["by_tolerance"]["lost"]["blobs"] == 1
         await cluster.metastore.txn(Txn((), (DeleteRange(listed),)))
         cluster.clock.seconds += 1000
         await cluster.repair.work()  # the unreadable table is retried
@@ -246,22 +246,22 @@ def test_unscanned_drive_is_reported_until_a_scan_covers_it() -> None:
         )
         away: set[DriveId] = set()
 
-        async def of_those_there(blobs: Sequence[BlobId]) -> tuple[tuple[ShardInfo, ...], ...]:
+        async def online_holders(blobs: Sequence[BlobId]) -> tuple[tuple[ShardInfo, ...], ...]:
             found = await locate(blobs)
             return tuple(tuple(i for i in infos if i.drive not in away) for infos in found)
 
-        cluster.node.locate = of_those_there  # type: ignore[method-assign]
+        cluster.node.locate = online_holders  # type: ignore[method-assign]
 
-        async def look(*gone: DriveId) -> frozenset[DriveId]:
+        async def scan_without(*gone: DriveId) -> frozenset[DriveId]:
             away.clear()
             away.update(gone)
             cluster.live, cluster.waits = frozenset(DRIVES) - away, frozenset(gone)
             await cluster.repair.work()
             return cluster.repair.progress.unseen
 
-        assert await look(leaving, home) == {leaving, home}
-        assert await look(leaving) == {leaving}
-        assert await look() == frozenset()
+        assert await scan_without(leaving, home) == {leaving, home}
+        assert await scan_without(leaving) == {leaving}
+        assert await scan_without() == frozenset()
         # Every shard that had an available target has moved.
         for found in await locate_blobs(cluster.refs, {"local": cluster.node}):
             if found.ref.k == 1:
@@ -308,11 +308,11 @@ def test_scan_results_are_discarded_after_a_leader_change() -> None:
         # The result of a scan that began before the leader change is discarded too.
         located = cluster.node.locate
 
-        async def led_meanwhile(blobs: Sequence[BlobId]) -> tuple[tuple[ShardInfo, ...], ...]:
+        async def change_leader(blobs: Sequence[BlobId]) -> tuple[tuple[ShardInfo, ...], ...]:
             cluster.repair.restart()
             return await located(blobs)
 
-        cluster.node.locate = led_meanwhile  # type: ignore[method-assign]
+        cluster.node.locate = change_leader  # type: ignore[method-assign]
         await cluster.repair.work()
         assert seen() == (True, 0)
         cluster.node.locate = located  # type: ignore[method-assign]
@@ -336,11 +336,11 @@ def test_former_leader_deletes_no_shard_of_a_blob_in_use() -> None:
         cluster.term = 8
         located = cluster.node.locate
 
-        async def led_meanwhile(blobs: Sequence[BlobId]) -> tuple[tuple[ShardInfo, ...], ...]:
+        async def change_leader(blobs: Sequence[BlobId]) -> tuple[tuple[ShardInfo, ...], ...]:
             cluster.term = 9
             return await located(blobs)
 
-        cluster.node.locate = led_meanwhile  # type: ignore[method-assign]
+        cluster.node.locate = change_leader  # type: ignore[method-assign]
         await cluster.repair.work()
         assert shard in spare.shards
         cluster.node.locate = located  # type: ignore[method-assign]
@@ -405,19 +405,19 @@ def test_randomly_placed_shards_reach_preferred_drives_without_losing_tolerance(
     """
 
     async def scenario(cluster: Cluster) -> None:
-        chance = random.Random(seed)
+        rng = random.Random(seed)
         before = cluster.bodies()
         borne = {}
         for ref in cluster.refs:
-            scatter(cluster, ref, chance)
-            borne[ref.blob] = await losses_borne(cluster, ref)
+            scatter(cluster, ref, rng)
+            borne[ref.blob] = await tolerated_losses(cluster, ref)
         delete = cluster.node.delete
 
         async def watched(wanted: Sequence[tuple[DriveId, ShardId]]) -> tuple[Outcome, ...]:
             done = await delete(wanted)
             for ref in cluster.refs:
                 if any(shard.blob == ref.blob for _, shard in wanted):
-                    now = await losses_borne(cluster, ref)
+                    now = await tolerated_losses(cluster, ref)
                     assert now >= min(borne[ref.blob], ref.m)
             return done
 
@@ -454,22 +454,22 @@ def test_duplicate_shard_does_not_hide_two_swapped_shards() -> None:
     run(scenario)
 
 
-def scatter(cluster: Cluster, ref: BlobRef, chance: random.Random) -> None:
+def scatter(cluster: Cluster, ref: BlobRef, rng: random.Random) -> None:
     """Place each shard of the blob on one or more random drives, which shards may share."""
     drives = list(cluster.node.drives.values())
     at_home = [
         (drive, shard) for drive in drives for shard in drive.shards if shard.blob == ref.blob
     ]
     shards = {shard: drive.shards.pop(shard) for drive, shard in at_home}
-    apart = chance.sample(drives, len(shards))
-    for (shard, content), own in zip(shards.items(), apart, strict=True):
-        places = [own if chance.random() < 0.8 else chance.choice(drives)]
-        places += chance.sample(drives, chance.choice([0, 0, 0, 1, 2]))
+    distinct_drives = rng.sample(drives, len(shards))
+    for (shard, content), own in zip(shards.items(), distinct_drives, strict=True):
+        places = [own if rng.random() < 0.8 else rng.choice(drives)]
+        places += rng.sample(drives, rng.choice([0, 0, 0, 1, 2]))
         for drive in places:
             drive.shards[shard] = content
 
 
-async def losses_borne(cluster: Cluster, ref: BlobRef) -> int:
+async def tolerated_losses(cluster: Cluster, ref: BlobRef) -> int:
     """Return the largest number of arbitrary drives that the blob can lose and stay readable."""
     (found,) = await locate_blobs([ref], {"local": cluster.node})
     for count in range(1, len(DRIVES) + 1):

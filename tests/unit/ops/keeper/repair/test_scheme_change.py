@@ -68,22 +68,24 @@ def to_cold(**fields: Any) -> LifecycleRule:
     return LifecycleRule(id="r", enabled=True, **{"transitions": moves, **fields})
 
 
-def recoding_of(service: Service, live_drives: int = 6) -> SchemeChange:
+def scheme_change_of(service: Service, live_drives: int = 6) -> SchemeChange:
     rig = service.rig
     return SchemeChange(rig.memory, service.store, rig.clock, rig.randomness, lambda: live_drives)
 
 
-def duty_of(service: Service, live_drives: int = 6) -> Lifecycle:
-    return Lifecycle(service.rig.metadata, service.rig.clock, recoding_of(service, live_drives))
+def lifecycle_job(service: Service, live_drives: int = 6) -> Lifecycle:
+    return Lifecycle(
+        service.rig.metadata, service.rig.clock, scheme_change_of(service, live_drives)
+    )
 
 
-async def whole_pass(duty: Lifecycle, service: Service) -> None:
+async def run_full_pass(job: Lifecycle, service: Service) -> None:
     service.rig.clock.wall_ms += 2_000
-    while await duty.work():
+    while await job.work():
         pass
 
 
-def records_beside(service: Service, blob: bytes) -> list[ObjectRecord]:
+def envelope_records(service: Service, blob: bytes) -> list[ObjectRecord]:
     """Return the object records stored in the envelopes of the blob's shards."""
     return [
         decode(ObjectRecord, decode_envelope(envelope).record)
@@ -97,7 +99,7 @@ def asdict(record: ObjectRecord) -> dict[str, Any]:
     return msgspec.structs.asdict(record)
 
 
-async def demand_moved(service: Service, before: ObjectRecord, key: str = "key") -> None:
+async def assert_moved(service: Service, before: ObjectRecord, key: str = "key") -> None:
     after = await service.record(key)
     assert after is not None
     changed = {name for name, value in asdict(before).items() if asdict(after)[name] != value}
@@ -105,7 +107,7 @@ async def demand_moved(service: Service, before: ObjectRecord, key: str = "key")
     assert {name: asdict(after)[name] for name in MOVED} == MOVED
 
 
-async def demand_tidy(service: Service) -> None:
+async def assert_no_leaks(service: Service) -> None:
     """Assert that every blob belongs to an object or is queued as garbage, and no reference
     remains.
     """
@@ -129,22 +131,22 @@ def test_transition_changes_nothing_else_about_an_object(run: Run) -> None:
         assert before.data is not None
         assert before.data.k == 4
         await with_rules(service, to_cold())
-        duty = duty_of(service)
-        await whole_pass(duty, service)
-        await demand_moved(service, before)
+        job = lifecycle_job(service)
+        await run_full_pass(job, service)
+        await assert_moved(service, before)
         after = await service.record()
         assert after is not None
         assert after.data is not None
         assert (after.data.k, after.data.m) == (5, 1)
-        assert {(told.group, told.data) for told in records_beside(service, after.data.blob)} == {
-            (after.group, after.data)
-        }
+        assert {
+            (stored.group, stored.data) for stored in envelope_records(service, after.data.blob)
+        } == {(after.group, after.data)}
         assert await service.body() == BODY
         assert [entry.group for entry in await service.garbage()] == [before.group]
-        assert (duty.progress.transitioned, duty.progress.transitioned_bytes) == (1, len(BODY))
-        await demand_tidy(service)
-        await whole_pass(duty, service)
-        assert (duty.progress.transitioned, duty.progress.skipped) == (1, 0)
+        assert (job.progress.transitioned, job.progress.transitioned_bytes) == (1, len(BODY))
+        await assert_no_leaks(service)
+        await run_full_pass(job, service)
+        assert (job.progress.transitioned, job.progress.skipped) == (1, 0)
 
     run(scenario)
 
@@ -157,7 +159,7 @@ def test_data_already_in_the_target_scheme_is_not_rewritten(run: Run) -> None:
         await change_map(service, lambda now: with_class(now, "COLD", same_tolerance))
         before = await service.record()
         assert before is not None
-        await whole_pass(duty_of(service), service)
+        await run_full_pass(lifecycle_job(service), service)
         after = await service.record()
         assert after is not None
         assert (after.storage_class, after.scheme) == ("COLD", (2, 2))
@@ -196,7 +198,7 @@ def test_copies_and_transitions_match_the_tolerance_of_a_new_default_scheme(
             assert await tolerances(service, "copy") == {2}  # too large to be re-encoded
         await with_rules(service, to_cold())
         await change_map(service, lambda now: with_class(now, "COLD", Scheme(3, 3)))
-        await whole_pass(duty_of(service), service)
+        await run_full_pass(lifecycle_job(service), service)
         assert await tolerances(service, "key") == await tolerances(service, "parts") == {3}
 
     run(scenario)
@@ -215,15 +217,15 @@ def test_a_multipart_object_moves_with_its_manifest(
         assert before is not None
         assert before.manifest is not None
         await with_rules(service, to_cold())
-        await whole_pass(duty_of(service), service)
-        await demand_moved(service, before)
+        await run_full_pass(lifecycle_job(service), service)
+        await assert_moved(service, before)
         assert await service.body() == b"".join(bytes([n]) * 20_000 for n in (1, 2, 3))
         assert await service.under(keys.REFERENCES) == []
 
     run(scenario)
 
 
-class Meddler:
+class CopyHook:
     """A hook that runs an action while the keeper copies its first blob, or a later one."""
 
     def __init__(
@@ -246,15 +248,15 @@ def test_concurrent_write_wins_over_a_transition(run: Run) -> None:
     async def scenario(service: Service) -> None:
         await service.call("PutObject", "PUT", "key", BODY)
         await with_rules(service, to_cold())
-        Meddler(service, lambda: service.call("PutObject", "PUT", "key", b"newer"))
-        duty = duty_of(service)
-        await whole_pass(duty, service)
+        CopyHook(service, lambda: service.call("PutObject", "PUT", "key", b"newer"))
+        job = lifecycle_job(service)
+        await run_full_pass(job, service)
         assert await service.body() == b"newer"
-        assert (duty.progress.transitioned, duty.progress.skipped) == (0, 1)
+        assert (job.progress.transitioned, job.progress.skipped) == (0, 1)
         record = await service.record()
         assert record is not None
         assert record.storage_class == ""
-        await demand_tidy(service)
+        await assert_no_leaks(service)
 
     run(scenario)
 
@@ -264,13 +266,13 @@ def test_nothing_moves_after_the_rules_are_deleted(run: Run) -> None:
         await service.call("PutObject", "PUT", "key", BODY)
         before = await service.record()
         await with_rules(service, to_cold())
-        Meddler(service, lambda: with_rules(service))
-        duty = duty_of(service)
-        await whole_pass(duty, service)
-        assert duty.progress.transitioned == 0
+        CopyHook(service, lambda: with_rules(service))
+        job = lifecycle_job(service)
+        await run_full_pass(job, service)
+        assert job.progress.transitioned == 0
         assert await service.record() == before
         assert await service.body() == BODY
-        await demand_tidy(service)
+        await assert_no_leaks(service)
 
     run(scenario)
 
@@ -293,16 +295,16 @@ def test_keeper_that_stops_during_a_transition_leaves_the_object_unchanged(run: 
             working.cancel()
             await asyncio.sleep(0)
 
-        Meddler(service, end, after=1)
-        duty = duty_of(service)
-        working = asyncio.create_task(whole_pass(duty, service))
+        CopyHook(service, end, after=1)
+        job = lifecycle_job(service)
+        working = asyncio.create_task(run_full_pass(job, service))
         with pytest.raises(asyncio.CancelledError):
             await working
         assert claimable == [False]  # the sweep was held off during the copy
         assert await service.record() == before
-        await demand_tidy(service)
-        await whole_pass(duty_of(service), service)
-        await demand_moved(service, before)
+        await assert_no_leaks(service)
+        await run_full_pass(lifecycle_job(service), service)
+        await assert_moved(service, before)
 
     run(scenario)
 
@@ -319,14 +321,14 @@ def test_lost_response_loses_no_data(run: Run, seed: int) -> None:
         scheme_change = SchemeChange(
             rig.faulty, service.store, rig.clock, rig.randomness, lambda: 6
         )
-        duty = Lifecycle(rig.metadata, rig.clock, scheme_change)
+        job = Lifecycle(rig.metadata, rig.clock, scheme_change)
         rig.faulty.lost_responses = 0.5
         for _ in range(6):
-            await whole_pass(duty, service)
+            await run_full_pass(job, service)
             assert await service.body() == BODY
         rig.faulty.lost_responses = 0
-        await whole_pass(duty, service)
-        await demand_moved(service, before)
+        await run_full_pass(job, service)
+        await assert_moved(service, before)
         assert await service.body() == BODY
 
     run(scenario)
@@ -337,15 +339,15 @@ def test_a_class_that_lost_its_scheme_or_does_not_fit_moves_nothing(run: Run) ->
         await service.call("PutObject", "PUT", "key", BODY)
         before = await service.record()
         await with_rules(service, to_cold())
-        few = duty_of(service, live_drives=5)
-        await whole_pass(few, service)
+        few = lifecycle_job(service, live_drives=5)
+        await run_full_pass(few, service)
         assert (few.progress.transitioned, few.progress.skipped) == (0, 1)
         await change_map(service, lambda now: without_class(now, "COLD"))
-        duty = duty_of(service)
-        await whole_pass(duty, service)
-        assert (duty.progress.transitioned, duty.progress.skipped) == (0, 1)
+        job = lifecycle_job(service)
+        await run_full_pass(job, service)
+        assert (job.progress.transitioned, job.progress.skipped) == (0, 1)
         assert await service.record() == before
-        await demand_tidy(service)
+        await assert_no_leaks(service)
 
     run(scenario)
 
@@ -365,12 +367,12 @@ def test_noncurrent_transition_includes_locked_versions_and_skips_the_newest(run
 
         before = await versions()
         service.rig.clock.wall_ms += 10_000
-        duty = duty_of(service)
-        await whole_pass(duty, service)
+        job = lifecycle_job(service)
+        await run_full_pass(job, service)
         after = await versions()
         assert [record.storage_class for record in after] == ["", "COLD", "COLD"]
         assert [r.version_id for r in after] == [r.version_id for r in before]
-        assert duty.progress.transitioned_noncurrent == 2
+        assert job.progress.transitioned_noncurrent == 2
         for record in after:
             path = f"key?versionId={version_text(record.version_id)}"
             response = await service.call("GetObject", "GET", path)
@@ -403,25 +405,25 @@ def test_reduced_width_object_is_restored_to_the_width_of_its_class(run: Run) ->
             drive.fails = None
         await service.topology.poll()
         waiting = WidthRestoration(
-            service.rig.memory, recoding_of(service, live_drives=4), service.rig.clock
+            service.rig.memory, scheme_change_of(service, live_drives=4), service.rig.clock
         )
         assert not await waiting.work()
         assert await service.record() == narrow
-        duty = WidthRestoration(service.rig.memory, recoding_of(service), service.rig.clock)
-        assert not await duty.work()
-        await demand_moved(service, narrow)
+        job = WidthRestoration(service.rig.memory, scheme_change_of(service), service.rig.clock)
+        assert not await job.work()
+        await assert_moved(service, narrow)
         after = await service.record()
         assert after is not None
         assert after.data is not None
         assert (after.data.k, after.data.m) == (5, 1)
         assert await service.body() == BODY
         assert await service.under(keys.REDUCED_WIDTH) == []
-        await demand_tidy(service)
+        await assert_no_leaks(service)
 
     run(scenario)
 
 
-async def to_move_with_drives_away(service: Service) -> None:
+async def prepare_degraded_transition(service: Service) -> None:
     """Make the stored objects due for a transition, then fail two drives."""
     await with_rules(service, to_cold())
     two_copies = Scheme(2, 1, service.map.scheme.stripe_size_bytes)
@@ -440,17 +442,17 @@ def test_many_parts_move_while_a_drive_is_offline(run: Run) -> None:
         await service.complete(upload, parts)
         before = await service.record()
         assert before is not None
-        await to_move_with_drives_away(service)
-        duty = duty_of(service, live_drives=4)
-        await whole_pass(duty, service)
+        await prepare_degraded_transition(service)
+        job = lifecycle_job(service, live_drives=4)
+        await run_full_pass(job, service)
         marks = await service.under(keys.DAMAGE)
         assert len(marks) > OPERATIONS_MAX
-        assert duty.progress.transitioned == 1
+        assert job.progress.transitioned == 1
         after = await service.record()
         assert after is not None
         assert after.storage_class == "COLD"
         assert {part.data.m for part in await parts_of(after, service.store)} == {1}
-        await demand_tidy(service)
+        await assert_no_leaks(service)
 
     run(scenario)
 
@@ -467,7 +469,7 @@ def test_transition_is_skipped_if_damage_marks_are_removed_during_the_copy(
         upload = await service.create()
         parts = [(n, await service.part(upload, n, bytes([n]) * 4200)) for n in range(1, 31)]
         await service.complete(upload, parts)
-        await to_move_with_drives_away(service)
+        await prepare_degraded_transition(service)
 
         async def forgotten() -> None:
             slot = Slot(which).to_bytes(2, "big")
@@ -477,10 +479,10 @@ def test_transition_is_skipped_if_damage_marks_are_removed_during_the_copy(
             assert gone
             await service.rig.memory.txn(Txn((), tuple(gone)))
 
-        Meddler(service, forgotten, after=29)
-        duty = duty_of(service, live_drives=4)
-        await whole_pass(duty, service)
-        assert (duty.progress.transitioned, duty.progress.skipped) == (0, 1)
-        await demand_tidy(service)
+        CopyHook(service, forgotten, after=29)
+        job = lifecycle_job(service, live_drives=4)
+        await run_full_pass(job, service)
+        assert (job.progress.transitioned, job.progress.skipped) == (0, 1)
+        await assert_no_leaks(service)
 
     run(scenario)

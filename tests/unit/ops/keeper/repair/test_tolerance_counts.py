@@ -31,7 +31,7 @@ from tests.support.doubles.repair_cluster import DRIVES, Cluster, run
 _drives = st.sampled_from(DRIVES)
 
 
-def found(k: int, m: int, size_bytes: int, places: list[list[DriveId]]) -> LocatedBlob:
+def located_blob(k: int, m: int, size_bytes: int, places: list[list[DriveId]]) -> LocatedBlob:
     ref = BlobRef(blob=bytes(16), k=k, m=m, stripe_size_bytes=4096, size_bytes=size_bytes)
     held = {
         index: [ShardLocation("local", d) for d in drives] for index, drives in enumerate(places)
@@ -40,25 +40,29 @@ def found(k: int, m: int, size_bytes: int, places: list[list[DriveId]]) -> Locat
 
 
 @st.composite
-def _found(draw: st.DrawFn) -> LocatedBlob:
+def _located_blobs(draw: st.DrawFn) -> LocatedBlob:
     """Draw a blob whose shards are missing, duplicated or share drives at random."""
     k, m = draw(st.integers(1, 4)), draw(st.integers(0, 2))
     index = st.lists(_drives, max_size=2, unique=True)
     places = draw(st.lists(index, min_size=k + m, max_size=k + m))
-    return found(k, m, draw(st.integers(0, 9000)), places)
+    return located_blob(k, m, draw(st.integers(0, 9000)), places)
 
 
-def looked_at(blobs: list[LocatedBlob], live: frozenset[DriveId]) -> dict[int, BlobTotal]:
+def reference_totals(blobs: list[LocatedBlob], live: frozenset[DriveId]) -> dict[int, BlobTotal]:
     """Compute the reference totals by evaluating each blob with only the `live` drives."""
-    told = dict.fromkeys(range(LOST, max((b.ref.m for b in blobs), default=0) + 1), NOTHING)
+    totals = dict.fromkeys(range(LOST, max((b.ref.m for b in blobs), default=0) + 1), NOTHING)
     for blob in blobs:
         left = {i: [h for h in held if h.drive in live] for i, held in blob.shards.items()}
         tolerance = max(LocatedBlob(blob.ref, left).tolerance, LOST)
-        told[tolerance] = told[tolerance].plus(BlobTotal(1, blob.ref.size_bytes))
-    return told
+        totals[tolerance] = totals[tolerance].plus(BlobTotal(1, blob.ref.size_bytes))
+    return totals
 
 
-@given(st.lists(_found(), max_size=12), st.frozensets(_drives), st.sampled_from([0, 1, SETS_MAX]))
+@given(
+    st.lists(_located_blobs(), max_size=12),
+    st.frozensets(_drives),
+    st.sampled_from([0, 1, SETS_MAX]),
+)
 def test_totals_by_tolerance_match_a_full_recount(
     blobs: list[LocatedBlob], live: frozenset[DriveId], sets_max: int
 ) -> None:
@@ -68,21 +72,23 @@ def test_totals_by_tolerance_match_a_full_recount(
         counting.add(blob)
     counted = counting.finish()
     assert len(counted.held) <= sets_max
-    assert totals_by_tolerance(counted, frozenset(DRIVES)) == looked_at(blobs, frozenset(DRIVES))
-    told, truth = totals_by_tolerance(counted, live), looked_at(blobs, live)
-    assert told.keys() == truth.keys()
+    assert totals_by_tolerance(counted, frozenset(DRIVES)) == reference_totals(
+        blobs, frozenset(DRIVES)
+    )
+    totals, truth = totals_by_tolerance(counted, live), reference_totals(blobs, live)
+    assert totals.keys() == truth.keys()
     if sets_max == SETS_MAX:
-        assert told == truth
+        assert totals == truth
     for most in truth:  # compare the blobs that tolerate at most this many losses
-        assert sum(told[left].blobs for left in told if left <= most) >= sum(
+        assert sum(totals[left].blobs for left in totals if left <= most) >= sum(
             truth[left].blobs for left in truth if left <= most
         )
-    assert sum(amount.size_bytes for amount in told.values()) == sum(
+    assert sum(amount.size_bytes for amount in totals.values()) == sum(
         blob.ref.size_bytes for blob in blobs
     )
 
 
-def told(cluster: Cluster) -> dict[str, tuple[int, int]]:
+def reported_totals(cluster: Cluster) -> dict[str, tuple[int, int]]:
     """Return the totals by tolerance that the gauges show for the online drives."""
     stored = cluster.repair.redundancy.status(cluster.live)
     assert stored is not None
@@ -94,7 +100,7 @@ def test_counts_change_at_once_when_a_drive_goes_offline_or_returns() -> None:
         assert cluster.repair.redundancy.status(cluster.live) is None  # not counted yet
         await cluster.repair.work()
         whole = (40, sum(ref.size_bytes for ref in cluster.refs))
-        assert told(cluster) == {"lost": (0, 0), "0": (0, 0), "1": (0, 0), "2": whole}
+        assert reported_totals(cluster) == {"lost": (0, 0), "0": (0, 0), "1": (0, 0), "2": whole}
         cluster.live -= {DRIVES[0]}
         # The 20 blobs with 4+2 use all six drives. Some replicated blobs use three other drives.
         copies = [
@@ -105,16 +111,16 @@ def test_counts_change_at_once_when_a_drive_goes_offline_or_returns() -> None:
             )
         ]
         assert 0 < copies[0] < 20
-        assert told(cluster)["1"][0] == 40 - copies[0]
-        assert told(cluster)["2"][0] == copies[0]
+        assert reported_totals(cluster)["1"][0] == 40 - copies[0]
+        assert reported_totals(cluster)["2"][0] == copies[0]
         cluster.live -= set(DRIVES[1:3])
-        assert told(cluster)["lost"][0] == 20 + sum(
+        assert reported_totals(cluster)["lost"][0] == 20 + sum(
             {d.drive_id for d in cluster.placement.write_order(ref.blob)[:3]} == set(DRIVES[:3])  # type: ignore[arg-type]
             for ref in cluster.refs
             if ref.k == 1
         )
         cluster.live = frozenset(DRIVES)
-        assert told(cluster)["2"] == whole
+        assert reported_totals(cluster)["2"] == whole
 
     run(scenario)
 
@@ -123,11 +129,11 @@ def test_scan_counts_the_shards_it_rebuilt() -> None:
     async def scenario(cluster: Cluster) -> None:
         cluster.wipe(DRIVES[0])
         await cluster.repair.work()
-        assert told(cluster)["1"][0] == 20  # 4+2 has no sixth drive
-        assert told(cluster)["2"][0] == 20
+        assert reported_totals(cluster)["1"][0] == 20  # 4+2 has no sixth drive
+        assert reported_totals(cluster)["2"][0] == 20
         cluster.live = frozenset(DRIVES)
         await cluster.repair.work()
-        assert told(cluster)["2"][0] == 40
+        assert reported_totals(cluster)["2"][0] == 40
 
     run(scenario)
 
@@ -138,36 +144,36 @@ def test_shards_of_an_awaited_drive_do_not_count_as_lost_after_it_returns() -> N
     async def scenario(cluster: Cluster) -> None:
         away, locate = frozenset(DRIVES[:3]), cluster.node.locate
 
-        async def of_those_there(blobs: Sequence[BlobId]) -> tuple[tuple[ShardInfo, ...], ...]:
+        async def online_holders(blobs: Sequence[BlobId]) -> tuple[tuple[ShardInfo, ...], ...]:
             found = await locate(blobs)
             return tuple(tuple(i for i in infos if i.drive not in away) for infos in found)
 
-        cluster.node.locate = of_those_there  # type: ignore[method-assign]
+        cluster.node.locate = online_holders  # type: ignore[method-assign]
         cluster.live, cluster.waits = frozenset(DRIVES) - away, away
         await cluster.repair.work()
-        assert told(cluster)["lost"][0] >= 20  # the blobs with 4+2
+        assert reported_totals(cluster)["lost"][0] >= 20  # the blobs with 4+2
         cluster.live, cluster.waits = frozenset(DRIVES), frozenset()
-        assert told(cluster)["2"][0] == 40
+        assert reported_totals(cluster)["2"][0] == 40
 
     run(scenario)
 
 
 def test_new_writes_are_counted_between_scans_unless_a_drive_is_offline() -> None:
     async def scenario(cluster: Cluster) -> None:
-        census = cluster.repair.redundancy
-        await census.work()
-        assert census.status(cluster.live) is None  # a shard scan comes first
+        counter = cluster.repair.redundancy
+        await counter.work()
+        assert counter.status(cluster.live) is None  # a shard scan comes first
         await cluster.repair.work()
         await cluster.store(100, 4, 4096)
-        await census.work()
-        assert told(cluster)["2"][0] == 40  # too early
+        await counter.work()
+        assert reported_totals(cluster)["2"][0] == 40  # too early
         cluster.clock.seconds += RECOUNT_SECONDS
         cluster.waits = frozenset({DRIVES[5]})
-        await census.work()
-        assert told(cluster)["2"][0] == 40
+        await counter.work()
+        assert reported_totals(cluster)["2"][0] == 40
         cluster.waits = frozenset()
-        await census.work()
-        assert told(cluster)["2"][0] == 41
+        await counter.work()
+        assert reported_totals(cluster)["2"][0] == 41
         # Counting repairs nothing and requests no repair.
         assert cluster.repair.progress.examined == 40
         assert cluster.repair.progress.pending == 0
@@ -175,7 +181,7 @@ def test_new_writes_are_counted_between_scans_unless_a_drive_is_offline() -> Non
     run(scenario)
 
 
-def shown(counts: StoreCounts) -> dict[tuple[str, str], float]:
+def gauge_values(counts: StoreCounts) -> dict[tuple[str, str], float]:
     return {
         (sample.name, sample.labels.get("tolerance", "")): sample.value
         for family in text_string_to_metric_families(render(counts).decode())
@@ -185,8 +191,8 @@ def shown(counts: StoreCounts) -> dict[tuple[str, str], float]:
 
 def test_gauges_show_counts_and_map_but_nothing_before_the_first_count() -> None:
     counting = RedundancyCounter(sets_max=1)
-    counting.add(found(1, 1, 10, [[DRIVES[0]], [DRIVES[1]]]))
-    counting.add(found(1, 1, 5, [[DRIVES[2]], [DRIVES[1]]]))
+    counting.add(located_blob(1, 1, 10, [[DRIVES[0]], [DRIVES[1]]]))
+    counting.add(located_blob(1, 1, 5, [[DRIVES[2]], [DRIVES[1]]]))
 
     async def scenario() -> dict[str, object] | None:
         cluster = Cluster()
@@ -202,7 +208,7 @@ def test_gauges_show_counts_and_map_but_nothing_before_the_first_count() -> None
         map_open_epochs=2,
         jobs=msgspec.convert({"repair": repair}, JobStatuses),
     )
-    gauges = shown(counts)
+    gauges = gauge_values(counts)
     # The second blob's drives are unknown. One drive is offline, so it may have lost a shard.
     assert gauges["ostraka_stored_blobs", "0"] == 2
     assert gauges["ostraka_stored_blob_bytes", "0"] == 15
@@ -212,7 +218,7 @@ def test_gauges_show_counts_and_map_but_nothing_before_the_first_count() -> None
     assert gauges["ostraka_map_epoch", ""] == 7
     assert gauges["ostraka_map_open_epochs", ""] == 2
     assert gauges["ostraka_misplaced_shards", ""] == 3
-    before = shown(StoreCounts(RequestCounts(), jobs=JobStatuses(repair=RepairStatus())))
+    before = gauge_values(StoreCounts(RequestCounts(), jobs=JobStatuses(repair=RepairStatus())))
     assert not any(
         name.startswith(("ostraka_stored", "ostraka_inventory", "ostraka_misplaced"))
         for name, _ in before

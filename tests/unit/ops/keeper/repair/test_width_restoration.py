@@ -35,17 +35,17 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
     return runner_in(tmp_path, monkeypatch)
 
 
-class Unwilling:
+class FailingBlobStore:
     """A blob store whose reads fail with the given errors, and which counts the attempts."""
 
     def __init__(self, *errors: Exception) -> None:
         self._errors = errors
-        self.asked = 0
+        self.attempts = 0
         self.schemes = Schemes(Scheme(4, 2))
 
     async def read(self, pieces: Sequence[tuple[BlobRef, int, int]]) -> None:
-        self.asked += 1
-        raise self._errors[min(self.asked, len(self._errors)) - 1]
+        self.attempts += 1
+        raise self._errors[min(self.attempts, len(self._errors)) - 1]
 
 
 async def queue(rig: Rig, *names: str) -> None:
@@ -62,15 +62,15 @@ async def queue(rig: Rig, *names: str) -> None:
         )
 
 
-def duty_over(
-    rig: Rig, objects: Unwilling, live: Callable[[], int] = lambda: 6
+def job_with_store(
+    rig: Rig, objects: FailingBlobStore, live: Callable[[], int] = lambda: 6
 ) -> WidthRestoration:
     recoding = SchemeChange(rig.memory, objects, rig.clock, rig.randomness, live)  # type: ignore[arg-type]
     return WidthRestoration(rig.memory, recoding, rig.clock)
 
 
 @pytest.mark.parametrize(
-    ("error", "asked"),
+    ("error", "attempts"),
     [
         pytest.param(
             NotEnoughDrives("two drives are left"), 1, id="no drives: the others wait too"
@@ -78,15 +78,17 @@ def duty_over(
         pytest.param(BlobDamaged("one shard is left"), 2, id="a damaged blob: the others continue"),
     ],
 )
-def test_object_that_cannot_be_reencoded_yet_stays_queued(error: ObjectsError, asked: int) -> None:
+def test_object_that_cannot_be_reencoded_yet_stays_queued(
+    error: ObjectsError, attempts: int
+) -> None:
     async def main() -> None:
         rig = Rig()
         await rig.ready()
         await queue(rig, "a", "b")
-        objects = Unwilling(error)
-        duty = duty_over(rig, objects)
-        assert not await duty.work()
-        assert objects.asked == asked
+        objects = FailingBlobStore(error)
+        job = job_with_store(rig, objects)
+        assert not await job.work()
+        assert objects.attempts == attempts
         left = await rig.memory.range(Range(keys.REDUCED_WIDTH, prefix_end(keys.REDUCED_WIDTH)))
         assert len(left.kvs) == 2
 
@@ -107,12 +109,12 @@ def test_object_that_always_fails_does_not_block_others(error: Exception) -> Non
         rig = Rig()
         await rig.ready()
         await queue(rig, "a", "b")
-        objects = Unwilling(error, BlobDamaged("the other"))
-        duty = duty_over(rig, objects)
+        objects = FailingBlobStore(error, BlobDamaged("the other"))
+        job = job_with_store(rig, objects)
         for _ in range(2):
             with contextlib.suppress(MetastoreUnavailable, ValueError):
-                await duty.work()
-        assert objects.asked == 2
+                await job.work()
+        assert objects.attempts == 2
 
     asyncio.run(main())
 
@@ -125,9 +127,9 @@ def test_unreadable_record_is_skipped() -> None:
         entry, _ = await rig.metadata.lookup("bucket", "a", OWNER)
         later_version = Put(entry.object_key("a"), b"\xff")
         await rig.memory.txn(Txn((), (later_version,)))
-        objects = Unwilling(BlobDamaged("the other"))
-        assert not await duty_over(rig, objects).work()
-        assert objects.asked == 1
+        objects = FailingBlobStore(BlobDamaged("the other"))
+        assert not await job_with_store(rig, objects).work()
+        assert objects.attempts == 1
 
     asyncio.run(main())
 
@@ -137,17 +139,17 @@ def test_queue_is_scanned_only_occasionally_while_too_few_drives_are_online() ->
         rig = Rig()
         await rig.ready()
         await queue(rig, "a")
-        objects = Unwilling(BlobDamaged("one shard is left"))
+        objects = FailingBlobStore(BlobDamaged("one shard is left"))
         objects.schemes = Schemes(Scheme(6, 2))
-        duty = duty_over(rig, objects)
-        assert not await duty.work()
+        job = job_with_store(rig, objects)
+        assert not await job.work()
         objects.schemes = Schemes(Scheme(4, 2))  # an operator marks more drives out
         rig.clock.seconds += FUTILE_SECONDS / 2
-        assert not await duty.work()
-        assert objects.asked == 0
+        assert not await job.work()
+        assert objects.attempts == 0
         rig.clock.seconds += FUTILE_SECONDS / 2
-        assert not await duty.work()
-        assert objects.asked == 1
+        assert not await job.work()
+        assert objects.attempts == 1
 
     asyncio.run(main())
 
@@ -161,29 +163,29 @@ def test_queue_scan_uses_the_drive_count_from_its_start(
         rig = Rig()
         await rig.ready()
         await queue(rig, "a", "b")
-        objects = Unwilling(BlobDamaged("one shard is left"))
+        objects = FailingBlobStore(BlobDamaged("one shard is left"))
         live = 5
-        duty = duty_over(rig, objects, lambda: live)
-        assert await duty.work()
+        job = job_with_store(rig, objects, lambda: live)
+        assert await job.work()
         entry, found = await rig.metadata.lookup("bucket", "b", OWNER)
         await rig.metadata.commits.delete(entry, entry.object_key("b"), previous=found)
         live = 6
-        while await duty.work():
+        while await job.work():
             pass
-        assert not await duty.work()
-        assert objects.asked == 1
+        assert not await job.work()
+        assert objects.attempts == 1
 
     asyncio.run(main())
 
 
-async def put_narrow(service: Service, key: str, body: bytes = BODY) -> None:
+async def put_with_reduced_width(service: Service, key: str, body: bytes = BODY) -> None:
     """Store an object while two of the six drives are offline."""
-    async with two_away(service):
+    async with two_drives_offline(service):
         await service.call("PutObject", "PUT", key, body)
 
 
 @contextlib.asynccontextmanager
-async def two_away(service: Service) -> AsyncIterator[None]:
+async def two_drives_offline(service: Service) -> AsyncIterator[None]:
     for drive in list(service.node.drives.values())[:2]:
         drive.fails = Outcome.DRIVE_FAILED
     await service.topology.poll()
@@ -193,7 +195,7 @@ async def two_away(service: Service) -> AsyncIterator[None]:
     await service.topology.poll()
 
 
-def duty_of(service: Service, live: Callable[[], int] = lambda: 6) -> WidthRestoration:
+def restoration_job(service: Service, live: Callable[[], int] = lambda: 6) -> WidthRestoration:
     rig = service.rig
     recoding = SchemeChange(rig.memory, service.store, rig.clock, rig.randomness, live)
     return WidthRestoration(rig.memory, recoding, rig.clock)
@@ -208,14 +210,14 @@ async def width_of(service: Service, key: str) -> int:
 
 def test_object_queued_after_the_last_entry_was_dropped_is_processed(run: Run) -> None:
     async def scenario(service: Service) -> None:
-        await put_narrow(service, "gone")
+        await put_with_reduced_width(service, "gone")
         await service.call("DeleteObject", "DELETE", "gone")
-        duty = duty_of(service)
-        assert not await duty.work()
+        job = restoration_job(service)
+        assert not await job.work()
         assert await service.under(keys.REDUCED_WIDTH) == []
-        await put_narrow(service, "key")
+        await put_with_reduced_width(service, "key")
         assert await width_of(service, "key") == 2
-        assert not await duty.work()
+        assert not await job.work()
         assert await width_of(service, "key") == 4
         assert await service.under(keys.REDUCED_WIDTH) == []
         assert await service.body() == BODY
@@ -236,7 +238,7 @@ def test_delete_marker_is_not_reencoded(run: Run) -> None:
         marker_key = keys.marker(entry.object_key("key"))
         await service.rig.memory.txn(Txn((), (Put(keys.reduced_width(marker_key), b""),)))
         (before,) = await service.under(marker_key)
-        assert not await duty_of(service).work()
+        assert not await restoration_job(service).work()
         assert await service.under(marker_key) == [before]
         assert await service.under(keys.REDUCED_WIDTH) == []
         assert await service.garbage() == []
@@ -246,10 +248,10 @@ def test_delete_marker_is_not_reencoded(run: Run) -> None:
 
 def test_copy_of_a_reduced_width_object_is_restored_too(run: Run) -> None:
     async def scenario(service: Service) -> None:
-        await put_narrow(service, "key")
+        await put_with_reduced_width(service, "key")
         await service.call("CopyObject", "PUT", "copy", x_amz_copy_source="/bucket/key")
-        duty = duty_of(service)
-        assert not await duty.work()
+        job = restoration_job(service)
+        assert not await job.work()
         assert [await width_of(service, key) for key in ("key", "copy")] == [4, 4]
         assert await service.under(keys.REDUCED_WIDTH) == []
         assert await service.under(keys.REFERENCES) == []
@@ -262,15 +264,15 @@ def test_online_drive_that_is_marked_out_does_not_count_toward_width(run: Run) -
     """Counting that drive would re-encode the object at the same width forever."""
 
     async def scenario(service: Service) -> None:
-        await put_narrow(service, "key")
+        await put_with_reduced_width(service, "key")
         lost = service.map.drives[0].drive_id
         await MapStore(service.rig.memory).change(lambda now: mark_out(now, [lost]))
         await service.topology.refresh()
         clients = SimpleNamespace(topology=service.topology)
         duties = cast("BackgroundJobs", SimpleNamespace(_clients=clients, _waits=frozenset))
-        duty = duty_of(service, lambda: BackgroundJobs.view(duties).writable_count)
+        job = restoration_job(service, lambda: BackgroundJobs.view(duties).writable_count)
         service.node.calls.clear()
-        assert not await duty.work()
+        assert not await job.work()
         assert service.node.calls == []
         assert len(await service.under(keys.REDUCED_WIDTH)) == 1
 

@@ -34,11 +34,11 @@ RECORD = ObjectRecord(
 RULE = ReplicationRule(id="r", is_enabled=True, arn="")
 
 
-class FarStore:
+class FakeDestination:
     """A destination that accepts each part but returns a different ETag."""
 
     def __init__(self) -> None:
-        self.asked: list[str] = []
+        self.requests: list[str] = []
 
     async def request(
         self,
@@ -50,33 +50,33 @@ class FarStore:
         body: bytes | AsyncIterator[Buffer] = b"",
         size_bytes: int = 0,
     ) -> RemoteResponse:
-        self.asked.append(method + "".join(f"?{name}" for name, _ in query))
+        self.requests.append(method + "".join(f"?{name}" for name, _ in query))
         return RemoteResponse(200, {"etag": '"00"'}, BEGUN if method == "POST" else b"")
 
     def close(self) -> None: ...
 
 
-def sender(far: FarStore) -> tuple[ReplicaSender, ObjectEntry]:
+def sender(destination: FakeDestination) -> tuple[ReplicaSender, ObjectEntry]:
     context: Any = SimpleNamespace(clock=Rig().clock, objects=None, encryption=None)
-    return ReplicaSender(context, far, "b"), ObjectEntry(b"o/12345678key", RECORD, 1)
+    return ReplicaSender(context, destination, "b"), ObjectEntry(b"o/12345678key", RECORD, 1)
 
 
 def test_upload_is_not_completed_if_part_etags_differ() -> None:
     """Otherwise every retry would create another version at the destination."""
 
-    async def scene() -> None:
-        far = FarStore()
-        it, version = sender(far)
+    async def scenario() -> None:
+        destination = FakeDestination()
+        harness, version = sender(destination)
         with pytest.raises(ReplicaRejected):
-            await it.send(version, RULE, lambda _: asyncio.sleep(0))
-        assert far.asked == [
+            await harness.send(version, RULE, lambda _: asyncio.sleep(0))
+        assert destination.requests == [
             *("POST?uploads", "PUT?partNumber?uploadId", "DELETE?uploadId"),
         ]
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-class BusyStore(FarStore):
+class BusyStore(FakeDestination):
     """A destination that accepts a part only on the second attempt."""
 
     async def request(
@@ -89,25 +89,25 @@ class BusyStore(FarStore):
         body: bytes | AsyncIterator[Buffer] = b"",
         size_bytes: int = 0,
     ) -> RemoteResponse:
-        is_first = len(self.asked) == 1
-        answer = await super().request(method, bucket, key, query)
-        return RemoteResponse(503, {}, b"") if is_first else answer
+        is_first = len(self.requests) == 1
+        response = await super().request(method, bucket, key, query)
+        return RemoteResponse(503, {}, b"") if is_first else response
 
 
 def test_a_part_that_fails_is_sent_again_without_the_others() -> None:
-    async def scene() -> None:
-        far = BusyStore()
-        it, version = sender(far)
+    async def scenario() -> None:
+        destination = BusyStore()
+        harness, version = sender(destination)
         # the destination returns different ETags for the parts
         with pytest.raises(ReplicaRejected):
-            await it.send(version, RULE, lambda _: asyncio.sleep(0))
+            await harness.send(version, RULE, lambda _: asyncio.sleep(0))
         part = "PUT?partNumber?uploadId"
-        assert far.asked == ["POST?uploads", part, part, "DELETE?uploadId"]
+        assert destination.requests == ["POST?uploads", part, part, "DELETE?uploadId"]
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-class LockedStore(FarStore):
+class LockedStore(FakeDestination):
     """A destination that requires part checksums, as AWS does with default retention."""
 
     async def request(
@@ -132,9 +132,9 @@ class LockedStore(FarStore):
 
 
 def test_destination_with_default_retention_is_sent_part_checksums() -> None:
-    async def scene() -> None:
-        far = LockedStore()
-        it, version = sender(far)
+    async def scenario() -> None:
+        destination = LockedStore()
+        harness, version = sender(destination)
         record = msgspec.structs.replace(
             RECORD,
             etag=etag_of_parts([b"p"]),
@@ -143,27 +143,27 @@ def test_destination_with_default_retention_is_sent_part_checksums() -> None:
         )
         version = msgspec.structs.replace(version, record=record)
         for _ in range(2):  # the second upload sends checksums from the start
-            await it.send(version, RULE, lambda _: asyncio.sleep(0))
+            await harness.send(version, RULE, lambda _: asyncio.sleep(0))
         whole = ["POST?uploads", "PUT?partNumber?uploadId", "POST?uploadId"]
-        assert far.asked == [*whole[:2], "DELETE?uploadId", *whole, *whole]
+        assert destination.requests == [*whole[:2], "DELETE?uploadId", *whole, *whole]
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_cancellation_does_not_wait_for_the_destination() -> None:
-    async def scene() -> None:
-        far, begun = FarStore(), asyncio.Event()
-        it, version = sender(far)
+    async def scenario() -> None:
+        destination, begun = FakeDestination(), asyncio.Event()
+        harness, version = sender(destination)
 
         async def note(_: str) -> None:
             begun.set()
             await asyncio.Event().wait()
 
-        task = asyncio.create_task(it.send(version, RULE, note))
+        task = asyncio.create_task(harness.send(version, RULE, note))
         await begun.wait()
         task.cancel()
         with contextlib.suppress(asyncio.CancelledError):
             await task
-        assert far.asked == ["POST?uploads"]
+        assert destination.requests == ["POST?uploads"]
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

@@ -24,9 +24,9 @@ from tests.support.doubles.cluster_maps import record
 OLD = DriveId(b"o" * 16)
 
 
-def expected(folders: list[Path], before: PreviousDrives) -> list[DriveId | None]:
-    drives = asyncio.run(configure_drives([str(folder) for folder in folders], before))
-    assert [drive.path for drive in drives] == [str(folder) for folder in folders]
+def expected(directories: list[Path], before: PreviousDrives) -> list[DriveId | None]:
+    drives = asyncio.run(configure_drives([str(directory) for directory in directories], before))
+    assert [drive.path for drive in drives] == [str(directory) for directory in directories]
     return [drive.expected for drive in drives]
 
 
@@ -66,7 +66,7 @@ def test_dead_drive_is_waited_for_and_does_not_block_others(
 
 
 def test_a_successor_has_the_slot_and_the_share_of_the_dead_drive() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         metastore = MemoryMetastore(SystemClock())
         maps = MapStore(metastore)
         before = first_map([record(n) for n in range(1, 8)], Scheme(4, 2), 16)
@@ -82,13 +82,13 @@ def test_a_successor_has_the_slot_and_the_share_of_the_dead_drive() -> None:
         assert (place.drive_id, place.slot, place.weight) == (new, old.slot, old.weight)
         assert (place.node, place.host, place.zone) == ("n9", "h9", "z9")
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def formatted(folder, cluster_id=b"c" * 16):
-    folder.mkdir()
+def formatted(directory, cluster_id=b"c" * 16):
+    directory.mkdir()
     return create_identity(
-        RealFiles(), SystemRandomness(), str(folder), cluster_id=cluster_id, slot=Slot(0),
+        RealFiles(), SystemRandomness(), str(directory), cluster_id=cluster_id, slot=Slot(0),
         incarnation=0, adopted_by_drives_flag=False,
     ).drive  # fmt: skip
 

@@ -50,14 +50,14 @@ CLUSTER, KEY = b"c" * 16, b"k" * 32
 class Store:
     """A store directory and its drives."""
 
-    def __init__(self, folder: Path, drives: int = 1) -> None:
-        self.roots = [str(folder / f"d{number}") for number in range(drives)]
-        self.path = str(folder / "metadata" / "metadata.sqlite")
-        os.mkdir(folder / "metadata")
+    def __init__(self, directory: Path, drives: int = 1) -> None:
+        self.roots = [str(directory / f"d{number}") for number in range(drives)]
+        self.path = str(directory / "metadata" / "metadata.sqlite")
+        os.mkdir(directory / "metadata")
         self.settings = ProcessSettings(
             role="storage",
-            directory=str(folder),
-            run=str(folder),
+            directory=str(directory),
+            run=str(directory),
             cluster_id=CLUSTER,
             cluster_key=KEY,
             drives=[DriveEntry(root, False, slot) for slot, root in enumerate(self.roots)],
@@ -110,13 +110,13 @@ def store(tmp_path: Path) -> Store:
 
 
 def test_reading_drives_for_a_metadata_rebuild_preserves_the_log(store: Store) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with store.served() as log:
             for number in range(8):
-                told: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+                appended: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
                 put = KeyValue(b"k%d" % number, os.urandom(10_000), number + 1, number + 1, 1)
-                log.append(LogRecord(1, 5, number, number + 1, 1, [put]), (), told.set_result)
-                assert await told
+                log.append(LogRecord(1, 5, number, number + 1, 1, [put]), (), appended.set_result)
+                assert await appended
         assert store.revisions() == list(range(1, 9))
         async with temporary_node(
             store.settings, read_drive_identities(store.settings), RealFiles()
@@ -125,17 +125,17 @@ def test_reading_drives_for_a_metadata_rebuild_preserves_the_log(store: Store) -
                 await served.run_maintenance()
         assert store.revisions() == list(range(1, 9))
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_unreadable_region_does_not_hide_the_last_batch(store: Store) -> None:
     """Verifying a batch reads more than finding it, so it can hit an unreadable region."""
     blob = os.urandom(16)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with store.served() as log:
             for number in range(10):
-                told: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+                appended: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
                 put = KeyValue(b"k%d" % number, os.urandom(9_000), number + 1, number + 1, 1)
                 needs = [blob] if number == 9 else []
                 if needs:
@@ -143,10 +143,10 @@ def test_unreadable_region_does_not_hide_the_last_batch(store: Store) -> None:
                     drives = [report.drive for report in log._node.reports()]
                     await put_shards(log._node, copies(drives, blob, body, 1), [body])
                 record = LogRecord(1, 5, number, number + 1, 1, [put], needs=needs)
-                log.append(record, (), told.set_result)
-                assert await told
+                log.append(record, (), appended.set_result)
+                assert await appended
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
     files, (root,) = FaultyFiles(), store.roots
     *_, before, _ = sorted(Path(root, "segments").iterdir())
     files.unreadable[str(before)] = range(4096, 8192)
@@ -159,15 +159,15 @@ def test_unreadable_region_does_not_hide_the_last_batch(store: Store) -> None:
 def test_unreadable_region_does_not_hide_other_records(store: Store) -> None:
     """A power failure can leave an unreadable region next to the last flushed record."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with store.served() as log:
             for number in range(11):
-                told: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+                appended: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
                 put = KeyValue(b"k%d" % number, os.urandom(9_000), number + 1, number + 1, 1)
-                log.append(LogRecord(1, 5, number, number + 1, 1, [put]), (), told.set_result)
-                assert await told
+                log.append(LogRecord(1, 5, number, number + 1, 1, [put]), (), appended.set_result)
+                assert await appended
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
     files, (root,) = FaultyFiles(), store.roots
     *_, last = sorted(Path(root, "segments").iterdir())
     files.unreadable[str(last)] = range(4096, 8192)
@@ -202,7 +202,7 @@ def test_metadata_is_not_served_if_a_full_disk_prevents_log_replay(
             raise error
         apply(*args)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with store.served() as log:
             owner = SqliteOwner(store.path, SystemClock(), cluster_id=CLUSTER)
             await owner.use_log(log, TermId(1, 5))
@@ -221,11 +221,11 @@ def test_metadata_is_not_served_if_a_full_disk_prevents_log_replay(
         assert await owner.get_many([b"acknowledged"]) != (None,)
         await owner.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_outdated_database_is_not_migrated_to_a_cluster(store: Store) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with store.served() as log:
             owner = SqliteOwner(store.path, SystemClock(), cluster_id=CLUSTER)
             await owner.use_log(log, TermId(1, 5))
@@ -240,11 +240,11 @@ def test_outdated_database_is_not_migrated_to_a_cluster(store: Store) -> None:
         with pytest.raises(OperationFailed, match="did not stop cleanly"):
             migration._open_metadata(directory, SystemClock())
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_database_is_intact_after_an_interrupted_checkpoint(store: Store) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with store.served() as log:
             owner = SqliteOwner(store.path, SystemClock(), cluster_id=CLUSTER)
             await owner.use_log(log, TermId(1, 5))
@@ -258,13 +258,13 @@ def test_database_is_intact_after_an_interrupted_checkpoint(store: Store) -> Non
         store.put_back(main[:before], own_log)
         assert read_position(store.path) == LogPosition(revision, TermId(1, 5))
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_one_of_two_drives_may_be_offline_across_several_starts(tmp_path: Path) -> None:
     store = Store(tmp_path, drives=2)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         for start in range(4):
             if start == 1:
                 os.rename(store.roots[1], store.roots[1] + ".away")
@@ -277,7 +277,7 @@ def test_one_of_two_drives_may_be_offline_across_several_starts(tmp_path: Path) 
                     await owner.txn(Txn((), (Put(b"k%d" % start, b""),)))
                 await owner.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_start_on_a_full_disk_can_write_required_records(
@@ -289,7 +289,7 @@ def test_start_on_a_full_disk_can_write_required_records(
     assert now is not None
     put = Txn((), (Put(b"k", b""),))
 
-    async def scene() -> None:
+    async def scenario() -> None:
         opened, _ = await _open(store.settings, RealFiles(), store.path, clock, randomness)
         await opened.owner.close()
         monkeypatch.setattr(SpaceReserve, "free_bytes", lambda self: 0)
@@ -301,7 +301,7 @@ def test_start_on_a_full_disk_can_write_required_records(
                 await opened.owner.txn(put)
             await opened.owner.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_one_more_drive_may_be_lost_at_each_start(tmp_path: Path) -> None:
@@ -310,7 +310,7 @@ def test_one_more_drive_may_be_lost_at_each_start(tmp_path: Path) -> None:
     """
     store = Store(tmp_path, drives=3)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         for start in range(3):
             if start:
                 os.rename(store.roots[start], store.roots[start] + ".away")
@@ -321,13 +321,13 @@ def test_one_more_drive_may_be_lost_at_each_start(tmp_path: Path) -> None:
                 await owner.txn(Txn((), (Put(b"k%d" % start, b""),)))
                 await owner.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_log_covered_by_a_snapshot_is_not_kept_for_offline_drives(tmp_path: Path) -> None:
     store = Store(tmp_path, drives=2)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with store.served() as log:
             owner = SqliteOwner(store.path, SystemClock(), cluster_id=CLUSTER)
             await owner.use_log(log, TermId(1, 5))
@@ -354,7 +354,7 @@ def test_log_covered_by_a_snapshot_is_not_kept_for_offline_drives(tmp_path: Path
         assert end.covers_start
         assert end.records[-1].after == 301
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_commits_are_not_blocked_while_the_log_backlog_is_trimmed(
@@ -368,7 +368,7 @@ def test_commits_are_not_blocked_while_the_log_backlog_is_trimmed(
         connection.execute("SELECT rest()").fetchone()
         connection.commit()
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with store.served():
             pass
         os.rename(store.roots[1], store.roots[1] + ".away")
@@ -380,14 +380,14 @@ def test_commits_are_not_blocked_while_the_log_backlog_is_trimmed(
                 written = owner.submit(Txn((), (Put(b"k", b""),)))
                 await asyncio.sleep(0.1)
                 began = time.monotonic()
-                looked = asyncio.ensure_future(owner.trim_backlog(250))
+                trimming = asyncio.ensure_future(owner.trim_backlog(250))
                 await asyncio.sleep(0)
                 assert time.monotonic() - began < 0.2
                 await written
-                await looked
+                await trimming
             await owner.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_only_members_of_the_log_count_as_missing_or_as_present():

@@ -95,7 +95,7 @@ def test_removed_drive_is_not_recreated_after_the_store_directory_is_lost(
 
 
 def test_log_stops_using_a_drive_as_soon_as_it_starts_draining() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         metastore = MemoryMetastore(CLOCK)
         maps = MapStore(metastore)
         assert await maps.replace(map_of(*range(7)), 0)
@@ -122,7 +122,7 @@ def test_log_stops_using_a_drive_as_soon_as_it_starts_draining() -> None:
         assert kept.copies == 4
         await drives.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_drives_keep_their_slots_after_the_store_directory_is_lost(tmp_path: Path) -> None:

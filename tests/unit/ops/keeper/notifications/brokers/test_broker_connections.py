@@ -97,7 +97,7 @@ def test_delivery_fails_if_the_server_never_responds(
 ) -> None:
     monkeypatch.setattr(connections, "TIMEOUT_SECONDS", 0.3)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         listener = Listener(silent)
         brokers = BrokerConnections(TestClock())
         async with listener as place:
@@ -108,12 +108,12 @@ def test_delivery_fails_if_the_server_never_responds(
             await eventually_async(lambda: listener.open == 0)
         await brokers.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("system", ADDRESSES)
 def test_delivery_fails_if_the_server_is_offline(system: str) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         brokers = BrokerConnections(TestClock())
         async with Listener(silent) as place:
             pass
@@ -122,7 +122,7 @@ def test_delivery_fails_if_the_server_is_offline(system: str) -> None:
         assert str(failed.value).isprintable()
         await brokers.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("system", ADDRESSES)
@@ -132,7 +132,7 @@ def test_a_server_is_reached_at_an_ipv6_address(system):
     except OSError:
         pytest.skip("this machine has no IPv6 loopback address")
 
-    async def scene():
+    async def scenario():
         listener = Listener(silent, host="::1")
         brokers = BrokerConnections(TestClock())
         async with listener as place:
@@ -145,7 +145,7 @@ def test_a_server_is_reached_at_an_ipv6_address(system):
             assert listener.connections
             await eventually_async(lambda: listener.open == 0)
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 @pytest.mark.filterwarnings("ignore:unclosed <ssl.SSLSocket:ResourceWarning")  # paho-mqtt's
@@ -168,7 +168,7 @@ def test_server_with_an_untrusted_certificate_is_rejected(
     async def takes(reader: asyncio.StreamReader, _: asyncio.StreamWriter) -> None:
         spoken.append(await reader.read(7))
 
-    async def scene() -> None:
+    async def scenario() -> None:
         listener = Listener(upgrades) if system == "nats" else Listener(takes, tls)
         brokers = BrokerConnections(TestClock())
         async with listener as place:
@@ -183,17 +183,17 @@ def test_server_with_an_untrusted_certificate_is_rejected(
         await brokers.close()
 
     spoken: list[bytes] = []
-    asyncio.run(scene())
+    asyncio.run(scenario())
     refused = list(spoken)
     monkeypatch.setenv("SSL_CERT_FILE", str(certificate))
-    asyncio.run(scene())
+    asyncio.run(scenario())
     assert (refused, bool(spoken)) == ([], True)
 
 
-def told(system: str, serve: Serve, authorization: str = "") -> None:
+def publish_two_events(system: str, serve: Serve, authorization: str = "") -> None:
     """Publish two events to a server."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         brokers = BrokerConnections(TestClock())
         listener = Listener(serve)
         async with listener as place:
@@ -204,7 +204,7 @@ def told(system: str, serve: Serve, authorization: str = "") -> None:
             await brokers.close()
             await eventually_async(lambda: listener.open == 0)
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_redis_appends_to_a_list() -> None:
@@ -219,7 +219,7 @@ def test_redis_appends_to_a_list() -> None:
             commands.append(words)
             writer.write(b":1\r\n" if words[0] == b"RPUSH" else b"+OK\r\n")
 
-    told("redis", serve, "ann:olive")
+    publish_two_events("redis", serve, "ann:olive")
     assert commands[-2:] == [[b"RPUSH", b"events", b"one"], [b"RPUSH", b"events", b"two"]]
     assert any(b"ann" in words and b"olive" in words for words in commands)
     assert not any(b"SETNAME" in words for words in commands), "an ACL may deny CLIENT SETNAME"
@@ -238,7 +238,7 @@ def test_nats_event_counts_as_delivered_only_after_the_server_received_it() -> N
                 assert arguments[0] == b"events"
                 published.append((await reader.readexactly(int(arguments[-1]) + 2))[:-2])
 
-    told("nats", serve)
+    publish_two_events("nats", serve)
     assert published == [b"one", b"two"]
 
 
@@ -262,14 +262,14 @@ def test_kafka_orders_by_object_and_waits_for_all_replicas(monkeypatch: pytest.M
 
     monkeypatch.setattr(kafka, "AIOKafkaProducer", Producer)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         brokers = BrokerConnections(TestClock())
         await brokers.publish(
             EventTarget("kafka://a,b:1,[fd00::1]:2/events", "ann:olive"), "b/k", b"one"
         )
         await brokers.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
     assert sent == [("all", ["a:9092", "b:1", "[fd00::1]:2"]), ("events", b"b/k", b"one")]
     assert issubclass(aiokafka.errors.KafkaError, kafka.CLIENT.failures)
 
@@ -298,13 +298,13 @@ def test_amqp_publishes_mandatory_messages_with_confirms(
 
     monkeypatch.setattr(aiormq, "connect", connect)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         brokers = BrokerConnections(TestClock())
         target = EventTarget("amqp://a/v%2Fh?exchange=e&routing_key=r", "ann:o/live")
         await brokers.publish(target, "b/k", b"one")
         await brokers.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
     assert sent == [
         ("amqp://ann:o%2Flive@a:5672/v%2Fh?name=ostraka",),
         (b"one", "e", "r", True),
@@ -315,7 +315,7 @@ class Broken(Exception):
     pass
 
 
-class Double:
+class FakeClient:
     """A client whose connections work until they are `broken`."""
 
     def __init__(self) -> None:
@@ -342,8 +342,8 @@ class Double:
 
 
 def test_a_connection_is_shared_and_kept_until_it_is_idle_or_breaks() -> None:
-    async def scene() -> None:
-        clock, double = TestClock(), Double()
+    async def scenario() -> None:
+        clock, double = TestClock(), FakeClient()
         client = BrokerClient(double.connect, (Broken,))
         brokers = BrokerConnections(clock, lambda _: client)
         target = EventTarget("mqtt://a/b", "ann:one")
@@ -377,7 +377,7 @@ def test_a_connection_is_shared_and_kept_until_it_is_idle_or_breaks() -> None:
         await brokers.close()
         assert double.closed == len(double.opened)
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_publish_cancelled_by_the_client_library_fails_the_delivery() -> None:
@@ -385,21 +385,21 @@ def test_publish_cancelled_by_the_client_library_fails_the_delivery() -> None:
     caller.
     """
 
-    class Cancels(Double):
+    class Cancels(FakeClient):
         async def publish(self, key: str, message: bytes) -> None:
             raise asyncio.CancelledError
 
         async def close(self) -> None:
             raise asyncio.CancelledError
 
-    async def scene() -> None:
+    async def scenario() -> None:
         brokers = BrokerConnections(
             TestClock(), lambda _: BrokerClient(Cancels().connect, (Broken,))
         )
         with pytest.raises(DeliveryFailed, match="was aborted"):
             await brokers.publish(EventTarget("amqp://a/?routing_key=r"), "k", b"")
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_missing_client_library_error_includes_the_install_command(
@@ -409,9 +409,9 @@ def test_missing_client_library_error_includes_the_install_command(
     with pytest.raises(ClientMissing, match=r"-m pip install 'redis>=7'$"):
         require_client("redis")
 
-    async def scene() -> None:
+    async def scenario() -> None:
         brokers = BrokerConnections(TestClock())
         with pytest.raises(DeliveryFailed, match="not installed"):
             await brokers.publish(EventTarget("redis://a/0?list=b"), "k", b"")
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

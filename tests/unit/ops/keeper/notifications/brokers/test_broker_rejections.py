@@ -21,7 +21,7 @@ NOT_AUTHORIZED, QUOTA_EXCEEDED, NO_SUBSCRIBERS = 0x87, 0x97, 0x10
 def publish(url, serve, count=1, credentials=""):
     """Publish events concurrently. Return the error of each, or "" if it counts as delivered."""
 
-    async def scene():
+    async def scenario():
         brokers = BrokerConnections(TestClock())
         listener = Listener(serve)
 
@@ -39,7 +39,7 @@ def publish(url, serve, count=1, credentials=""):
             await eventually_async(lambda: listener.open == 0)
         return outcomes
 
-    return asyncio.run(scene())
+    return asyncio.run(scenario())
 
 
 def nats_server(response_to_publish):

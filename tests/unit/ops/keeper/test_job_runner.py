@@ -20,15 +20,15 @@ def test_job_continues_after_an_awaited_call_is_cancelled() -> None:
     job.
     """
 
-    async def scene() -> None:
+    async def scenario() -> None:
         calls = 0
 
         async def work() -> None:
             nonlocal calls
             calls += 1
-            under_way = asyncio.get_running_loop().create_future()
-            under_way.cancel()
-            await under_way
+            running = asyncio.get_running_loop().create_future()
+            running.cancel()
+            await running
 
         keeper = asyncio.create_task(Keeper([Job("some", work, 1.0)], TestClock()).run())
         await eventually_async(lambda: calls > 2)
@@ -36,7 +36,7 @@ def test_job_continues_after_an_awaited_call_is_cancelled() -> None:
         with pytest.raises(asyncio.CancelledError):
             await keeper
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("error", [KeyError("unexpected error"), asyncio.CancelledError()])
@@ -45,41 +45,41 @@ def test_unexpected_error_delays_only_its_own_target(
 ) -> None:
     """An immediate retry would make the other targets wait for the job's backoff each time."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         clock = TestClock()
         workers = TargetWorkers(clock)
 
         async def fails() -> bool:
             raise error
 
-        async def goes_on() -> bool:
+        async def succeeds() -> bool:
             return True
 
         workers.begin("one", fails())
         with pytest.raises(Exception):  # noqa: B017, PT011
             await workers.wait()
         assert not workers.may_begin("one")
-        workers.begin("two", goes_on())
+        workers.begin("two", succeeds())
         assert await workers.wait()
         assert workers.may_begin("two")
         clock.seconds += PAUSE_SECONDS[0]
         assert workers.may_begin("one")
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_detached_worker_is_cancelled_with_the_others() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         workers = TargetWorkers(TestClock())
-        under_way = 0
+        running = 0
 
         async def takes_long() -> bool:
-            nonlocal under_way
-            under_way += 1
+            nonlocal running
+            running += 1
             try:
                 await asyncio.Event().wait()
             finally:
-                under_way -= 1
+                running -= 1
             return False
 
         workers.begin("one", takes_long())
@@ -88,11 +88,11 @@ def test_detached_worker_is_cancelled_with_the_others() -> None:
         assert not workers.detach("one")
         assert workers.may_begin("one")
         workers.begin("one", takes_long())
-        await eventually_async(lambda: under_way == 2)
+        await eventually_async(lambda: running == 2)
         await workers.close()
-        assert under_way == 0
+        assert running == 0
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_former_leader_sends_nothing_more(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -101,19 +101,19 @@ def test_former_leader_sends_nothing_more(monkeypatch: pytest.MonkeyPatch) -> No
     """
     monkeypatch.setattr(keeper_command, "CHECK_SECONDS", 0.0)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         work, drop = AsyncMock(return_value=True), AsyncMock()
         leadership = MagicMock(leads=AsyncMock(side_effect=[True, False]))
         keeper = MagicMock(_leadership=leadership, _terms={"replication": 7}, _begin=AsyncMock())
         keeper._while_leading = lambda _, work: work()
-        duty = ClusterJobs._require_leadership(
+        job = ClusterJobs._require_leadership(
             cast("ClusterJobs", keeper), Job("replication", work, 1.0, drop=drop)
         )
         leadership.term.return_value = 7
-        assert await duty.work()
+        assert await job.work()
         assert (work.await_count, drop.await_count) == (1, 0)
         leadership.term.return_value = NO_TERM
-        assert not await duty.work()
+        assert not await job.work()
         assert (work.await_count, drop.await_count) == (1, 1)
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

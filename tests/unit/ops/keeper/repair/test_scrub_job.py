@@ -37,7 +37,7 @@ STRIPE = 4096
 PARTITIONS = 64
 
 
-class HandClock(SystemClock):
+class ManualClock(SystemClock):
     """A clock that advances only when the test sets it or a task sleeps."""
 
     def __init__(self) -> None:
@@ -73,22 +73,22 @@ class VerifyingNode(MemoryNode):
     ) -> tuple[ShardInfo | Outcome, ...]:
         if any(shard in self.stubborn for _, shard in shards):
             raise PeerUnavailable("the node refused STAT")
-        answers = []
+        results = []
         for info in await super().stat(shards, verify=verify):
             if isinstance(info, ShardInfo):
                 body, envelope = self.drives[info.drive].shards[info.shard]
                 described = decode_envelope(envelope)
                 if not is_intact(described, len(body), partial(_cut, body)):
                     info = Outcome.DAMAGED
-            answers.append(info)
-        return tuple(answers)
+            results.append(info)
+        return tuple(results)
 
 
 class Store:
     """Six drives with forty blobs, and a scrub whose pass takes 100 seconds."""
 
     def __init__(self, *, decode_every: int = 1) -> None:
-        self.clock = HandClock()
+        self.clock = ManualClock()
         self.metastore = MemoryMetastore(self.clock)
         self.node = VerifyingNode(DRIVES)
         self.decode_every = decode_every
@@ -195,9 +195,9 @@ def test_status_reports_scrub_progress() -> None:
             " oldest check 2.0 days ago"
         )
         await store.one_pass()
-        told = store.scrub.status()
-        assert told["oldest_age_seconds"] < 86_400
-        assert scrub_line(msgspec.convert(told, ScrubStatus)).startswith(
+        status = store.scrub.status()
+        assert status["oldest_age_seconds"] < 86_400
+        assert scrub_line(msgspec.convert(status, ScrubStatus)).startswith(
             f"scrub: pass 2 at 0%, {store.shards} shards verified"
         )
 
@@ -314,13 +314,13 @@ def test_scrub_restarts_if_its_progress_is_unreadable_or_for_other_partitions() 
 
 
 @pytest.mark.parametrize(
-    ("said", "seconds"),
+    ("value", "seconds"),
     [("5", 5.0), ("0.5", 1_209_600.0), ("soon", 1_209_600.0), ("nan", 1_209_600.0)],
 )
 def test_the_length_of_a_pass_comes_from_the_environment(
-    said: str, seconds: float, monkeypatch: pytest.MonkeyPatch
+    value: str, seconds: float, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv(SCRUB_PASS_SECONDS, said)
+    monkeypatch.setenv(SCRUB_PASS_SECONDS, value)
     assert pass_seconds() == seconds
 
 

@@ -30,19 +30,19 @@ def test_parts_keep_their_numbers_on_the_next_page() -> None:
     sessions = SessionCookies(bytes(32), clock, SeededRandomness(0))
     templates = Console(StoreEndpoints("http://h", "", "us-east-1"), sessions, clock)._templates
     common = {"session": None, "note": "", "current_path": "/object/places", "back": "/"}
-    shown = ""
+    html = ""
 
-    def show(_: Request, template: str, status: int = 200, **told: Any) -> Response:
-        nonlocal shown
-        shown = templates.get_template(f"{template}.html").render(common | told)
+    def show(_: Request, template: str, status: int = 200, **context: Any) -> Response:
+        nonlocal html
+        html = templates.get_template(f"{template}.html").render(common | context)
         return Response(status_code=status)
 
     pages = ObjectPages(show, clock)  # type: ignore[arg-type]
     numbers = []
     query = "bucket=b&key=k"
     while query:
-        about = {"type": "http", "method": "GET", "headers": [], "query_string": query.encode()}
-        asyncio.run(pages._shards(Request(about), Parts()))
-        numbers += re.findall(r"Part (\d):", shown)
-        query = "".join(re.findall(r'"/object/places\?([^"]+)"', shown)).replace("&amp;", "&")
+        scope = {"type": "http", "method": "GET", "headers": [], "query_string": query.encode()}
+        asyncio.run(pages._shards(Request(scope), Parts()))
+        numbers += re.findall(r"Part (\d):", html)
+        query = "".join(re.findall(r'"/object/places\?([^"]+)"', html)).replace("&amp;", "&")
     assert numbers == ["1", "2", "3"]

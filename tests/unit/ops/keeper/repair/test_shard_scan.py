@@ -30,7 +30,7 @@ def object_record(name: str) -> bytes:
     )  # fmt: skip
 
 
-async def walked(store: MemoryMetastore, change: Txn, step: int) -> set[str]:
+async def scan_blobs(store: MemoryMetastore, change: Txn, step: int) -> set[str]:
     """Return the blobs that a scan sees if `change` is committed after `step` pages."""
     found: set[str] = set()
     pages = inventory.scan_blobs(store, objects=None)  # type: ignore[arg-type]
@@ -66,7 +66,7 @@ def test_scan_sees_a_part_whose_upload_completes_during_the_scan(
         await store.txn(Txn((), tuple(puts)))
         become = Put(keys.object_(BUCKET, target), object_record("P"))
         done = Txn((), (become, DeleteRange(part), DeleteRange(upload)))
-        assert await walked(store, done, step) == set("bcdPQ")
+        assert await scan_blobs(store, done, step) == set("bcdPQ")
 
     asyncio.run(main())
 

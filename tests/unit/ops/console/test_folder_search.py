@@ -16,10 +16,10 @@ KEYS = [f"f/{number:03}{'-Invoice' if number % 3 == 0 else ''}.txt" for number i
 class Files:
     """A folder that lists four keys per page."""
 
-    async def list_folder(self, bucket: str, prefix: str, token: str, **asked: Any) -> FolderPage:
-        assert asked["is_flat"] or not token.startswith("/")
+    async def list_folder(self, bucket: str, prefix: str, token: str, **options: Any) -> FolderPage:
+        assert options["is_flat"] or not token.startswith("/")
         found = [key for key in KEYS if key.startswith(prefix) and key > token]
-        some = found[: asked["limit"] if asked["limit"] < 500 else 4]
+        some = found[: options["limit"] if options["limit"] < 500 else 4]
         files = (
             ListedObject(
                 key, KEYS.index(key) * 37 % 100, f"2026-01-01T00:00:{KEYS.index(key) % 60:02}"
@@ -29,30 +29,30 @@ class Files:
         return FolderPage((), tuple(files), some[-1] if len(found) > len(some) else "")
 
 
-def looked(view: FolderView, token: str = "") -> SearchResult:
+def run_search(view: FolderView, token: str = "") -> SearchResult:
     return asyncio.run(search_folder(Files(), TestClock(), view, token))  # type: ignore[arg-type]
 
 
 @pytest.fixture
-def few(monkeypatch: pytest.MonkeyPatch) -> None:
+def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     """Limit a page to five files and to a single listing request."""
     monkeypatch.setattr(search, "PAGE_KEYS", 5)
     monkeypatch.setattr(search, "SCAN_SECONDS", 0)
 
 
 def test_prefix_matches_come_before_substring_matches() -> None:
-    found = looked(FolderView("b", "f/", "09"))
+    found = run_search(FolderView("b", "f/", "09"))
     keys = [file.key for file in found.folder.objects]
     assert keys == [*(key for key in KEYS if key[2:4] == "09"), "f/009-Invoice.txt"]
     assert (found.keys_searched, found.folder.next_token) == (100, "")
 
 
-@pytest.mark.usefixtures("few")
+@pytest.mark.usefixtures("small_pages")
 @pytest.mark.parametrize("text", ["invoice", "0", "f", "x"])
 def test_search_continues_until_every_key_was_checked(text: str) -> None:
     view, token, names, found = FolderView("b", "f/", text), "", 0, set()
     while True:
-        page = looked(view, token)
+        page = run_search(view, token)
         assert len(page.folder.objects) <= 5
         names, token = names + page.keys_searched, page.folder.next_token
         found |= {file.key for file in page.folder.objects}
@@ -61,16 +61,16 @@ def test_search_continues_until_every_key_was_checked(text: str) -> None:
     assert (names, found) == (100, {key for key in KEYS if text in key[2:].lower()})
 
 
-@pytest.mark.usefixtures("few")
+@pytest.mark.usefixtures("small_pages")
 def test_sorted_view_keeps_the_top_entries(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert looked(FolderView("b", "f/", order="size")).keys_searched == 4
+    assert run_search(FolderView("b", "f/", order="size")).keys_searched == 4
     monkeypatch.setattr(search, "SCAN_SECONDS", 1)
     view = FolderView("b", "f/", order="size")
     for order, sizes in ((view, [99, 98, 97, 96, 95]), (view.sorted_by("size"), [0, 1, 2, 3, 4])):
-        found = looked(order)
+        found = run_search(order)
         assert [file.size_bytes for file in found.folder.objects] == sizes
         assert (found.keys_searched, found.is_truncated) == (100, True)
-    newest = looked(view.sorted_by("changed")).folder.objects
+    newest = run_search(view.sorted_by("changed")).folder.objects
     assert {file.modified[-2:] for file in newest} == {"59", "58", "57", "56", "55"}
 
 

@@ -15,9 +15,9 @@ def test_only_directories_of_killed_gateways_are_removed(
 ) -> None:
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     left, young = tmp_path / "ostraka-gateway-left", tmp_path / "ostraka-gateway-young"
-    for folder in (left, young):
-        folder.mkdir()
-        (folder / "worker-0.sock").touch()
+    for directory in (left, young):
+        directory.mkdir()
+        (directory / "worker-0.sock").touch()
     hour_ago = time.time() - 3600
     os.utime(left, (hour_ago, hour_ago))
     with temporary_run_directory() as first:

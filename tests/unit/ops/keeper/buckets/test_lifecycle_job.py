@@ -26,13 +26,13 @@ from tests.support.doubles.replicated_bucket import RULE, ReplicatedBucket, play
 RULES = pack_lifecycle((LifecycleRule(id="r", enabled=True, expire_days=1, noncurrent_days=1),))
 
 
-def _duty(rig: Rig) -> Lifecycle:
+def _make_job(rig: Rig) -> Lifecycle:
     recoding = SchemeChange(rig.memory, None, rig.clock, rig.randomness, lambda: 3)  # type: ignore[arg-type]
     return Lifecycle(rig.metadata, rig.clock, recoding)
 
 
-async def _pass(duty: Lifecycle) -> None:
-    while await duty.work():
+async def _run_pass(job: Lifecycle) -> None:
+    while await job.work():
         pass
 
 
@@ -69,11 +69,11 @@ def test_damaged_record_blocks_neither_its_bucket_nor_the_next(
         for key in (entry.object_key("a"), keys.bucket("damaged")):
             await rig.memory.txn(Txn((), (Put(key, b"\x01damaged"),)))
         rig.clock.wall_ms += 2_000
-        duty = _duty(rig)
-        await _pass(duty)
-        assert duty.progress.expired == 3
-        assert duty.progress.unreadable == 1
-        assert duty.progress.passes == 1
+        job = _make_job(rig)
+        await _run_pass(job)
+        assert job.progress.expired == 3
+        assert job.progress.unreadable == 1
+        assert job.progress.passes == 1
         (left,) = await rig.memory.get_many([entry.object_key("a")])
         assert left is not None
 
@@ -95,22 +95,22 @@ def test_lone_delete_marker_expires_only_if_it_was_not_overwritten(
         entry = await rig.metadata.change_bucket("bucket", OWNER, suspended)
         for key in ("alone", "written"):
             await rig.metadata.versions.delete(entry, key)
-        look = rig.faulty.range
+        real_read = rig.faulty.range
 
-        async def look_while_a_client_writes(request: Range) -> RangeResult:
-            found = await look(request)
+        async def read_while_a_client_writes(request: Range) -> RangeResult:
+            found = await real_read(request)
             if request.key == keys.versions_of(entry.object_key("written")):
-                monkeypatch.setattr(rig.faulty, "range", look)
+                monkeypatch.setattr(rig.faulty, "range", real_read)
                 await _put(rig, "bucket", "written")
             return found
 
-        monkeypatch.setattr(rig.faulty, "range", look_while_a_client_writes)
-        duty = _duty(rig)
-        await _pass(duty)
+        monkeypatch.setattr(rig.faulty, "range", read_while_a_client_writes)
+        job = _make_job(rig)
+        await _run_pass(job)
         _, written = await rig.metadata.lookup("bucket", "written", OWNER)
         assert written is not None
         assert await rig.metadata.versions.current_marker(entry, "alone") is None
-        assert (duty.progress.markers, duty.progress.skipped) == (1, 1)
+        assert (job.progress.markers, job.progress.skipped) == (1, 1)
 
     asyncio.run(scenario())
 
@@ -132,21 +132,21 @@ def test_object_retagged_after_evaluation_does_not_expire(
         for key in ("gone", "kept"):
             await _put(rig, "bucket", key)
             await _tag(rig, key, tags)
-        look = rig.faulty.get_many
+        real_read = rig.faulty.get_many
 
-        async def look_while_a_client_tags(wanted: Sequence[bytes]) -> tuple[KeyValue | None, ...]:
+        async def read_while_a_client_tags(wanted: Sequence[bytes]) -> tuple[KeyValue | None, ...]:
             if entry.object_key("kept") in wanted:
-                monkeypatch.setattr(rig.faulty, "get_many", look)
+                monkeypatch.setattr(rig.faulty, "get_many", real_read)
                 await _tag(rig, "kept", (("keep", "yes"),))
-            return await look(wanted)
+            return await real_read(wanted)
 
         rig.clock.wall_ms += 2 * DAY_MS
-        monkeypatch.setattr(rig.faulty, "get_many", look_while_a_client_tags)
-        duty = _duty(rig)
-        await _pass(duty)
+        monkeypatch.setattr(rig.faulty, "get_many", read_while_a_client_tags)
+        job = _make_job(rig)
+        await _run_pass(job)
         assert (await rig.metadata.lookup("bucket", "gone", OWNER))[1] is None
         assert (await rig.metadata.lookup("bucket", "kept", OWNER))[1] is not None
-        assert (duty.progress.expired, duty.progress.skipped) == (1, 1)
+        assert (job.progress.expired, job.progress.skipped) == (1, 1)
 
     asyncio.run(scenario())
 
@@ -155,27 +155,27 @@ def test_lone_delete_marker_is_kept_until_it_is_replicated() -> None:
     """Otherwise the destination would keep the deleted object."""
     rules = pack_lifecycle((LifecycleRule(id="r", enabled=True, expire_lone_markers=True),))
 
-    async def scene(it: ReplicatedBucket) -> None:
-        metadata = it.rig.metadata
+    async def scenario(harness: ReplicatedBucket) -> None:
+        metadata = harness.rig.metadata
         entry = await metadata.change_bucket(
             "bucket", OWNER, lambda record: msgspec.structs.replace(record, lifecycle=rules)
         )
-        made = await it.put("a")
-        await it.later()
-        it.far.is_down = True
-        await it.delete("a")
+        made = await harness.put("a")
+        await harness.later()
+        harness.far.is_down = True
+        await harness.delete("a")
         await metadata.versions.delete_version(entry, "a", made.version_id)
-        await it.later()
-        duty = _duty(it.rig)
-        await _pass(duty)
-        assert duty.progress.markers == 0
-        it.far.is_down = False
-        await it.later(PAUSE_SECONDS[1])
-        assert it.far.methods_and_keys() == [("PUT", "a"), ("DELETE", "a")]
-        await _pass(duty)
-        assert duty.progress.markers == 1
+        await harness.later()
+        job = _make_job(harness.rig)
+        await _run_pass(job)
+        assert job.progress.markers == 0
+        harness.far.is_down = False
+        await harness.later(PAUSE_SECONDS[1])
+        assert harness.far.methods_and_keys() == [("PUT", "a"), ("DELETE", "a")]
+        await _run_pass(job)
+        assert job.progress.markers == 1
 
-    play(scene)
+    play(scenario)
 
 
 def test_expiration_is_not_replicated() -> None:
@@ -183,22 +183,22 @@ def test_expiration_is_not_replicated() -> None:
     retention.
     """
 
-    async def scene(it: ReplicatedBucket) -> None:
-        await it.rig.metadata.change_bucket(
+    async def scenario(harness: ReplicatedBucket) -> None:
+        await harness.rig.metadata.change_bucket(
             "bucket", OWNER, lambda record: msgspec.structs.replace(record, lifecycle=RULES)
         )
-        await it.put("a")
-        await it.later()
-        it.rig.clock.wall_ms += 2 * DAY_MS
-        duty = _duty(it.rig)
-        await _pass(duty)
-        assert duty.progress.expired == 1
-        await it.configure(msgspec.structs.replace(RULE, existing=True))
-        await it.start_backfill()
-        await it.later()
-        assert it.far.methods_and_keys() == [("PUT", "a")]
+        await harness.put("a")
+        await harness.later()
+        harness.rig.clock.wall_ms += 2 * DAY_MS
+        job = _make_job(harness.rig)
+        await _run_pass(job)
+        assert job.progress.expired == 1
+        await harness.configure(msgspec.structs.replace(RULE, existing=True))
+        await harness.start_backfill()
+        await harness.later()
+        assert harness.far.methods_and_keys() == [("PUT", "a")]
 
-    play(scene)
+    play(scenario)
 
 
 def test_repeatedly_interrupted_pass_reaches_the_last_buckets(
@@ -237,11 +237,11 @@ def test_repeatedly_interrupted_pass_reaches_the_last_buckets(
         monkeypatch.setattr(rig.faulty, "read", read_until_an_outage)
         ended = passes = 0
         for _ in range(50):
-            duty = _duty(rig)
+            job = _make_job(rig)
             with contextlib.suppress(MetastoreUnavailable):
-                await _pass(duty)
-            ended += duty.progress.noncurrent
-            passes += duty.progress.passes
+                await _run_pass(job)
+            ended += job.progress.noncurrent
+            passes += job.progress.passes
             if passes:
                 break
         assert (ended, passes) == (2 * 3 * 3, 1)
@@ -271,9 +271,9 @@ def test_lost_response_does_not_block_the_rest_of_the_bucket(
             return await transact(txn)
 
         monkeypatch.setattr(rig.faulty, "txn", lose)
-        duty = _duty(rig)
-        await _pass(duty)
-        assert (duty.progress.expired, duty.progress.skipped) == (2, 1)
+        job = _make_job(rig)
+        await _run_pass(job)
+        assert (job.progress.expired, job.progress.skipped) == (2, 1)
 
     asyncio.run(scenario())
 
@@ -281,7 +281,7 @@ def test_lost_response_does_not_block_the_rest_of_the_bucket(
 def test_unexpected_error_in_one_bucket_does_not_block_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    def judge_or_fail(rules: Any, key: str, **more: Any) -> Any:
+    def evaluate_or_fail(rules: Any, key: str, **more: Any) -> Any:
         if key == "bug":
             raise KeyError(key)
         return current_expiry(rules, key, **more)
@@ -296,9 +296,9 @@ def test_unexpected_error_in_one_bucket_does_not_block_others(
                 bucket, OWNER, lambda record: msgspec.structs.replace(record, lifecycle=RULES)
             )
         rig.clock.wall_ms += 2 * DAY_MS
-        duty = _duty(rig)
-        await _pass(duty)
-        assert (duty.progress.expired, duty.progress.passes) == (1, 1)
+        job = _make_job(rig)
+        await _run_pass(job)
+        assert (job.progress.expired, job.progress.passes) == (1, 1)
 
-    monkeypatch.setattr(lifecycle, "current_expiry", judge_or_fail)
+    monkeypatch.setattr(lifecycle, "current_expiry", evaluate_or_fail)
     asyncio.run(scenario())

@@ -35,7 +35,7 @@ from ops.machine.set_up import create_cluster
 from placement.metastore.etcd import Alarm, AlarmKind, MemberStatus
 from placement.metastore.etcd.maintenance import KeyValueHash
 from placement.runtime.clock import SystemClock
-from tests.unit.ops.machine.test_commands import etcd_of, refusal
+from tests.unit.ops.machine.test_commands import error_of, fake_etcd
 
 GOOD, BAD, WORSE = (KeyValueHash(number, 100, 50) for number in (1, 2, 3))
 GIB = 1 << 30
@@ -140,9 +140,9 @@ def test_a_crashing_member_is_removed_only_if_that_is_safe_and_helps(
 ):
     disk = SimpleNamespace(free=case.get("free_bytes", GIB))
     monkeypatch.setattr("shutil.disk_usage", lambda _: disk)
-    folder = MachineDirectory(tmp_path)
-    (folder.etcd_data / "member").mkdir(parents=True)
-    program = etcd_of(folder.etcd_data, case.get("version", "3.6.18"))
+    directory = MachineDirectory(tmp_path)
+    (directory.etcd_data / "member").mkdir(parents=True)
+    program = fake_etcd(directory.etcd_data, case.get("version", "3.6.18"))
     settings = MachineSettings(name="m1", address="m1", drives=[], etcd_program=program)
     members = [
         member(1, **OFFLINE, **case.get("own", {})),
@@ -151,12 +151,12 @@ def test_a_crashing_member_is_removed_only_if_that_is_safe_and_helps(
         *case.get("more", ()),
     ]
     etcd: Any = FakeEtcd(members, case.get("hashes"))
-    write_crashes(folder, CrashRecord(ExitCause.DATA, "panic: before the restart", 5))
-    repair = MemberRepair(folder, settings, etcd, SystemClock())
+    write_crashes(directory, CrashRecord(ExitCause.DATA, "panic: before the restart", 5))
+    repair = MemberRepair(directory, settings, etcd, SystemClock())
     asyncio.run(repair.check(members))
     assert etcd.changes == []
 
-    write_crashes(folder, CrashRecord(ExitCause.DATA, "panic: bad page", 8))
+    write_crashes(directory, CrashRecord(ExitCause.DATA, "panic: bad page", 8))
     if advice:
         with pytest.raises(OperationFailed, match=advice):
             asyncio.run(repair.check(members))
@@ -191,10 +191,10 @@ def test_the_space_alarm_is_cleared_only_when_there_is_room():
 
 
 def test_unusable_quota_is_rejected(tmp_path):
-    folder = MachineDirectory(tmp_path)
-    folder.create()
-    create_cluster(folder, MachineSettings(name="m1", address="127.0.0.1", drives=[]), None)
-    database = folder.etcd_data / "member" / "snap" / "db"
+    directory = MachineDirectory(tmp_path)
+    directory.create()
+    create_cluster(directory, MachineSettings(name="m1", address="127.0.0.1", drives=[]), None)
+    database = directory.etcd_data / "member" / "snap" / "db"
     database.parent.mkdir(parents=True)
     database.touch()
     os.truncate(database, 100 << 20)
@@ -203,13 +203,13 @@ def test_unusable_quota_is_rejected(tmp_path):
         ("8", "between 4MiB"),
         ("8MiB", "already has 100 MiB"),
     ):
-        assert words in refusal("up", "--foreground", "--dir", str(tmp_path), "--etcd-quota", size)
+        assert words in error_of("up", "--foreground", "--dir", str(tmp_path), "--etcd-quota", size)
 
 
 def test_etcd_before_3_5_is_rejected_even_for_a_trial(tmp_path):
     for version in ("3.3.25", "3.4.42"):
         with pytest.raises(ConfigError, match="too old"):
-            find_etcd(etcd_of(tmp_path, version), accept_faulty=True)
+            find_etcd(fake_etcd(tmp_path, version), accept_faulty=True)
 
 
 def test_a_mismatch_names_a_version_that_the_cluster_accepts():
@@ -240,7 +240,7 @@ def test_the_install_steps_verify_the_checksum_and_need_no_sudo(tmp_path, monkey
     archive.parent.mkdir()
     with tarfile.open(archive, "w:gz") as tar:
         for name in ("etcd", "etcdctl"):
-            tar.add(etcd_of(tmp_path, "3.6.18"), f"{release}/{name}")
+            tar.add(fake_etcd(tmp_path, "3.6.18"), f"{release}/{name}")
     other = f"{'0' * 64}  etcd-v3.6.18-darwin-arm64.zip\n"
 
     def install(sums):

@@ -57,15 +57,15 @@ def test_no_shard_is_deleted_as_a_duplicate_of_one_on_a_recovering_drive(
     run(scenario)
 
 
-@pytest.mark.parametrize("meanwhile", [False, True])
-def test_shards_of_a_failed_drive_are_rebuilt_in_an_idle_store(meanwhile: bool) -> None:
+@pytest.mark.parametrize("during_scan", [False, True])
+def test_shards_of_a_failed_drive_are_rebuilt_in_an_idle_store(during_scan: bool) -> None:
     """The drive fails either after a shard scan or during one, after the objects were scanned."""
 
     async def scenario(cluster: Cluster) -> None:
         read = cluster.metastore.range
 
         async def and_it_fails(wanted: Range) -> RangeResult:
-            if meanwhile and wanted.key.startswith(keys.REFERENCES):
+            if during_scan and wanted.key.startswith(keys.REFERENCES):
                 cluster.wipe(DRIVES[0])
             return await read(wanted)
 

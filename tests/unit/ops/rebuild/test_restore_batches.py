@@ -22,12 +22,12 @@ def test_restores_run_concurrently_but_in_order_for_each_key() -> None:
 
 
 def test_long_scan_reports_progress() -> None:
-    told: list[str] = []
+    messages: list[str] = []
     seconds = 0.0
-    progress = ScanProgress(4000, lambda: seconds, told.append)
+    progress = ScanProgress(4000, lambda: seconds, messages.append)
     progress.add_scanned(500)
     seconds = REPORT_SECONDS
     progress.found += 1
     progress.add_scanned(500)
     progress.add_scanned(500)
-    assert told == ["scanning 4,000 shards", "1,000 of 4,000 shards scanned, 1 found"]
+    assert messages == ["scanning 4,000 shards", "1,000 of 4,000 shards scanned, 1 found"]

@@ -24,14 +24,14 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
     return runner_in(tmp_path, monkeypatch)
 
 
-async def set_away(service: Service, count: int) -> None:
+async def take_offline(service: Service, count: int) -> None:
     """Take `count` of the six drives offline."""
     for number, drive in enumerate(service.node.drives.values()):
         drive.fails = Outcome.DRIVE_FAILED if number < count else None
     await service.topology.poll()
 
 
-def told_of(service: Service, kind: str, part: int = 0) -> UnrecordedWrite:
+def unrecorded_write(service: Service, kind: str, part: int = 0) -> UnrecordedWrite:
     """Return the unrecorded write that the shards of the only blob describe."""
     envelopes: list[ShardEnvelope] = [
         decode_envelope(envelope)
@@ -61,12 +61,12 @@ def test_restored_object_with_reduced_width_is_queued_for_reencoding(
     run: Run, away: int, queued: int
 ) -> None:
     async def scenario(service: Service) -> None:
-        await set_away(service, away)
+        await take_offline(service, away)
         await service.call("PutObject", "PUT", "key", BODY)
-        await set_away(service, 0)
+        await take_offline(service, 0)
         entry = await service.context.metadata.buckets.read_unchecked("bucket")
         await lose(service, entry.object_key("key"))
-        assert await recover_write(clients_of(service), told_of(service, "object")) == ""
+        assert await recover_write(clients_of(service), unrecorded_write(service, "object")) == ""
         assert await service.body() == BODY
         assert len(await service.under(keys.REDUCED_WIDTH)) == queued
 
@@ -79,12 +79,12 @@ def test_object_completed_from_a_restored_part_is_queued_for_reencoding(
 ) -> None:
     async def scenario(service: Service) -> None:
         upload = await service.create()
-        await set_away(service, away)
+        await take_offline(service, away)
         etag = await service.part(upload, 1, BODY)
-        await set_away(service, 0)
+        await take_offline(service, 0)
         upload_key = await service.upload_key(upload)
         await lose(service, keys.part(UploadId(upload_key[-16:]), 1))
-        assert await recover_write(clients_of(service), told_of(service, "part", 1)) == ""
+        assert await recover_write(clients_of(service), unrecorded_write(service, "part", 1)) == ""
         (part,) = await service.under(keys.PARTS)
         assert decode(PartRecord, part).narrow == bool(queued)
         await service.complete(upload, [(1, etag)])
@@ -103,6 +103,6 @@ def test_damaged_record_fails_only_its_own_part(run: Run) -> None:
         upload_key = await service.upload_key(upload)
         await lose(service, keys.part(UploadId(upload_key[-16:]), 1))
         await service.rig.memory.txn(Txn((), (Put(upload_key, b"\xff"),)))
-        assert await recover_write(clients_of(service), told_of(service, "part", 1))
+        assert await recover_write(clients_of(service), unrecorded_write(service, "part", 1))
 
     run(scenario)

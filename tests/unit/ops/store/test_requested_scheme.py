@@ -21,7 +21,7 @@ from tests.unit.ops.admin.test_drive_out import views
 
 
 def test_lower_redundancy_requires_an_explicit_option() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         maps = MapStore(MemoryMetastore(SystemClock()))
         await maps.replace(first_map([record(n) for n in range(6)], Scheme(3, 2), 4096), 0)
         with pytest.raises(
@@ -37,7 +37,7 @@ def test_lower_redundancy_requires_an_explicit_option() -> None:
         assert now is not None
         assert now.scheme == Scheme(2, 1)
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_unrelated_files_on_the_drives_do_not_count_as_data_to_move() -> None:

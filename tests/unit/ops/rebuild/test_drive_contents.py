@@ -39,12 +39,12 @@ PART = SnapshotPart(
 class Drives:
     """A node with one drive for each given part header. All are copies of one blob."""
 
-    def __init__(self, told: Sequence[SnapshotPart]) -> None:
+    def __init__(self, headers: Sequence[SnapshotPart]) -> None:
         self._shards = {
             DriveId(bytes([index]) * 16): ShardEnvelope(
                 CLUSTER, BLOB, index, 1, 2, 1 << 20, 100, keys.SNAPSHOT_PARTS + b"1", encode(part)
             )
-            for index, part in enumerate(told)
+            for index, part in enumerate(headers)
         }
 
     async def reports(self) -> tuple[DriveReport, ...]:
@@ -66,8 +66,8 @@ class Drives:
 @pytest.mark.parametrize("place", [0, 1, 2])
 def test_corrupt_header_does_not_override_the_intact_ones(place: int) -> None:
     decayed = msgspec.structs.replace(PART, digest=b"x" * 16, last_revision=77)
-    told = [decayed if index == place else PART for index in range(3)]
-    nodes = {"n": cast("NodeInterface", Drives(told))}
+    headers = [decayed if index == place else PART for index in range(3)]
+    nodes = {"n": cast("NodeInterface", Drives(headers))}
     found = asyncio.run(find_parts(nodes, CLUSTER, lambda _: None))
     assert found.parts == {BLOB: PART}
     assert len(found.holders[BLOB]) == 3

@@ -28,21 +28,21 @@ def test_scan_resumes_where_a_node_failed_to_respond(monkeypatch: pytest.MonkeyP
     async def scenario(cluster: Cluster) -> None:
         cluster.wipe(DRIVES[1])
         cluster.live = frozenset(DRIVES)
-        holders, asked = cluster.node.holders, 0
+        holders, calls = cluster.node.holders, 0
 
         async def sometimes(blobs: Sequence[BlobId]) -> Sequence[Sequence[ShardHolder]]:
-            nonlocal asked
-            asked += 1
-            if asked % 3 == 0:
+            nonlocal calls
+            calls += 1
+            if calls % 3 == 0:
                 raise PeerUnavailable("it restarts")
             return await holders(blobs)
 
         cluster.node.holders = sometimes  # type: ignore[method-assign]
         await cluster.repair.work()
-        assert asked > 3
+        assert calls > 3
         assert cluster.repair.progress.examined == 40
         assert cluster.repair.progress.tolerance == 2
-        assert cluster.node.calls.count("begin_term") == 1 + asked // 3
+        assert cluster.node.calls.count("begin_term") == 1 + calls // 3
 
         async def never(blobs: Sequence[BlobId]) -> Sequence[Sequence[ShardHolder]]:
             cluster.clock.seconds += 20.0
@@ -143,13 +143,13 @@ def test_shard_locations_are_queried_from_all_nodes_concurrently() -> None:
     async def main() -> None:
         everybody = asyncio.Barrier(3)
 
-        class Asked(MemoryNode):
+        class CountingNode(MemoryNode):
             async def holders(self, blobs: Sequence[BlobId]) -> Sequence[Sequence[ShardHolder]]:
                 async with asyncio.timeout(5):
                     await everybody.wait()
                 return await super().holders(blobs)
 
-        nodes = {name: Asked([drive]) for name, drive in zip("abc", DRIVES, strict=False)}
+        nodes = {name: CountingNode([drive]) for name, drive in zip("abc", DRIVES, strict=False)}
         ref = BlobRef(blob=bytes(16), k=1, m=1, stripe_size_bytes=1, size_bytes=1)
         (found,) = await inventory.locate_blobs([ref], nodes)
         assert found.missing == (0, 1)
