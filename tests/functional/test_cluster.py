@@ -407,10 +407,10 @@ def test_root_drains_and_replaces_drives_in_the_console(cluster: LocalCluster, s
         leaving = drive("node1/drive1")
         change = {"change": "drain", "drive": leaving.drive.hex()}
         plan = browser.get("/drives/plan", params=change).text
-        assert "Empty host1 " in plan
+        assert "Drain host1 " in plan
         assert re.search(r"1[0-9]\.[0-9] % of all shards: about", plan)
         assert drive("node1/drive1").state == "up", "a plan changes nothing"
-        assert "takes no new shards" in browser.post("/drives/change", data=change).text
+        assert "Draining started." in browser.post("/drives/change", data=change).text
         eventually(lambda: drive("node1/drive1").shards == 0, 60)
         change["change"] = "remove"
         eventually(lambda: browser.post("/drives/change", data=change).status_code == 200, 60)
@@ -424,7 +424,7 @@ def test_root_drains_and_replaces_drives_in_the_console(cluster: LocalCluster, s
         change = {"change": "adopt", "drive": dead.drive.hex()}
         assert "Nothing is mounted" in browser.post("/drives/change", data=change).text
         taken = browser.post("/drives/change", data={**change, "no_mount": "on"})
-        assert "filled with what the old one held" in taken.text
+        assert "Drive replaced." in taken.text
         eventually(lambda: drive("node2/drive1").condition == "up", 60)
         assert drive("node2/drive1").drive != dead.drive
     assert len(s3.get_object(Bucket=BUCKET, Key="console/kept")["Body"].read()) == 500_000

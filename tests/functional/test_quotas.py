@@ -280,7 +280,7 @@ def test_bucket_commands_display_usage_and_quota(
         (("bucket", "quota", "b"), "give --max-bytes"),
         (("settings", "set"), "give --default-encryption"),
         (("settings", "set", "--default-encryption", "rot13"), "AES256 or none"),
-        (("settings", "set", "--bucket-metrics", "-1"), "0 to 1000"),
+        (("settings", "set", "--bucket-metrics", "-1"), "between 0 and 1000"),
     ],
 )
 def test_invalid_arguments_give_a_one_line_error(
