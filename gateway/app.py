@@ -132,8 +132,8 @@ class Gateway:
     ) -> VerifiedSignature | SignatureClaim | None:
         """Verify the request's signature if the caller's identity is cached.
 
-        Return the unverified claim if the identity must be looked up first, and None if the request
-        is anonymous.
+        Return the parsed but unverified signature if the identity must be looked up first, and None
+        if the request is anonymous.
         """
         claim = parse_claim(request, region=self._context.region)
         if claim is None:
@@ -203,7 +203,7 @@ class Gateway:
         http: HttpRequest,
         verified: VerifiedSignature,
     ) -> S3Response:
-        """Execute a request on the owner fast path, falling back to full authorization."""
+        """Execute a bucket owner's request without policy checks, or with them if not the owner."""
         try:
             return await self._execute(operation, request, http, verified)
         except NotBucketOwner:
@@ -360,11 +360,11 @@ NO_BODY: Final[DecodedBody] = _NoBody()
 """The placeholder for a request body that is absent or must not be read yet."""
 
 _UNSIGNED_FORM: Final = VerifiedSignature(UNSIGNED_PAYLOAD)
-"""The signature state of a form upload, whose body is not covered by a header signature."""
+"""The placeholder signature of a form upload, whose body no header signature covers."""
 
 
 def _anonymous_payload_mode(request: S3Request) -> VerifiedSignature:
-    """Return the payload mode of an anonymous request.
+    """Return how the body of an anonymous request must be decoded and verified.
 
     An anonymous client can still send an aws-chunked body or declare the body's SHA-256.
     """

@@ -144,9 +144,7 @@ class RequestAuthorizer:
         return with_authorizer(self.principal, source)
 
     def for_key(self, key: str, action: str, version_id: str | None = None) -> "Principal":
-        """Return the principal with an authorizer for one of the keys listed in the request
-        body.
-        """
+        """Return the principal with an authorizer for one key listed in the request body."""
         authorizer = RequestAuthorizer(self._context, self._request, self.principal, action)
         authorizer._fixed_key, authorizer._version_id = key, version_id
         if version_id is not None:
@@ -320,7 +318,6 @@ class RequestAuthorizer:
 
 
 def to_policy_caller(principal: Principal) -> PolicyCaller:
-    """Convert a principal to the `PolicyCaller` that policy evaluation uses."""
     if principal is ANONYMOUS or not principal.access_key:
         return ANONYMOUS_CALLER
     return PolicyCaller(
@@ -359,7 +356,7 @@ def access_denied() -> S3Error:
 
 
 def with_authorizer(principal: Principal, authorizer: RequestAuthorizer) -> Principal:
-    """Return a copy of the principal that carries this authorizer and is off the fast path."""
+    """Return a copy of the principal whose access is checked by this authorizer."""
     return msgspec.structs.replace(principal, authorizer=authorizer, fast_path_account="")
 
 
@@ -394,14 +391,14 @@ def is_action_allowed(principal: Principal, entry: BucketEntry, action: str, key
 
 
 def get_authorizer(principal: Principal) -> RequestAuthorizer | None:
-    """Return the principal's authorizer, or None if the request is on the owner fast path."""
+    """Return the principal's authorizer, or None for a bucket owner that needs no checks."""
     authorizer = principal.authorizer
     assert authorizer is None or isinstance(authorizer, RequestAuthorizer)
     return authorizer
 
 
 def refresh_principal(principal: Principal, current: Principal) -> Principal:
-    """Return `current`, a freshly loaded identity, with the authorizer of the earlier `principal`."""
+    """Return the freshly loaded identity `current` with the authorizer of `principal`."""
     authorizer = get_authorizer(principal)
     if authorizer is None:
         return current

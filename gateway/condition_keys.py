@@ -96,7 +96,6 @@ class RequestConditionKeys:
     upload_headers: Mapping[str, str] | None = None
 
     def values(self, key: str) -> Sequence[str] | None:
-        """Return the values of a condition key, or None if the request does not have the key."""
         if key.startswith(_EXISTING_TAG):
             return _as_values(dict(self.existing_tags).get(key[len(_EXISTING_TAG) :]))
         if key.startswith(_REQUEST_TAG):
@@ -177,22 +176,18 @@ class RequestConditionKeys:
         return ("false",) if _UPLOAD_STEP_PARAMETERS & self.request.query.keys() else ("true",)
 
     def _new_bucket(self) -> BucketConfiguration:
-        """Return the configuration of a CreateBucket request, or an empty one for other
-        requests.
-        """
+        """Return the request's CreateBucket configuration, which is empty for other requests."""
         if self.action in _CREATE_BUCKET_ACTIONS:
             with suppress(S3Error):  # the operation rejects the body when it decodes it
                 return parse_create_bucket(self.request.document)
         return BucketConfiguration()
 
     def location(self) -> Sequence[str] | None:
-        """Return the location constraint of a CreateBucket request."""
         if self.action != _CREATE_BUCKET:
             return None
         return _nonempty_values(self._new_bucket().location_constraint or "")
 
     def bucket_tag_keys(self) -> Sequence[str] | None:
-        """Return the tag keys of a CreateBucket request."""
         return tuple(key for key, _ in self._new_bucket().tags) or None
 
     def inventory_fields(self) -> Sequence[str] | None:
@@ -207,7 +202,6 @@ class RequestConditionKeys:
         return inventory["fields"] or None
 
     def request_tag_keys(self) -> Sequence[str] | None:
-        """Return the keys of the object tags that the request sets."""
         return tuple(key for key, _ in self._request_tags()) or None
 
     def copy_source(self) -> Sequence[str] | None:

@@ -25,7 +25,7 @@ class KeyServices:
 
 @dataclass(slots=True)
 class Context:
-    """The per-process dependencies of operation handlers, which see only interfaces."""
+    """The services and settings of a gateway process that operation handlers use."""
 
     metadata: Metadata
     objects: Objects
@@ -33,7 +33,7 @@ class Context:
     randomness: Randomness
     region: str
     encryption: KeyServices | None = None
-    """None if this process has no keys, in which case requests for encryption are rejected."""
+    """The encryption key services. If None, requests for encryption are rejected."""
 
     @property
     def encrypts_everything(self) -> bool:
@@ -44,7 +44,5 @@ class Context:
 
     @property
     def default_encryption(self) -> str:
-        """The store-wide encryption for buckets without their own rule: "AES256", or "" for
-        none.
-        """
+        """The encryption for buckets without their own rule: "AES256", or "" for none."""
         return self.metadata.quotas.settings.default_encryption

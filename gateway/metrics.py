@@ -13,9 +13,7 @@ LATENCY_BOUNDS_SECONDS = (
 
 
 class Histogram(msgspec.Struct, array_like=True):
-    """A latency histogram: one count per upper bound (the last is +Inf) and the sum of all
-    values.
-    """
+    """A latency histogram: one count per upper bound (the last is +Inf), and the sum."""
 
     counts: list[int]
     total: float = 0.0
@@ -29,7 +27,6 @@ class Histogram(msgspec.Struct, array_like=True):
         self.total += value
 
     def add(self, other: "Histogram") -> None:
-        """Add another histogram's counts to this histogram."""
         self.counts = [a + b for a, b in zip(self.counts, other.counts, strict=True)]
         self.total += other.total
 
@@ -81,7 +78,6 @@ class RequestCounts(msgspec.Struct, array_like=True):
         return counts
 
     def add(self, other: "RequestCounts") -> None:
-        """Add another process's snapshot to this snapshot."""
         for name, theirs in other.operations.items():
             ours = self.operation(name)
             for code, count in theirs.codes.items():

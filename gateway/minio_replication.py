@@ -84,9 +84,7 @@ def source_version(request: S3Request) -> bytes:
 
 
 def with_source_version(cause: EventCause, source_version: bytes) -> EventCause:
-    """Return `cause` with a replica version ID built from the UUID saved when the upload
-    started.
-    """
+    """Return `cause` with its replica version ID derived from MinIO's version UUID."""
     if cause.replica is None or not source_version:
         return cause
     version_id = make_version_id(order_of(cause.replica.version_id), source_version)

@@ -63,17 +63,21 @@ class Operation(Generic[In, Out]):
     document_limit_bytes: int = 0
     """If positive, the whole body is read and verified before `decode` runs."""
     authorize_after_body: bool = False
-    """Policies can test the body, so a signed request's body is read before authorization."""
+    """Whether to read a signed request's body before authorization, so policies can test it."""
     length_required: bool = False
-    """Reject a request without Content-Length."""
+    """Whether a request without Content-Length is rejected."""
     body_checksums: bool = True
     """False if x-amz-checksum-* headers do not describe the body (CompleteMultipartUpload)."""
     authenticates_itself: bool = False
-    """The body carries the credentials (PostObject), so anonymous requests reach `handle`. The
-    handler verifies them before acting, and sets the request's principal and key."""
+    """Whether the credentials are in the body (PostObject), so anonymous requests reach `handle`.
+
+    The handler verifies them before acting, and sets the request's principal and key.
+    """
     handle_now: Callable[["Context", In], Out | None] | None = None
-    """A synchronous `handle` for requests without a body on the owner fast path. It returns None,
-    with no side effects, if it would have to wait."""
+    """An optional synchronous `handle` for a bucket owner's requests without a body.
+
+    It returns None, with no side effects, if it would have to wait.
+    """
 
 
 AnyOperation = Operation[Any, Any]

@@ -38,7 +38,7 @@ class _Route(NamedTuple):
     headers: tuple[tuple[str, str | None], ...]
     name: str
     operation: AnyOperation | None
-    """None for an S3 operation that Ostraka does not support."""
+    """The operation to run, or None if Ostraka does not support it."""
 
     def matches(self, query: Mapping[str, str], headers: Mapping[str, str]) -> bool:
         return _satisfies(self.query, query) and _satisfies(self.headers, headers)

@@ -46,9 +46,7 @@ class WebsiteEndpoint:
         self._domains = tuple(domain.lower() for domain in domains)
 
     async def __call__(self, http: HttpRequest) -> S3Response:
-        """Handle one request, rendering errors as HTML pages and applying the bucket's CORS
-        rules.
-        """
+        """Handle a website request, with CORS headers and with errors as HTML pages."""
         http.operation = WEBSITE
         try:
             response = await self._serve(http)
@@ -96,7 +94,7 @@ class WebsiteEndpoint:
             return await self._serve_fallback(http, website, key, s3_error)
 
     async def _serve_document(self, http: HttpRequest, key: str) -> S3Response:
-        """Return the object, or its redirect, which takes precedence over ranges and conditions."""
+        """Serve an object, or its redirect, which takes precedence over ranges and conditions."""
         redirect = _object_redirect(await self._read(http, "HEAD", key, {}))
         if redirect is not None:
             return redirect
@@ -163,13 +161,12 @@ class WebsiteEndpoint:
 
 
 def _object_redirect(response: S3Response) -> S3Response | None:
-    """Return a redirect if the object has a website redirect location, otherwise None."""
     target = dict(response.headers).get(WEBSITE_REDIRECT)
     return None if target is None else S3Response(MOVED, [("Location", target)])
 
 
 def _is_forwarded_header(name: str) -> bool:
-    """Return whether a header is passed on to the read. Signatures and keys are not."""
+    """Return whether a website request's header is passed to GetObject. Credentials are not."""
     return not name.startswith("x-amz-") and name != "authorization"
 
 

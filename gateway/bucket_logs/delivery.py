@@ -66,7 +66,7 @@ class BucketLogs:
         self._context = context
         self._verbs = {operation.name: operation_log_name(operation) for operation in operations}
         self._buffers: dict[tuple[BucketId, int], _LogBuffer] = {}
-        """Keyed by bucket ID and day, since a re-created bucket may belong to another account."""
+        """Log buffers by bucket ID (a re-created bucket may have another owner) and day."""
         self._buffered_bytes = 0
         self._deliveries: set[asyncio.Task[None]] = set()
         self._timer: asyncio.TimerHandle | None = None
@@ -139,9 +139,7 @@ class BucketLogs:
         return verb or _OTHER_VERBS.get(http.operation, "REST.{}.UNKNOWN").format(http.method)
 
     def _requester(self, access_key: str) -> str:
-        """Return the Requester field: an account root's canonical ID, or a user's or session's
-        ARN.
-        """
+        """Return the log's Requester field: a root's canonical ID, or a user or session ARN."""
         identity = self._context.metadata.cached_identity(access_key) if access_key else None
         if identity is None:
             return ""

@@ -22,7 +22,7 @@ _FLUSH_SECONDS = 0.5
 _FLUSH_LINES = 512
 _WAITING_BYTES_MAX = 8 * 1024 * 1024
 _PIPE_WRITE_BYTES = 4096
-"""PIPE_BUF. Writes up to this size are atomic, so workers' lines do not mix in a pipe."""
+"""The largest atomic write to a pipe (PIPE_BUF). It keeps workers' lines from mixing."""
 _AGENT_CHARACTERS_MAX = 256
 _TARGET_CHARACTERS_MAX = 2048
 _CLOSE_SECONDS = 5.0

@@ -37,7 +37,6 @@ class AdmissionControl:
         return True
 
     def leave(self, cost_bytes: int) -> None:
-        """Release the capacity of a finished request."""
         self.requests -= 1
         self.body_bytes -= cost_bytes
         assert self.requests >= 0

@@ -1,5 +1,7 @@
-"""The audit log: JSON lines, written to a file or a webhook, that record who did what to which
-bucket, object or identity. See ops/docs/audit-log.md for the format."""
+"""The audit log: JSON lines that record who did what to which bucket, object or identity.
+
+They go to a file or a webhook. See ops/docs/audit-log.md for the format.
+"""
 
 import asyncio
 import json

@@ -19,7 +19,7 @@ class BodySource(Protocol):
 
 
 class NoBody:
-    """The `RawBody` of requests without a body. All such requests share one instance."""
+    """An empty request body, shared by all requests that have none."""
 
     size_bytes: int | None = 0
 
@@ -34,7 +34,7 @@ class NoBody:
 
 
 class RequestBody:
-    """The `RawBody` that the HTTP protocol fills and the application reads.
+    """A request body that the connection fills and the application reads.
 
     While a reader waits for a body of known length, the socket writes directly into the reader's
     buffer (`direct_buffer`, `received_directly`). Otherwise bytes are passed to `feed` and

@@ -26,8 +26,10 @@ logger = logging.getLogger("ostraka.http")
 
 
 class ConnectionAcceptor:
-    """Accepts connections, completes their PROXY and TLS handshakes, and attaches a protocol to
-    each. uvicorn uses it in place of an `asyncio.Server`."""
+    """Accepts connections, completes PROXY and TLS handshakes, and starts the HTTP protocol.
+
+    uvicorn uses this class in place of an `asyncio.Server`.
+    """
 
     def __init__(
         self,
@@ -40,9 +42,11 @@ class ConnectionAcceptor:
         balancer: ConnectionBalancer | None,
         proxies: TrustedProxies | None = None,
     ) -> None:
-        """`connected` returns the number of established connections, and `make_room` closes idle
-        ones. Connections from `proxies` may start with a PROXY protocol header, which is passed to
-        `protocol` as `proxy_header`."""
+        """Create an acceptor. `connected` counts connections, and `make_room` closes idle ones.
+
+        Connections from `proxies` may start with a PROXY protocol header, which is passed to
+        `protocol` as `proxy_header`.
+        """
         self._listener = listener
         self._protocol = protocol
         self._tls = tls
@@ -54,7 +58,7 @@ class ConnectionAcceptor:
         self._pause: asyncio.TimerHandle | None = None
         self._check_timer: asyncio.TimerHandle | None = None
         self._adopted_listeners: set[socket.socket] = set()
-        """The listening sockets of offline workers on which this worker accepts."""
+        """The listening sockets of offline workers, whose connections this worker accepts."""
         self._loop = asyncio.get_running_loop()
 
     def open(self) -> None:
@@ -67,7 +71,6 @@ class ConnectionAcceptor:
             self._loop.add_reader(self._balancer.socket, self._receive_handovers)
 
     def publish_count(self) -> None:
-        """Publish this worker's connection count to the other workers."""
         if self._balancer is not None:
             self._balancer.publish_count(self._connection_count())
 

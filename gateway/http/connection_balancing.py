@@ -17,7 +17,10 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 
 TOLERANCE = 8
-"""A worker may hold an eighth more connections than another: a handover costs a small request."""
+"""A worker hands connections over only if it has over 1/TOLERANCE more than another.
+
+A handover costs as much as a small request.
+"""
 OFFLINE = 0xFFFFFFFF
 """The connection count that marks a worker as offline."""
 
@@ -35,8 +38,7 @@ def mark_offline(counts: int, number: int) -> None:
 
 
 def choose_worker(own_count: int, counts: Sequence[int]) -> int | None:
-    """Return the worker that should take a new connection, or None if the current worker, which has
-    `own_count` connections, should keep it."""
+    """Return the worker that should take a new connection, or None to keep it here."""
     fewest = min(counts)
     return counts.index(fewest) if own_count - fewest > fewest // TOLERANCE else None
 
@@ -51,9 +53,11 @@ class ConnectionBalancer:
         path_of: Callable[[int], str],
         listeners: Mapping[int, socket.socket] | None = None,
     ) -> None:
-        """`counts` is the descriptor from `create_shared_counts`. `path_of` returns a worker's Unix
-        socket path. `listeners` maps the other workers' numbers to their listening sockets. Raise
-        OSError on failure."""
+        """Join the port's workers as worker `number`. Raise OSError on failure.
+
+        `counts` is the descriptor from `create_shared_counts`. `path_of` returns a worker's Unix
+        socket path. `listeners` maps the other workers' numbers to their listening sockets.
+        """
         self._listeners = listeners or {}
         self._counts = memoryview(mmap.mmap(counts, 0)).cast("I")
         os.close(counts)
@@ -63,16 +67,14 @@ class ConnectionBalancer:
         if os.path.lexists(path):  # left by a previous worker
             os.unlink(path)
         self.socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
-        """Becomes readable when another worker hands over a connection."""
+        """The socket that becomes readable when another worker hands over a connection."""
         self.socket.setblocking(False)
         self.socket.bind(path)
 
     def publish_count(self, own_count: int) -> None:
-        """Publish this worker's connection count."""
         self._counts[self._number] = own_count
 
     def offline_listeners(self) -> set[socket.socket]:
-        """Return the listening sockets of the workers that are offline."""
         counts = self._counts.tolist()
         return {
             listener for number, listener in self._listeners.items() if counts[number] == OFFLINE

@@ -12,7 +12,6 @@ class ErrorResponse:
     message: str
 
     def document(self, request_id: str, host_id: str) -> bytes:
-        """Return the S3 error document as XML."""
         return (
             '<?xml version="1.0" encoding="UTF-8"?>\n'
             f"<Error><Code>{self.code}</Code><Message>{self.message}</Message>"

@@ -24,8 +24,7 @@ class RawBody(Protocol):
     """The Content-Length: 0 if there is no body, and None if it is chunked."""
 
     async def read_into(self, buffer: memoryview) -> int:
-        """Fill the buffer and return the number of bytes read, which is smaller only at the body's
-        end.
+        """Fill the buffer and return the byte count, which is short only at the body's end.
 
         The socket may write into the buffer until this call returns or is cancelled.
         """

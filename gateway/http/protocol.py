@@ -95,7 +95,6 @@ class HttpProtocol(asyncio.BufferedProtocol):
         _loop: asyncio.AbstractEventLoop | None = None,
         proxy_header: ProxyHeader = NO_HEADER,
     ) -> None:
-        """`proxy_header` is the PROXY protocol header that a trusted proxy sent, if any."""
         self._worker = worker
         self._server_state = server_state
         self._loop = _loop or asyncio.get_running_loop()
@@ -105,7 +104,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
         self._client = ClientInfo("", False)
         self._proxy_header = proxy_header
         self._proxies: TrustedProxies | None = None
-        """Set only if the peer is a trusted proxy, whose forwarding headers are then used."""
+        """The trusted proxies if the peer is one of them, so that forwarding headers are used."""
         self._pending = b""
         self._body: RequestBody | None = None
         self._request: HttpRequest | None = None
@@ -274,8 +273,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
         return self._phase, self._serial, unsent, pending, self._close_after
 
     def idle_since(self) -> float | None:
-        """Return the time at which the connection became idle, or None if it is busy or was just
-        opened.
+        """Return when the connection became idle, or None if it is busy or was just opened.
 
         Return infinity if it became idle after the last `sweep`.
         """

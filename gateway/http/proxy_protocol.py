@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from gateway.http.trusted_proxies import ClientInfo
 
 SIZE_BYTES_MAX: Final = 4096
-"""Longer headers are rejected. The addresses and TLS details take a few hundred bytes."""
+"""Maximum size of a PROXY header. Addresses and TLS details take a few hundred bytes."""
 _TEXT_PREFIX: Final = b"PROXY "
 _LINE_SIZE_BYTES_MAX: Final = 107
 _LINE: Final = re.compile(

@@ -18,7 +18,7 @@ _CONTENT_LENGTH_MAX = (1 << 63) - 1
 _HOST = re.compile(r"[A-Za-z0-9._~%:\[\]-]*")
 _FIRST_BYTES = frozenset(b"ABCDEFGHIJKLMNOPQRSTUVWXYZ\r")
 _HASH = ord("#")
-"""An int, because searching bytes for an int is faster than searching for bytes."""
+"""The byte "#", as an int because searching bytes for an int is faster."""
 _LINES_MAX = 512
 _LINE_CHARACTERS_MAX = 256
 _CACHEABLE_HEADERS = frozenset(
@@ -32,7 +32,7 @@ _HOSTS_MAX = 512
 
 
 class RequestHead(msgspec.Struct, eq=False, gc=False):
-    """A validated request line and headers. A body needs `content_length` or `chunked`."""
+    """A validated request line and headers. There is a body if `content_length` or `chunked`."""
 
     method: str
     target: bytes
@@ -202,7 +202,10 @@ def _origin_form(target: bytes, headers: dict[str, str]) -> bytes:
 
 
 def _framing(headers: dict[str, str], is_http11: bool) -> tuple[int | None, bool]:
-    """Return the Content-Length and whether the body is chunked. Reject both (RFC 9112, 6.3)."""
+    """Return the Content-Length and whether the body is chunked.
+
+    A request that has both is rejected (RFC 9112, 6.3).
+    """
     length = headers.get("content-length")
     coding = headers.get("transfer-encoding")
     if coding is not None:

@@ -13,14 +13,12 @@ from gateway.http.message import HttpRequest
 from placement.runtime.clock import Clock
 
 WATCHER_TIMEOUT_SECONDS: Final = 10.0
-"""A watcher that has not polled for this long is removed."""
+"""Time without a poll after which a request trace is stopped."""
 WATCHERS_MAX: Final = 8
 BUFFERED_REQUESTS_MAX: Final = 2000
 STATS_ENTRIES_MAX: Final = 1000
 OTHERS: Final = "…"
-"""The operation and bucket name under which requests are counted once `STATS_ENTRIES_MAX` is
-reached.
-"""
+"""The catch-all name for requests counted after `STATS_ENTRIES_MAX` is reached."""
 _KEY_CHARACTERS_MAX: Final = 1024
 
 
@@ -35,7 +33,6 @@ class TraceFilter(msgspec.Struct, frozen=True, array_like=True):
     slower_ms: float = 0.0
 
     def matches(self, request: HttpRequest) -> bool:
-        """Return whether a request passes the filter."""
         return (
             (not self.bucket or request.bucket == self.bucket)
             and request.key.startswith(self.key_prefix)
@@ -74,9 +71,7 @@ class OperationStats(msgspec.Struct, array_like=True):
 
 
 class TracePoll(msgspec.Struct, frozen=True, array_like=True):
-    """A named watcher's poll for traced requests. With `counts`, it asks for statistics instead of
-    individual requests.
-    """
+    """A client's poll for traced requests. With `counts`, it asks for statistics instead."""
 
     watcher: str
     counts: bool = False
@@ -125,8 +120,9 @@ class _Watcher:
 
 
 class RequestWatch:
-    """Collects finished requests for the watchers of one gateway process. Call `note` only while
-    `is_on` is set.
+    """Collects one process's finished requests for operators who are tracing them.
+
+    Call `note` only while `is_on` is set.
     """
 
     def __init__(self, clock: Clock) -> None:
@@ -145,9 +141,7 @@ class RequestWatch:
                 watcher.note(request, at_ms)
 
     def collect(self, poll: TracePoll) -> TraceSample:
-        """Return and clear what was collected for a watcher. Its first poll starts the
-        collection.
-        """
+        """Return and clear the requests traced for a client. Its first poll starts the trace."""
         watcher = self._watchers.get(poll.watcher)
         if watcher is None or watcher.poll != poll:
             if len(self._watchers) >= WATCHERS_MAX:

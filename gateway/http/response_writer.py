@@ -16,10 +16,13 @@ from placement.buffer import Buffer
 logger = logging.getLogger("ostraka.http")
 
 _JOIN_BYTES_MAX = 64 * 1024
-"""Larger bodies are written separately from the head, to avoid copying them."""
+"""Largest body that is joined to its head. Larger ones are written separately, uncopied."""
 _GATHERED_BYTES_MAX = 4096
-"""Smaller responses stay in the transport until the end of the loop iteration. Sending them earlier
-would wake a client, which could take the CPU while other responses are still pending."""
+"""Size below which a response stays buffered until the end of the event loop iteration.
+
+Sending it earlier would wake a client, which could take the CPU while other responses are still
+pending.
+"""
 _LAST_CHUNK = b"0\r\n\r\n"
 
 
@@ -94,8 +97,7 @@ class ResponseWriter:
     async def write_stream(
         self, request: HttpRequest, head: bytes, stream: ResponseStream, *, chunked: bool = False
     ) -> bool:
-        """Write a streamed response, waiting for the transport to drain after each group of
-        buffers.
+        """Write a streamed response, waiting for each group of buffers to drain.
 
         With `chunked`, each group is one HTTP chunk. Return False if the response is incomplete, in
         which case the caller must abort the connection.

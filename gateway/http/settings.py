@@ -16,7 +16,7 @@ class HttpSettings:
     linger_bytes_max: int = 16 * 1024 * 1024
     """Limit on the input that is discarded while the client reads the last response."""
     connections_max: int = 8192
-    """Above this limit, idle connections are closed, or else the new one is rejected."""
+    """Maximum connections. Beyond it, idle ones are closed, or else the new one is rejected."""
     descriptors_max: int = 1 << 20
     """The process's descriptor limit. A quarter is reserved for files and other sockets."""
     requests_max: int = 1024

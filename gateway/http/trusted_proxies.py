@@ -49,12 +49,11 @@ class TrustedProxies:
     """The addresses and networks of the proxies whose forwarding headers are trusted."""
 
     def __init__(self, networks: Sequence[str]) -> None:
-        """Raise ValueError if an entry is neither an IP address nor a network."""
+        """Parse the proxies' IP addresses and networks. Raise ValueError for other entries."""
         self._networks = tuple(ip_network(each.strip(), strict=False) for each in networks)
         self.trusts = lru_cache(maxsize=4096)(self._trusts)
 
     def _trusts(self, address: str) -> bool:
-        """Return whether an address belongs to a trusted proxy."""
         normalized = address_of(address)
         return normalized is not None and any(
             ip_address(normalized) in each for each in self._networks
@@ -84,7 +83,6 @@ class TrustedProxies:
         )
 
     def _from_x_forwarded(self, headers: Mapping[str, str], peer: str) -> _ForwardedValues:
-        """Determine the client from the X-Forwarded-* headers."""
         remote, hop = peer, 0
         if "x-forwarded-for" in headers:
             remote, hop = self._find_client(headers["x-forwarded-for"].split(","))
@@ -134,8 +132,10 @@ def address_of(node: str) -> str | None:
 
 
 def _value_at_hop(text: str, hop: int) -> str:
-    """Return the value that the proxy `hop` places from the end added. Use the first value if a
-    proxy replaced the header and left fewer."""
+    """Return the entry `hop` places from the end of a comma-separated forwarding header.
+
+    If there are too few entries, because a proxy replaced the header, return the first.
+    """
     values = text.split(",")
     return values[max(len(values) - 1 - hop, 0)].strip()
 

@@ -68,7 +68,6 @@ class WorkerState:
     ) -> None:
         self.application = application
         self.proxies = proxies
-        """The trusted proxies, or None if there are none."""
         self.settings = settings
         self.clock = clock
         self.finished = finished
@@ -98,12 +97,11 @@ class WorkerState:
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
-        """Start the periodic sweep on the running event loop."""
+        """Start checking connection timeouts periodically on the running event loop."""
         assert self._timer is None
         self._sweep()
 
     def stop(self) -> None:
-        """Stop the periodic sweep."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -115,7 +113,6 @@ class WorkerState:
         return f"{self._id:016X}"
 
     def error_response(self, error: ErrorResponse, request_id: str) -> S3Response:
-        """Build the response for an error of the HTTP layer."""
         response = S3Response(
             status=error.status,
             headers=[("Content-Type", "application/xml")],
@@ -136,8 +133,7 @@ class WorkerState:
         return response
 
     def make_room(self) -> bool:
-        """Close the longest-idle connections to make room for new ones. Return False if none is
-        idle.
+        """Close the longest-idle connections to make room. Return False if none is idle.
 
         Several are closed at once, because finding them scans all connections.
         """

@@ -24,7 +24,7 @@ from placement.buffer import Buffer
 from placement.runtime.tls import TlsFiles, client_context
 
 USER_AGENT: Final = "Ostraka"
-"""Sent with every request, because web application firewalls block requests without one."""
+"""The User-Agent of every request. Web application firewalls block requests without one."""
 _READ_SIZE_BYTES: Final = 64 << 10
 _HEAD_SIZE_BYTES_MAX: Final = 64 << 10
 _REQUEST_TARGET: Final = re.compile(r"[!-~]+")
@@ -36,7 +36,7 @@ _IDLE_SECONDS: Final = 30.0
 REQUEST_ERRORS: Final = (OSError, ValueError, httptools.HttpParserError)
 """The exceptions of a failed request: network errors, invalid URLs and malformed responses."""
 CONNECTION_CLOSED: Final = (ConnectionError, ssl.SSLError)
-"""A request on an idle connection raises one of these if the server has closed the connection."""
+"""The exceptions that show that the server has closed an idle connection."""
 
 
 class Origin(NamedTuple):
@@ -186,7 +186,6 @@ class Connection(asyncio.Protocol):
                     ) from None
 
     def mark_idle(self) -> None:
-        """Mark the connection as idle and ready for the next request."""
         self._response = None
         self.idle_since = asyncio.get_running_loop().time()
 
@@ -302,7 +301,7 @@ class ConnectionPool:
 
 
 def is_loopback_http(url: SplitResult) -> bool:
-    """Return whether a URL is HTTP to loopback, the only place for unencrypted secrets."""
+    """Return whether a URL is plain HTTP to this host, so secrets need no encryption."""
     host = url.hostname or ""
     try:
         return url.scheme == "http" and ipaddress.ip_address(host).is_loopback

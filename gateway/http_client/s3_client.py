@@ -86,8 +86,10 @@ class S3Client:
         stall_seconds: float = STALL_SECONDS,
         response_size_bytes_max: int = RESPONSE_SIZE_BYTES_MAX,
     ) -> None:
-        """`pinned_certificate` is the file of a pinned server certificate. A successful response
-        larger than `response_size_bytes_max` is an error."""
+        """Create a client that accepts successful responses up to `response_size_bytes_max`.
+
+        `pinned_certificate` is the file of a pinned server certificate.
+        """
         self._origin = Origin.from_url(url)
         self._credentials = credentials
         self._clock = clock
@@ -107,8 +109,7 @@ class S3Client:
         body: AsyncIterator[Buffer] | bytes = b"",
         size_bytes: int = 0,
     ) -> RemoteResponse:
-        """Sign and send a request, and return the response. Raise RemoteRequestError if there is
-        none.
+        """Sign and send a request. Raise RemoteRequestError if it gets no response.
 
         Header names must be lowercase and values Latin-1. Redirects are returned, not followed.
 

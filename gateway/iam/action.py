@@ -20,9 +20,7 @@ API_VERSIONS: Final = {"iam": "2010-05-08", "sts": "2011-06-15"}
 
 @dataclass(frozen=True, slots=True)
 class HttpContext:
-    """The HTTP request and gateway services behind an IAM or STS call that came over the
-    network.
-    """
+    """The HTTP request and gateway services of an IAM or STS call made over the network."""
 
     context: Context
     request: S3Request
@@ -80,15 +78,16 @@ class IamAction:
     is_listing: bool = False
     service: str = "iam"
     skips_authorization: bool = False
-    """Skip the standard permission check, because the action grants nothing that the caller lacks,
-    or because its handler does the authorization.
+    """Whether to skip the standard permission check.
+
+    Such an action grants nothing that the caller lacks, or its handler does the authorization.
     """
     allows_unsigned: bool = False
-    """The caller is authenticated by something other than a request signature."""
+    """Whether the caller is authenticated by something other than a request signature."""
     accepts_tags: bool = False
-    """The action creates an entity and accepts tags, which also require the Tag permission."""
+    """Whether the action creates an entity with tags, which also require the Tag permission."""
     can_rename: bool = False
-    """The action can change the entity's name or path."""
+    """Whether the action can change the entity's name or path."""
 
     def permissions(self, form: IamForm) -> tuple[str, ...]:
         """Return the policy actions that this request requires."""

@@ -34,7 +34,6 @@ class IamConditionKeys:
         }
 
     def values(self, key: str) -> Sequence[str] | None:
-        """Return the values of a condition key, or None if the request does not have the key."""
         values = self._extra_keys.get(key)
         if values is not None:
             return values

@@ -33,7 +33,6 @@ _USAGES = ("PermissionsPolicy", "PermissionsBoundary")
 
 
 def policy_arn(call: ActionCall) -> str:
-    """Return the request's required PolicyArn parameter."""
     return call.form.required("PolicyArn", length_max=_ARN_LENGTH_MAX, length_min=_ARN_LENGTH_MIN)
 
 
@@ -63,7 +62,7 @@ def parse_managed_document(call: ActionCall) -> str:
 
 
 def lists_only_boundaries(call: ActionCall) -> bool:
-    """Return whether the request lists only permissions boundaries, which are not supported."""
+    """Return whether a listing asks only for permissions boundaries, and so must be empty."""
     return call.form.choice("PolicyUsageFilter", _USAGES) == "PermissionsBoundary"
 
 

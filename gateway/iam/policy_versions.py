@@ -24,7 +24,7 @@ from gateway.metadata.identities.policies import pack_policy, unpack_policy
 
 _VERSION_ID_LENGTH_MAX: Final = 64
 _VERSION_NUMBER_LIMIT: Final = 10**18
-"""Larger than any version number. Subtracting from it sorts the newest version first."""
+"""A bound above all version numbers, from which they are subtracted to sort newest first."""
 _BUILT_IN_VERSION: Final = PolicyVersion(1, 0, b"")
 """The only version of a built-in policy."""
 
@@ -58,7 +58,6 @@ async def _get(call: ActionCall) -> ActionResult:
 
 
 async def _list(call: ActionCall) -> ActionResult:
-    """List a policy's versions, newest first."""
     all_versions = PolicyVersions(_BUILT_IN_VERSION)
     if managed_policy(policy_arn(call)) is None:
         all_versions = versions.versions_of((await find_customer_policy(call)).record)

@@ -74,7 +74,6 @@ class IamForm:
         length_min: int = 1,
         pattern: re.Pattern[str] | None = None,
     ) -> str:
-        """Validate and return a required string parameter."""
         value = self.text(name, length_max=length_max, length_min=length_min, pattern=pattern)
         if value is None:
             raise missing_parameter(name)
@@ -138,9 +137,7 @@ class IamForm:
         return number
 
     def members(self, name: str, *, count_max: int, length_max: int) -> tuple[str, ...]:
-        """Return the values of the list parameter `name`.member.N, in order and without
-        duplicates.
-        """
+        """Return the values of the list parameter `name`, in order and without duplicates."""
         values: list[str] = []
         for number in range(1, count_max + 2):
             value = self.text(f"{name}.member.{number}", length_max=length_max)
@@ -191,7 +188,6 @@ class IamForm:
 
     @property
     def has_tags(self) -> bool:
-        """Whether the request includes at least one tag."""
         return f"{_TAG}1.Key" in self._fields
 
     def limit(self) -> int:
@@ -199,9 +195,7 @@ class IamForm:
         return self.number("MaxItems", 1, ITEMS_MAX) or ITEMS_DEFAULT
 
     def marker(self) -> str:
-        """Decode the Marker parameter into the name after which the page starts, or "" if
-        absent.
-        """
+        """Decode the Marker parameter into the name after which the page starts, or ""."""
         value = self.text("Marker", length_max=_MARKER_LENGTH_MAX)
         if value is None:
             return ""
@@ -240,7 +234,6 @@ def parse_form(body: bytes) -> IamForm:
 
 
 def missing_parameter(name: str) -> IamError:
-    """Return the ValidationError for a missing required parameter."""
     return IamError(
         IamErrorCode.VALIDATION,
         f"1 validation error detected: Value null at '{_lower_first(name)}' failed to satisfy "

@@ -64,7 +64,6 @@ def policy_element(entity: IamEntity, attachments: int, *, with_tags: bool = Fal
 
 
 def built_in_policy_element(policy: ManagedPolicy, attachments: int) -> Element:
-    """Describe a built-in managed policy."""
     return {
         "PolicyName": policy.name,
         "PolicyId": policy.policy_id,

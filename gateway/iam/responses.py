@@ -14,9 +14,7 @@ _HEADERS: Final = (("Content-Type", "text/xml"),)
 
 
 class EntryMap(dict[str, int]):
-    """A map that is rendered as `<entry>` elements. An ordinary mapping is rendered as a
-    structure.
-    """
+    """A map that is rendered as `<entry>` elements, whereas other mappings are structures."""
 
 
 ResultValue = Union[str, int, bool, "Mapping[str, ResultValue | None]", "Sequence[ResultValue]"]
@@ -61,7 +59,6 @@ def success_response(
 def error_response(
     service: str, code: str, status: int, message: str, request_id: str
 ) -> S3Response:
-    """Render an IAM or STS error response."""
     fault_type = "Sender" if status < 500 else "Receiver"
     body = (
         f'<ErrorResponse xmlns="{NAMESPACES[service]}"><Error>{element("Type", fault_type)}'

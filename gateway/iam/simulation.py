@@ -77,7 +77,6 @@ def _as_principal(call: ActionCall, entity: IamEntity) -> Principal:
 
 
 async def _simulate_custom(call: ActionCall) -> ActionResult:
-    """Simulate the policies that are supplied in the request."""
     policies = _input_policies(call)
     if not policies:
         raise IamError(IamErrorCode.VALIDATION, "PolicyInputList must not be empty.")

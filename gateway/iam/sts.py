@@ -28,7 +28,6 @@ ASSUME_ROLE: Final = "sts:AssumeRole"
 
 
 def credentials_element(session: NewSession) -> ActionResult:
-    """Describe a session's temporary credentials for the response."""
     return {
         "AccessKeyId": session.access_key,
         "SecretAccessKey": session.secret,
@@ -62,7 +61,6 @@ def session_policy(call: ActionCall) -> bytes:
 
 
 def session_name(call: ActionCall) -> str:
-    """Validate and return the RoleSessionName parameter."""
     return call.form.required("RoleSessionName", length_max=64, length_min=2, pattern=_SESSION_NAME)
 
 
@@ -195,4 +193,4 @@ ACTIONS = (
     IamAction("GetSessionToken", _session_token, USER, service="sts", skips_authorization=True),
     IamAction("AssumeRole", _assume_role, ROLE, service="sts", skips_authorization=True),
 )
-"""AssumeRole does its own authorization, because the role's trust policy also applies."""
+"""The STS actions. AssumeRole authorizes itself, because the role's trust policy applies."""

@@ -55,9 +55,7 @@ def _untag(kind: EntityKind) -> ActionHandler:
 
 
 def _require_list(call: ActionCall, argument: str, given: tuple[object, ...]) -> None:
-    """Raise ValidationError if a list parameter is absent. An empty list is sent as its bare
-    name.
-    """
+    """Raise ValidationError if a list parameter is absent. An empty list has a bare name."""
     if not given and call.form.get(argument) is None:
         raise missing_parameter(argument)
 

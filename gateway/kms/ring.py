@@ -55,10 +55,10 @@ class KeyInfo:
 
 
 class KeyRing:
-    """The built-in `KeyService`. Each process has one, and calls `start` and `close` on its event
-    loop.
+    """The built-in key service, which keeps master keys in the metadata. One per process.
 
-    Decrypted master keys are cached until a watch reports a change. Missing keys are not cached.
+    Call `start` and `close` on the event loop. Decrypted master keys are cached until a watch
+    reports a change. Missing keys are not cached.
     """
 
     def __init__(
@@ -90,7 +90,6 @@ class KeyRing:
         self._watcher.start()
 
     async def close(self) -> None:
-        """Stop watching for changes to master keys."""
         await self._watcher.close()
 
     def _invalidate_all(self) -> None:

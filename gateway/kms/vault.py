@@ -78,7 +78,6 @@ class VaultTransit:
         self._cache: OrderedDict[tuple[str, bytes, bytes], tuple[float, bytes]] = OrderedDict()
 
     async def close(self) -> None:
-        """Close the connections to Vault."""
         self._client.close()
 
     async def new_data_key(self, key_id: str, context: bytes) -> DataKey:

@@ -57,9 +57,7 @@ class MinioCaller:
             return None
 
     async def list_all(self, kind: EntityKind) -> tuple[IamEntity, ...]:
-        """Return all of the account's entities of one type, sorted by name. Quotas bound the
-        list.
-        """
+        """Return the account's entities of one type, sorted by name. Quotas bound the list."""
         page = await self.identities.page(self.account_id, kind, limit=kind.quota)
         return page.entities
 

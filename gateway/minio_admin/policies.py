@@ -103,7 +103,6 @@ def _document(policy: IamEntity) -> Any:
 
 
 async def attach(caller: MinioCaller, request: MinioAdminRequest) -> Any:
-    """Attach policies to a user or group."""
     body = request.document()
     kind, name = _parse_user_or_group(body.get("user"), body.get("group"))
     names = await change_policies(
@@ -113,7 +112,6 @@ async def attach(caller: MinioCaller, request: MinioAdminRequest) -> Any:
 
 
 async def detach(caller: MinioCaller, request: MinioAdminRequest) -> Any:
-    """Detach policies from a user or group."""
     body = request.document()
     kind, name = _parse_user_or_group(body.get("user"), body.get("group"))
     names = await change_policies(
@@ -134,7 +132,6 @@ async def set_policies(caller: MinioCaller, request: MinioAdminRequest) -> None:
 
 
 def split_policy_names(text: str | None) -> list[str]:
-    """Split a comma-separated list of policy names."""
     return [each for each in (text or "").split(",") if each]
 
 

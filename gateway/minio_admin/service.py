@@ -114,7 +114,7 @@ class MinioAdmin:
         self._context = context
         self._provider_keys = provider_keys
         self._derivation_lock = asyncio.Lock()
-        """Serializes key derivations, each of which takes 64 MiB."""
+        """A lock that runs key derivations one at a time, because each takes 64 MiB."""
 
     async def __call__(self, request: S3Request, http: HttpRequest) -> S3Response:
         """Handle one request. Errors become error responses."""
@@ -179,9 +179,7 @@ class MinioAdmin:
     async def _authenticate(
         self, request: S3Request, http: HttpRequest
     ) -> tuple[Principal, str, bytes]:
-        """Return (principal, secret key, body). Any region is accepted, as MinIO clients send
-        none.
-        """
+        """Return (principal, secret key, body). MinIO clients send no region, so any is valid."""
         region = _REGION.search(request.headers["authorization"])
         claim = sigv4.parse_header(request, self._context.region if region is None else region[1])
         signed = await read_signed_body(self._context, claim, request, http)

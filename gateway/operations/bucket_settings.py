@@ -1,6 +1,4 @@
-"""Helpers shared by bucket operations for decoding their input and reading or updating the
-bucket.
-"""
+"""Helpers with which bucket operations decode their input and read or update the bucket."""
 
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -24,7 +24,6 @@ def decode_token(token: str) -> str:
 
 
 def invalid_token(token: str) -> S3Error:
-    """Return the InvalidArgument error for a malformed continuation token."""
     return invalid_argument(
         "continuation-token", token, "The continuation token provided is incorrect"
     )

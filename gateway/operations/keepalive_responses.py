@@ -18,7 +18,7 @@ from placement.buffer import Buffer
 KEEPALIVE_SECONDS: Final = 1.0
 """How long to wait before sending the response headers, and between runs of spaces."""
 _PADDING: Final = b" " * 64
-"""Many spaces are sent at once, because curl rounds its bytes-per-second measurement down."""
+"""Keep-alive whitespace. It is long because curl rounds its transfer rate down."""
 
 In = TypeVar("In")
 Out = TypeVar("Out")
@@ -40,7 +40,7 @@ class PendingResult(NamedTuple):
 def with_keepalive(
     handle: Callable[[Context, In, AnnounceHeaders], Coroutine[Any, Any, Out]],
 ) -> Callable[[Context, In], Awaitable[Out | PendingResult]]:
-    """Wrap an operation's handler so that it returns `PendingResult` if the work takes too long."""
+    """Wrap a handler so that it returns `PendingResult` if slow, letting the response start."""
 
     async def run(context: Context, params: In) -> Out | PendingResult:
         head: asyncio.Future[Headers] = asyncio.get_running_loop().create_future()
@@ -65,9 +65,7 @@ def with_keepalive(
 def encode_with_keepalive(
     encode: Callable[[Out], S3Response],
 ) -> Callable[[Out | PendingResult], S3Response]:
-    """Wrap an operation's encoder so that it also accepts the `PendingResult` that `with_keepalive`
-    may return.
-    """
+    """Wrap an operation's encoder so that it streams spaces for a `PendingResult`."""
 
     def run(result: Out | PendingResult) -> S3Response:
         if isinstance(result, PendingResult):
@@ -92,9 +90,7 @@ class KeepaliveStream:
         self._encode = encode
 
     async def chunks(self) -> AsyncIterator[Sequence[Buffer]]:
-        """Yield the XML declaration, which must precede any whitespace, then spaces and the
-        result.
-        """
+        """Yield the XML declaration, which must come first, then spaces, then the result."""
         declaration, work = DECLARATION.encode(), self._pending.result
         try:
             yield [declaration]

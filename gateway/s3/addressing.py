@@ -17,9 +17,7 @@ MAX_QUERY_PARAMETERS: Final = 128
 
 
 class ObjectAddress(msgspec.Struct, frozen=True, gc=False):
-    """The bucket and key of a request. `virtual_host` is true if the Host header named the
-    bucket.
-    """
+    """The bucket and key of a request. `virtual_host` means the Host header named the bucket."""
 
     bucket: str | None
     key: str | None
@@ -28,7 +26,7 @@ class ObjectAddress(msgspec.Struct, frozen=True, gc=False):
 
 _SERVICE: Final = ObjectAddress(None, None)
 _PERCENT: Final = ord("%")
-"""An int, because `x in bytes` tries to treat x as an int first, which makes bytes slower."""
+"""A byte as an int, because searching bytes for an int is faster."""
 _PLUS: Final = ord("+")
 _BAD_ESCAPE: Final = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 
@@ -79,9 +77,7 @@ def check_key_length(key: str) -> None:
 
 
 def bucket_of_host(host: str, domains: Sequence[str]) -> str | None:
-    """Return the bucket in a virtual-hosted-style host, or None if it is under none of
-    `domains`.
-    """
+    """Return the bucket in a virtual-hosted-style host, or None if outside `domains`."""
     name = host.lower()
     if name[-1:] != "]":  # an IPv6 literal without a port ends in "]"
         head, colon, port = name.rpartition(":")

@@ -14,7 +14,7 @@ from gateway.s3.errors import ErrorCode, S3Error
 FORM_LIMIT_BYTES: Final = 20 * 1024
 """Maximum size of a form without the file's content. Source: S3 API Reference, POST Object."""
 BOUNDARY_LIMIT_BYTES: Final = 256
-"""RFC 2046 allows 70 bytes, but some clients generate longer boundaries."""
+"""Maximum length of a form boundary. RFC 2046 allows 70 bytes, but some clients use more."""
 FILE_FIELD: Final = "file"
 
 _PIECE_BYTES: Final = 4 * 1024
@@ -119,7 +119,6 @@ class FormParser:
         return bytes(self._data)
 
     def feed(self, data: bytes) -> None:
-        """Parse the next bytes of the form."""
         assert not self.stopped
         self._data += data
         while not self.stopped and self._advance():
@@ -303,9 +302,7 @@ class FormFile:
             )
 
     async def _read_tail(self, data: bytes) -> None:
-        """Read to the end of the form. Fields after the file are ignored but must be well
-        formed.
-        """
+        """Read the rest of the form. Fields after the file are validated but ignored."""
         parser = FormParser(self._boundary, after_file=True)
         parser.feed(data)
         while not parser.stopped:

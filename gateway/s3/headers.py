@@ -253,7 +253,7 @@ def user_metadata(headers: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
 
 
 _CHARACTERS_PER_ENCODED_WORD: Final = 22
-"""At two bytes per character, this keeps an encoded word within RFC 2047's 75 characters."""
+"""Characters per RFC 2047 encoded word. At two bytes each, it stays within 75 characters."""
 
 
 def encode_rfc2047(value: str) -> str:

@@ -118,10 +118,10 @@ class Principal(msgspec.Struct, frozen=True):
     session: PrincipalSession | None = None
     tags: tuple[tuple[str, str], ...] = ()
     written_arn: str | None = None
-    """Passed on to `gateway.domain.policy.access_request.PolicyCaller`, which documents it."""
+    """The ARN by which old policies without unique IDs name this caller (see `PolicyCaller`)."""
 
     def __post_init__(self) -> None:
-        """Enable the owner fast path for an account root that carries no authorizer."""
+        """Let an account root without an authorizer skip policy checks on its own buckets."""
         if not self.fast_path_account:
             is_account_root = not self.user and self.authorizer is None and not self.role_arn
             msgspec.structs.force_setattr(

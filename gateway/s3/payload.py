@@ -39,7 +39,7 @@ _BODY_HEADERS: Final = frozenset({"content-md5", "x-amz-sdk-checksum-algorithm",
 _WITH_TRAILERS: Final = (STREAMING_SIGNED_TRAILER, STREAMING_UNSIGNED_TRAILER)
 _CHECKSUM_PREFIX: Final = "x-amz-checksum-"
 _CHECKSUM_MODE: Final = "x-amz-checksum-mode"
-"""Requests an object's checksum. It is the only checksum header that does not describe a body."""
+"""The header that requests an object's checksum. Unlike the others, it describes no body."""
 
 
 class UndecodedBody(Protocol):
@@ -93,7 +93,7 @@ async def buffer_unsized_body(raw: UndecodedBody) -> UndecodedBody:
 
 
 class Payload:
-    """A `message.DecodedBody` that decodes and verifies a raw body. Create one with `make_payload`."""
+    """A request body that is decoded and verified as it is read. Use `make_payload`."""
 
     def __init__(
         self,
@@ -285,9 +285,7 @@ class Payload:
                 return
 
     async def _read_ahead(self, *, at_end: bool = False) -> bool:
-        """Fill the scratch buffer. At the end of the raw body, return False if `at_end`, or
-        raise.
-        """
+        """Fill the scratch buffer. If the body has ended, return False if `at_end`, else raise."""
         if self._scratch is None:
             size_bytes = self._raw.size_bytes
             room = _READ_AHEAD_BYTES if size_bytes is None else min(size_bytes, _READ_AHEAD_BYTES)
@@ -391,9 +389,7 @@ def _decoded_size(headers: Mapping[str, str]) -> int:
 
 
 def declared_md5(headers: Mapping[str, str]) -> bytes | None:
-    """Return the decoded Content-MD5 header, if present. Raises InvalidDigest if it is
-    malformed.
-    """
+    """Return the decoded Content-MD5 header, or None. Raises InvalidDigest."""
     text = headers.get("content-md5")
     if text is None:
         return None

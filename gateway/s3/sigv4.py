@@ -61,7 +61,7 @@ _CACHED_PREFIX_LENGTH_MAX: Final = 512
 _HEX_64: Final = re.compile(r"[0-9a-fA-F]{64}", re.ASCII)
 _TIMESTAMP: Final = re.compile(r"\d{8}T\d{6}Z", re.ASCII)
 _ESCAPE: Final = "%(?:[0189A-F][0-9A-F]|2[0-9A-C]|3[A-F]|40|5[B-E]|60|7[B-DF])"
-"""Matches the escape of a byte that always needs one: not unreserved (RFC 3986) and not a slash."""
+"""Matches a percent-escape that is required: for a byte neither unreserved nor a slash."""
 _CANONICAL_PATH: Final = re.compile(rf"[A-Za-z0-9\-._~/]*(?:{_ESCAPE}[A-Za-z0-9\-._~/]*)*".encode())
 _CANONICAL_COMPONENT: Final = re.compile(
     rf"[A-Za-z0-9\-._~]*(?:(?:{_ESCAPE}|%2F)[A-Za-z0-9\-._~]*)*", re.ASCII
@@ -461,7 +461,6 @@ def _missing_field_error(fields: Mapping[str, str]) -> S3Error:
 
 
 def _signed_names(signed_headers: str) -> tuple[str, ...]:
-    """Split the SignedHeaders field into header names."""
     names = tuple(signed_headers.split(";", MAX_SIGNED_HEADERS))
     if len(names) > MAX_SIGNED_HEADERS:
         raise S3Error(ErrorCode.INVALID_REQUEST, "Too many signed headers.")

@@ -132,7 +132,7 @@ async def _put(context: Context, params: SetLifecycleInput) -> str:
 
 
 def _encode_put(minimum: str) -> S3Response:
-    """Encode the response. Like AWS, include the default minimum size, which Terraform checks."""
+    """Encode the PUT response, with the default minimum transition size that Terraform checks."""
     return S3Response(200, [(_MINIMUM_SIZE_HEADER, minimum or ALL_CLASSES)])
 
 

@@ -100,7 +100,7 @@ class EventStream:
     """
 
     def __init__(self, context: Context, params: ListenInput, entry: BucketEntry | None) -> None:
-        """`entry` is the bucket to watch, or None for all buckets of the account."""
+        """Create a stream for the bucket `entry`, or for all of the account's buckets if None."""
         self.size_bytes = ENDLESS
         self._context = context
         self._params = params
@@ -180,7 +180,7 @@ class _BucketNames:
         self._metastore = context.metadata.metastore
         self._account_id = account_id
         self.known: dict[bytes, tuple[str, BucketRecord] | None] = {}
-        """A value of None marks another account's bucket."""
+        """The names and records by bucket ID, with None for buckets of other accounts."""
 
     async def look_up(self, bucket_id: BucketId) -> tuple[str, BucketRecord] | None:
         """Return a bucket's name and its record at creation, or None if another account owns it."""

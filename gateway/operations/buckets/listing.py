@@ -69,7 +69,7 @@ class ListObjectsResult:
 
 
 class ListingInput(Protocol):
-    """The input of any listing operation, reduced to how its keys are encoded."""
+    """The input of a listing operation, as far as it determines how keys are encoded."""
 
     @property
     def url_encoded(self) -> bool:
@@ -255,7 +255,6 @@ def _contents_elements(output: ListObjectsResult) -> list[str]:
 
 
 def prefix_elements(prefixes: Sequence[bytes], params: ListingInput) -> list[str]:
-    """Render one `<CommonPrefixes>` element per prefix."""
     text = key_escaper(params)
     return [
         f"<CommonPrefixes><Prefix>{text(prefix.decode())}</Prefix></CommonPrefixes>"

@@ -1,5 +1,4 @@
-"""Event notification configurations: put and get. Commits queue the events, and the keeper delivers
-them.
+"""Event notification configurations: put and get. The keeper delivers the events.
 
 Source: S3 API Reference, PutBucketNotificationConfiguration.
 """

@@ -1,5 +1,4 @@
-"""Ownership controls of a bucket: put, get and delete. Without them, objects belong to their
-writers."""
+"""Bucket ownership controls: put, get and delete. By default, writers own their objects."""
 
 from dataclasses import dataclass
 
@@ -25,7 +24,7 @@ from gateway.s3.xml import element, xml_response
 
 @dataclass(frozen=True, slots=True)
 class SetOwnershipInput:
-    """Input of PutBucketOwnershipControls, and of DeleteBucketOwnershipControls (with "")."""
+    """Input of PutBucketOwnershipControls, or of DeleteBucketOwnershipControls if empty."""
 
     target: BucketTarget
     ownership: str

@@ -99,9 +99,7 @@ async def _get_status(context: Context, params: BucketTarget) -> bool:
 
 
 def is_public_bucket(entry: BucketEntry) -> bool:
-    """Return whether the bucket is public through its policy or through an ACL that is in
-    effect.
-    """
+    """Return whether the bucket is public through its policy or an ACL that is in effect."""
     record = entry.record
     if entry.policy is not None and is_public(entry.policy):
         return True

@@ -21,7 +21,7 @@ BlockSettings = tuple[bool, bool, bool, bool]
 
 @dataclass(frozen=True, slots=True)
 class SetPublicAccessBlockInput:
-    """Input of PutPublicAccessBlock, and of DeletePublicAccessBlock (with None)."""
+    """Input of PutPublicAccessBlock, or of DeletePublicAccessBlock if the settings are None."""
 
     target: BucketTarget
     block: BlockSettings | None

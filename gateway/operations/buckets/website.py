@@ -28,7 +28,7 @@ from gateway.s3.xml import xml_response
 
 @dataclass(frozen=True, slots=True)
 class SetWebsiteInput:
-    """Input of PutBucketWebsite, and of DeleteBucketWebsite (with None)."""
+    """Input of PutBucketWebsite, or of DeleteBucketWebsite if the configuration is None."""
 
     target: BucketTarget
     website: Website | None = None
@@ -41,7 +41,6 @@ def _decode_put(request: S3Request) -> SetWebsiteInput:
 
 
 def build_website(fields: WebsiteFields) -> Website:
-    """Build a website configuration from the fields parsed from its XML."""
     redirect_all = fields.get("redirect_all")
     return Website(
         redirect_all=None if redirect_all is None else Redirect(**redirect_all),

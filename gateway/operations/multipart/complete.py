@@ -274,9 +274,7 @@ def _compute_checksum(upload: UploadRecord, chosen: Sequence[PartEntry]) -> Chec
 def _check_object_checksum(
     params: CompleteUploadInput, upload: UploadRecord, computed: Checksum
 ) -> None:
-    """Check the object checksum and checksum type that the client sent against the computed
-    ones.
-    """
+    """Check the client's object checksum and checksum type against the computed ones."""
     if params.checksum_type is not None and params.checksum_type.value != computed.type:
         raise S3Error(
             ErrorCode.INVALID_REQUEST,

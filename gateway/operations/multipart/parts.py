@@ -35,7 +35,7 @@ from placement.ids import GroupId, UploadId
 DEFAULT_ALGORITHM = ChecksumAlgorithm.CRC64NVME
 """The checksum computed for uploads that specify none, so that every object has a checksum."""
 STALE_COMPLETION_MS = 60_000
-"""The age at which a completion counts as interrupted, so that a new part reopens the upload."""
+"""Age at which a CompleteMultipartUpload counts as interrupted, so new parts are accepted."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,9 +159,7 @@ async def part_data_key(
 
 
 class PartDigests:
-    """The digests of a part: those that the request needs, plus the upload's checksum if
-    different.
-    """
+    """The running digests of a part: those the request needs, plus the upload's checksum."""
 
     def __init__(self, request_digests: Digests, algorithm: ChecksumAlgorithm) -> None:
         self._request_digests = request_digests
@@ -192,9 +190,7 @@ class PartDigests:
 
     @property
     def declared(self) -> tuple[str, bytes]:
-        """The client's checksum as (algorithm, value) if not the upload's algorithm, or ("",
-        b"").
-        """
+        """The client's (algorithm, checksum) if it differs from the upload's, else ("", b"")."""
         value = self._request_digests.checksum
         if self._upload_digests is None or self._request_digests.algorithm is None or value is None:
             return "", b""

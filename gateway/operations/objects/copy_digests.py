@@ -28,7 +28,7 @@ async def copy_digests(
     source: ObjectRecord,
     source_key: bytes | None,
 ) -> CopyDigests:
-    """Return a copy's ETag and checksum, reading the source only if its own do not apply.
+    """Return a copy's ETag and checksum, reading the source only if they cannot be reused.
 
     S3 writes a copy as a single part: its ETag is the MD5 of the bytes, and its checksum covers all
     of them (API Reference, "Object"; User Guide, "Checking object integrity"). A multipart object

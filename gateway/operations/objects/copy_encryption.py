@@ -57,9 +57,7 @@ class CopyPlan(NamedTuple):
 
 
 class CopyDestination(NamedTuple):
-    """The destination of a copy whose data is rewritten. `record` lacks the data-dependent
-    fields.
-    """
+    """The destination of a copy that is rewritten. `record` lacks the data-dependent fields."""
 
     entry: BucketEntry
     key: str

@@ -283,7 +283,7 @@ async def _delete_versioned(
     outcomes: list[DeleteItemResult | S3Error],
     cause: EventCause,
 ) -> None:
-    """Delete from a versioned bucket with one commit each, in request order for each key."""
+    """Delete from a versioned bucket, one commit per item, keeping each key's items in order."""
     by_key: dict[str, list[tuple[int, DeleteItem]]] = {}
     for position, each in items:
         by_key.setdefault(each.key, []).append((position, each))

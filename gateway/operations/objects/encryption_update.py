@@ -1,5 +1,4 @@
-"""UpdateObjectEncryption: encrypts an object's data key with another master key. The object's bytes
-do not change.
+"""UpdateObjectEncryption: rewraps an object's data key without changing the object's data.
 
 Source: S3 API Reference, UpdateObjectEncryption.
 """

@@ -36,7 +36,6 @@ def format_expiration(entry: BucketEntry, key: str, record: ObjectRecord) -> str
 
 
 def expiration_headers(expiration: str) -> Headers:
-    """Return the x-amz-expiration header, or no headers if `expiration` is empty."""
     return [("x-amz-expiration", expiration)] if expiration else []
 
 

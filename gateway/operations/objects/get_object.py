@@ -283,7 +283,7 @@ def _no_such_part(number: int, count: int) -> S3Error:
 async def _read_body(
     context: Context, record: ObjectRecord, window: ResponseRange, data_key: bytes | None
 ) -> bytes | ResponseStream:
-    """Read a range as bytes if available immediately, or as a stream whose start is verified."""
+    """Read a range as bytes if available at once, or as a stream with a verified first chunk."""
     if data_key is not None:
         return await read_range(context, record, data_key, window.offset, window.length)
     if record.data is not None:

@@ -45,7 +45,7 @@ WEBSITE_REDIRECT: Final = "x-amz-website-redirect-location"
 _REDIRECT_LENGTH_MAX: Final = 2048
 
 http_date = lru_cache(maxsize=4096)(format_http_date)
-"""A cached `format_http_date`."""
+"""`format_http_date` with a cache of recent results."""
 
 
 @dataclass(frozen=True, slots=True)

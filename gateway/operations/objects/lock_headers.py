@@ -103,5 +103,4 @@ def format_legal_hold(hold: bool) -> str:
 
 
 def bypasses_governance(headers: Mapping[str, str]) -> bool:
-    """Return whether the request has x-amz-bypass-governance-retention set to true."""
     return headers.get(BYPASS, "").lower() == "true"

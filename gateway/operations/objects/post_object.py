@@ -74,7 +74,7 @@ _HEADER_FIELDS: Final = frozenset(
     }
 )
 _HEADER_NAMES: Final = {"acl": "x-amz-acl"}
-"""Maps a form field to its header where the names differ."""
+"""Maps form field names to the header names that they stand for, where the two differ."""
 _STATUSES: Final = {"200": 200, "201": 201}
 _NANOSECONDS_PER_SECOND: Final = 1_000_000_000
 

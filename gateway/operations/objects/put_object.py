@@ -74,9 +74,9 @@ from gateway.s3.message import Principal, S3Request, S3Response
 from gateway.s3.payload import Payload
 
 OPTIMISTIC_SIZE_BYTES_MAX = 64 << 10
-"""Maximum size of an optimistic write.
+"""Maximum size of a PUT that assumes its key is new and skips the metadata read.
 
-Larger bodies gain little from skipping the metadata read, and lose more if the write is repeated.
+Larger bodies gain little from skipping the read, and lose more if the write is repeated.
 """
 OBJECT_SIZE_BYTES_MAX = 5 << 30
 """Maximum body size of a single PUT. Source: S3 User Guide, "Uploading objects"."""
@@ -132,7 +132,9 @@ class ObjectWrite(msgspec.Struct, frozen=True, gc=False):
     encryption_key: ObjectEncryptionKey | None = None
     storage: StorageChoice = StorageChoice()
     presumed: bool = False
-    """True for an optimistic write, which uses the cached bucket and assumes a new key."""
+    """Whether the write skipped its metadata read, using the cached bucket and assuming a new
+    key.
+    """
 
 
 class CommittedObject(msgspec.Struct, frozen=True, gc=False):

@@ -24,9 +24,7 @@ DELETE_MARKER = "x-amz-delete-marker"
 
 @dataclass(frozen=True, slots=True)
 class ObjectTarget:
-    """The object that a request addresses, and the caller. `version` is None for the current
-    one.
-    """
+    """The object that a request addresses, and the caller. A `version` of None is current."""
 
     bucket: str
     key: str
@@ -35,9 +33,7 @@ class ObjectTarget:
 
 
 def decode_object_target(request: S3Request) -> ObjectTarget:
-    """Decode the request's object, version and caller. Raises InvalidArgument for a bad version
-    ID.
-    """
+    """Decode the request's object, version and caller. Raises InvalidArgument."""
     assert request.bucket is not None
     assert request.key is not None
     return ObjectTarget(
@@ -112,7 +108,6 @@ def no_such_version(key: str, version: bytes) -> S3Error:
 
 
 def marker_headers(marker: ObjectRecord) -> Headers:
-    """Return the headers that identify a delete marker."""
     return [(DELETE_MARKER, "true"), (VERSION_ID, version_text(marker.version_id))]
 
 
@@ -135,5 +130,4 @@ def written_version_id(record: ObjectRecord) -> str:
 
 
 def version_headers(version_id: str) -> Headers:
-    """Return the x-amz-version-id header, or no headers if the version ID is empty."""
     return [(VERSION_ID, version_id)] if version_id else []

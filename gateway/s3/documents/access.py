@@ -34,9 +34,7 @@ _BLOCK_SETTINGS: Final = (
 
 
 class RequestedGrant(NamedTuple):
-    """An unresolved grant from a request. `kind` is CanonicalUser, AmazonCustomerByEmail or
-    Group.
-    """
+    """An unresolved ACL grant. `kind` is CanonicalUser, AmazonCustomerByEmail or Group."""
 
     kind: str
     value: str
@@ -103,5 +101,4 @@ def parse_public_access_block(text: bytes) -> tuple[bool, bool, bool, bool]:
 
 
 def public_access_block_elements(block: tuple[bool, bool, bool, bool]) -> list[str]:
-    """Render the child elements of a PublicAccessBlockConfiguration."""
     return [boolean_element(name, on) for name, on in zip(_BLOCK_SETTINGS, block, strict=True)]

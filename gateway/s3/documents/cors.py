@@ -10,7 +10,7 @@ from gateway.s3.errors import invalid_request
 from gateway.s3.xml import element
 
 CORS_DOCUMENT_LIMIT_BYTES: Final = 64 * 1024
-"""Source: S3 User Guide, "Using cross-origin resource sharing": at most 64 KB."""
+"""Maximum size of a CORS configuration (S3 User Guide, "Using cross-origin resource sharing")."""
 RULES_MAX: Final = 100
 ID_LENGTH_MAX: Final = 255
 METHODS: Final = ("GET", "PUT", "HEAD", "POST", "DELETE")
@@ -103,7 +103,6 @@ def _parse_max_age(text: str | None) -> int | None:
 
 
 def rule_element(rule: CorsRuleDocument) -> str:
-    """Render a rule as a CORSRule element."""
     parts = [element("ID", rule.id)] if rule.id else []
     parts += [element("AllowedHeader", value) for value in rule.headers]
     parts += [element("AllowedMethod", value) for value in rule.methods]

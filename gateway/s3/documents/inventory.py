@@ -24,9 +24,9 @@ _OPTIONAL_ELEMENTS: Final = frozenset({"Filter", "OptionalFields"})
 _ID: Final = re.compile(r"[A-Za-z0-9._-]{1,64}")
 _BUCKET_ARN: Final = re.compile(r"arn:aws[a-z-]*:s3:::([a-z0-9][a-z0-9.-]{1,61}[a-z0-9])")
 _PREFIX_SIZE_BYTES_MAX: Final = 512
-"""Leaves room in a report's key for the generated suffix of up to 200 bytes."""
+"""Maximum report prefix size, leaving room in the key for a suffix of up to 200 bytes."""
 _FILTER_SIZE_BYTES_MAX: Final = 1024
-"""The maximum key size. With the limit on key IDs, it caps a bucket's configurations at 4 MiB."""
+"""Maximum filter size. With the limit on key IDs, it caps a bucket's configurations at 4 MiB."""
 _KEY_ID_SIZE_BYTES_MAX: Final = 2048
 _FORMATS: Final = ("CSV", "ORC", "Parquet")
 _KMS: Final = "aws:kms"
@@ -137,7 +137,6 @@ def _parse_encryption(node: "etree._Element") -> InventoryFields:
 
 
 def inventory_elements(fields: InventoryFields) -> list[str]:
-    """Render the child elements of an InventoryConfiguration."""
     encryption = ""
     if fields["encryption"]:
         form = "<SSE-S3/>"

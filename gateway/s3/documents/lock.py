@@ -9,9 +9,7 @@ _MODES: Final = ("GOVERNANCE", "COMPLIANCE")
 
 
 def parse_lock(text: bytes) -> tuple[str, int, str] | None:
-    """Parse an ObjectLockConfiguration into (mode, count, "Days" or "Years"), or None if no
-    rule.
-    """
+    """Parse an ObjectLockConfiguration into (mode, count, unit), or None without a rule."""
     children = children_of(
         parse_document(text, "ObjectLockConfiguration"), ("ObjectLockEnabled", "Rule")
     )

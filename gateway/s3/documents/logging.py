@@ -7,7 +7,7 @@ from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.xml import element
 
 _PREFIX_LENGTH_MAX: Final = 800
-"""Leaves room in a 1,024-byte key for the generated suffix of up to 160 bytes."""
+"""Maximum log prefix size, leaving room in a 1,024-byte key for a suffix of 160 bytes."""
 _PARTITIONED: Final = "PartitionedPrefix"
 _SOURCE: Final = "PartitionDateSource"
 _TIMES: Final = ("EventTime", "DeliveryTime")
@@ -54,7 +54,6 @@ def parse_logging(text: bytes) -> LoggingFields | None:
 
 
 def logging_elements(fields: LoggingFields) -> list[str]:
-    """Render the child elements of a BucketLoggingStatus."""
     partition = fields["partition"]
     keys = ""
     if partition:

@@ -20,7 +20,7 @@ from gateway.s3.xml import element
 
 NOTIFICATION_DOCUMENT_LIMIT_BYTES: Final = 1024 * 1024
 RULES_MAX: Final = 100
-"""Source: S3 User Guide, "Amazon S3 Event Notifications"."""
+"""Maximum number of rules. Source: S3 User Guide, "Amazon S3 Event Notifications"."""
 _ID_LENGTH_MAX: Final = 255
 _VALUE_LENGTH_MAX: Final = 1024
 _KINDS: Final = ("Topic", "Queue", "CloudFunction")

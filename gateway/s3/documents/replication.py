@@ -23,7 +23,10 @@ from gateway.s3.xml import element
 
 REPLICATION_DOCUMENT_LIMIT_BYTES: Final = 2 * 1024 * 1024
 RULES_MAX: Final = 1000
-"""Source of this limit and the size limit: S3 API Reference, "ReplicationConfiguration"."""
+"""Maximum number of rules.
+
+Source of this limit and the size limit: S3 API Reference, "ReplicationConfiguration".
+"""
 _ID_LENGTH_MAX: Final = 255
 _PREFIX_LENGTH_MAX: Final = 1024
 _ROLE_LENGTH_MAX: Final = 2048

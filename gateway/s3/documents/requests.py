@@ -123,9 +123,7 @@ def parse_delete(text: bytes) -> DeleteDocument:
 
 
 def _is_quiet(text: str) -> bool:
-    """Parse the Quiet element, also accepting the XML Schema forms 1 and 0 that some clients
-    send.
-    """
+    """Parse the Quiet element, also accepting the forms 1 and 0 that some clients send."""
     return text == "1" or (text != "0" and parse_boolean(text))
 
 

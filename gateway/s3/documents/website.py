@@ -10,7 +10,10 @@ from gateway.s3.errors import ErrorCode, S3Error, invalid_value
 from gateway.s3.xml import element, optional_element
 
 WEBSITE_DOCUMENT_LIMIT_BYTES: Final = 128 * 1024
-"""Source: S3 User Guide, "Configuring a webpage redirect": at most 128 KB, at most 50 rules."""
+"""Maximum size of a website configuration.
+
+Source of this limit and the rule limit: S3 User Guide, "Configuring a webpage redirect".
+"""
 RULES_MAX: Final = 50
 _TEXT_LENGTH_MAX: Final = 1024
 _CODE: Final = re.compile(r"[0-9]{3}")
