@@ -203,7 +203,9 @@ class Gateway:
         http: HttpRequest,
         verified: VerifiedSignature,
     ) -> S3Response:
-        """Execute a bucket owner's request without policy checks, or with them if not the owner."""
+        """Execute a request without policy checks, falling back to them if the caller is no
+        owner.
+        """
         try:
             return await self._execute(operation, request, http, verified)
         except NotBucketOwner:
