@@ -20,11 +20,11 @@ import pytest
 from ops.machine.etcd.program import read_etcd_version
 from placement.metastore.etcd.versions import minor_of
 from tests.functional.etcd_faults import ETCD_PORT, await_success, etcdctl, status_of, voter_ids
+from tests.support.doubles.machine_commands import fake_etcd
 from tests.support.health_oracle import HealthOracle
 from tests.support.local_cluster import etcd_binary
 from tests.support.machines import killed_at_the_end, new_machines, start_cluster
 from tests.support.waiting import eventually
-from tests.unit.ops.machine.test_commands import fake_etcd
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
 PAGE = Path(__file__).parents[2] / "ops" / "docs" / "etcd.md"

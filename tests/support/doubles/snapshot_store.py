@@ -28,9 +28,9 @@ from placement.metastore.transactions import EVERYTHING_AFTER
 from placement.schemes import Scheme
 from storage_node.formats.shard import decode_envelope
 from storage_node.interface import ShardId
+from tests.support.doubles.manual_clock import ManualClock
 from tests.support.doubles.memory_node import MemoryNode
 from tests.support.doubles.metadata_doubles import SeededRandomness
-from tests.unit.ops.keeper.repair.test_scrub_job import ManualClock
 
 DRIVES = [DriveId(bytes([n]) * 16) for n in range(1, 7)]
 CLUSTER_ID, CLUSTER_KEY = b"c" * 16, b"k" * 32

@@ -6,31 +6,12 @@ import pytest
 
 from ops.admin.drives.edits import require_empty
 from ops.admin.drives.out import plan_out
-from ops.admin.drives.views import DriveView
 from placement.cluster_map import ClusterMap, DriveState
 from placement.map_changes import MapChangeError, drain, first_map, mark_out
 from placement.schemes import Scheme
 from tests.support.doubles.cluster_maps import ids, record
+from tests.support.doubles.drive_views import views
 from tests.support.error_codes import raises_code
-
-
-def views(cluster: ClusterMap, conditions: dict[int, str]) -> list[DriveView]:
-    return [
-        DriveView(
-            drive=place.drive_id,
-            slot=place.slot,
-            node=place.node,
-            host=place.host,
-            zone=place.zone,
-            path="/d",
-            state=place.state.value,
-            condition=conditions.get(place.slot, "up"),
-            capacity_bytes=0,
-            free_bytes=0,
-            shards=0,
-        )
-        for place in cluster.drives
-    ]
 
 
 def seven_drive_map() -> ClusterMap:

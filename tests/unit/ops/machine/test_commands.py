@@ -33,20 +33,8 @@ from ops.machine.options import (
 from placement.runtime.tls import server_context
 from storage_node.formats.identity import IDENTITY_NAME
 from tests.support.doubles.certificates import certificate_for_loopback
+from tests.support.doubles.machine_commands import error_of, fake_etcd
 from tests.support.doubles.machine_directories import first_machine
-
-
-def fake_etcd(directory: Path, version: str) -> str:
-    program = directory / "etcd"
-    program.write_text(f"#!/bin/sh\necho 'etcd Version: {version}'\n")
-    program.chmod(0o755)
-    return str(program)
-
-
-def error_of(*argv: str) -> str:
-    done = CliRunner().invoke(app, list(argv))
-    assert done.exit_code == 2
-    return done.stderr
 
 
 def test_etcd_with_known_bugs_is_rejected_with_install_instructions(

@@ -26,7 +26,7 @@ from placement.metastore.memory import MemoryMetastore
 from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.schemes import Scheme
 from tests.support.doubles.cluster_maps import record
-from tests.unit.ops.store.test_drive_matching import format_drive
+from tests.support.doubles.drive_directories import format_drive
 
 KEY, CLUSTER_ID = b"k" * 32, b"c" * 16
 

@@ -14,7 +14,7 @@ from placement.metastore.memory import MemoryMetastore
 from placement.runtime.clock import SystemClock
 from placement.schemes import Scheme
 from storage_node.interface import DriveCondition, DriveReport
-from tests.unit.ops.store.test_metadata_age import CLUSTER_ID, KEY, drive_in
+from tests.support.doubles.drive_directories import CLUSTER_ID, KEY, drive_in
 
 HOSTS, DRIVES_PER_HOST = ("a", "b", "c"), 4
 

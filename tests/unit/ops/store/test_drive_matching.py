@@ -3,7 +3,6 @@
 import os
 import random
 import shutil
-from dataclasses import replace
 
 import pytest
 
@@ -17,9 +16,10 @@ from ops.store.directory import (
     write_marker,
 )
 from ops.store.drive_list import with_drive, without_drives
-from placement.ids import DriveId, Slot
+from placement.ids import Slot
 from placement.runtime.clock import SystemRandomness
-from storage_node.formats.identity import IDENTITY_NAME, DriveIdentity
+from storage_node.formats.identity import IDENTITY_NAME
+from tests.support.doubles.drive_directories import format_drive
 
 
 def open_store(path, drives=(), count=None):
@@ -27,12 +27,6 @@ def open_store(path, drives=(), count=None):
     opened = open_directory(path, given, SystemRandomness())
     os.close(opened.lock)
     return opened
-
-
-def format_drive(directory, cluster_id, slot, **fields):
-    directory.mkdir(exist_ok=True)
-    identity = DriveIdentity(cluster_id, DriveId(bytes([slot]) * 16), Slot(slot), 1, False)
-    (directory / IDENTITY_NAME).write_bytes(replace(identity, **fields).encode())
 
 
 def names(directory):

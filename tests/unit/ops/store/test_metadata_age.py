@@ -12,13 +12,12 @@ from gateway.metadata import keys
 from gateway.metadata.records import decode, encode
 from gateway.metadata.snapshots import RebuiltRecord, SnapshotState
 from ops.store.metadata_age import hold_deletion, hold_if_older, read_metadata_state
-from placement.ids import DriveId, Slot
+from placement.ids import DriveId
 from placement.membership.records import CLUSTER, cluster_record
 from placement.membership.records import encode as encode_membership
 from placement.metastore.interface import Put, Txn
 from placement.metastore.memory import MemoryMetastore
-from placement.runtime.clock import SystemClock, SystemRandomness
-from storage_node.formats.identity import create_identity
+from placement.runtime.clock import SystemClock
 from storage_node.formats.metadata_mark import (
     MARK_NAME,
     MetadataMark,
@@ -28,23 +27,9 @@ from storage_node.formats.metadata_mark import (
     read_newest_mark,
 )
 from storage_node.io.files import RealFiles
+from tests.support.doubles.drive_directories import CLUSTER_ID, KEY, drive_in
 
-CLUSTER_ID = b"c" * 16
-KEY = bytes(32)
 MARK = MetadataMark(CLUSTER_ID, 1, 40, 3, 7)
-
-
-def drive_in(directory: Path) -> DriveId:
-    directory.mkdir()
-    return create_identity(
-        RealFiles(),
-        SystemRandomness(),
-        str(directory),
-        cluster_id=CLUSTER_ID,
-        slot=Slot(0),
-        incarnation=1,
-        adopted_by_drives_flag=True,
-    ).drive
 
 
 def test_mark_encoding() -> None:

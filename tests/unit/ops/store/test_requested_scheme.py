@@ -17,7 +17,7 @@ from placement.metastore.memory import MemoryMetastore
 from placement.runtime.clock import SystemClock
 from placement.schemes import Scheme
 from tests.support.doubles.cluster_maps import record
-from tests.unit.ops.admin.test_drive_out import views
+from tests.support.doubles.drive_views import views
 
 
 def test_lower_redundancy_requires_an_explicit_option() -> None:

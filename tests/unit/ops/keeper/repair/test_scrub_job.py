@@ -20,7 +20,7 @@ from placement.errors import PeerUnavailable
 from placement.ids import BlobId, DriveId
 from placement.metastore.interface import Put, Txn
 from placement.metastore.memory import MemoryMetastore
-from placement.runtime.clock import SystemClock, SystemRandomness
+from placement.runtime.clock import SystemRandomness
 from storage_node.formats.shard import ShardEnvelope, decode_envelope, encode_envelope, is_intact
 from storage_node.interface import (
     DriveCondition,
@@ -30,27 +30,12 @@ from storage_node.interface import (
     ShardId,
     ShardInfo,
 )
+from tests.support.doubles.manual_clock import ManualClock
 from tests.support.doubles.memory_node import MemoryNode
 
 DRIVES = [DriveId(bytes([n]) * 16) for n in range(1, 7)]
 STRIPE = 4096
 PARTITIONS = 64
-
-
-class ManualClock(SystemClock):
-    """A clock that advances only when the test sets it or a task sleeps."""
-
-    def __init__(self) -> None:
-        self.now = 1_000.0
-
-    def now_ns(self) -> int:
-        return int(self.now * 1e9)
-
-    def monotonic(self) -> float:
-        return self.now
-
-    async def sleep(self, seconds: float) -> None:
-        self.now += max(seconds, 0.0)
 
 
 def _cut(body: bytes, offset: int, length: int) -> bytes:

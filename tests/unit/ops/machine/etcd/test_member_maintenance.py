@@ -35,7 +35,7 @@ from ops.machine.set_up import create_cluster
 from placement.metastore.etcd import Alarm, AlarmKind, MemberStatus
 from placement.metastore.etcd.maintenance import KeyValueHash
 from placement.runtime.clock import SystemClock
-from tests.unit.ops.machine.test_commands import error_of, fake_etcd
+from tests.support.doubles.machine_commands import error_of, fake_etcd
 
 GOOD, BAD, WORSE = (KeyValueHash(number, 100, 50) for number in (1, 2, 3))
 GIB = 1 << 30

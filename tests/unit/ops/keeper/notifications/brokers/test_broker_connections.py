@@ -4,8 +4,7 @@ import asyncio
 import contextlib
 import logging
 import socket
-import ssl
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -27,9 +26,9 @@ from ops.keeper.notifications.brokers.interface import (
 from placement.runtime.tls import server_context
 from tests.support.doubles.certificates import certificate_for_loopback
 from tests.support.doubles.metadata_doubles import TestClock
+from tests.support.doubles.tcp_listener import Listener, Serve
 from tests.support.waiting import eventually_async
 
-Serve = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 ADDRESSES = {
     "kafka": "kafka://{}/events",
     "nats": "nats://{}/events",
@@ -50,36 +49,6 @@ def _loggers() -> Iterator[None]:
     yield
     for name, level in levels.items():
         logging.getLogger(name).setLevel(level)
-
-
-class Listener:
-    """A loopback server that handles each connection with `serve`."""
-
-    def __init__(
-        self, serve: Serve, tls: ssl.SSLContext | None = None, host: str = "127.0.0.1"
-    ) -> None:
-        self._serve, self._tls, self._host = serve, tls, host
-        self.open = 0
-        self.connections = 0
-
-    async def __aenter__(self) -> str:
-        self._server = await asyncio.start_server(self._connected, self._host, 0, ssl=self._tls)
-        host = f"[{self._host}]" if ":" in self._host else self._host
-        return f"{host}:{self._server.sockets[0].getsockname()[1]}"
-
-    async def __aexit__(self, *_: object) -> None:
-        self._server.close()
-
-    async def _connected(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self.open += 1
-        self.connections += 1
-        try:
-            await self._serve(reader, writer)
-        except (asyncio.IncompleteReadError, ConnectionError):
-            pass
-        finally:
-            self.open -= 1
-            writer.close()
 
 
 async def silent(reader: asyncio.StreamReader, _: asyncio.StreamWriter) -> None:

@@ -9,8 +9,8 @@ from ops.keeper.notifications.brokers import mqtt, nats
 from ops.keeper.notifications.brokers.connections import BrokerConnections
 from ops.keeper.notifications.brokers.interface import EventTarget
 from tests.support.doubles.metadata_doubles import TestClock
+from tests.support.doubles.tcp_listener import Listener
 from tests.support.waiting import eventually_async
-from tests.unit.ops.keeper.notifications.brokers.test_broker_connections import Listener
 
 NATS_INFO = b'INFO {"server_id":"a","version":"2.11.0","max_payload":1048576,"headers":true}\r\n'
 DENIED = b"-ERR 'Permissions Violation for Publish to \"events\"'\r\n"
