@@ -408,7 +408,7 @@ def test_root_drains_and_replaces_drives_in_the_console(cluster: LocalCluster, s
         change = {"change": "drain", "drive": leaving.drive.hex()}
         plan = browser.get("/drives/plan", params=change).text
         assert "Drain host1 " in plan
-        assert re.search(r"1[0-9]\.[0-9] % of all shards: about", plan)
+        assert re.search(r"1[0-9]\.[0-9]% of all shards: about", plan)
         assert drive("node1/drive1").state == "up", "a plan changes nothing"
         assert "Draining started." in browser.post("/drives/change", data=change).text
         eventually(lambda: drive("node1/drive1").shards == 0, 60)
