@@ -17,8 +17,9 @@ from placement.ids import Partition
 TOLERANCE_NEW = 0.025
 """Allowed relative deviation from a drive's fair share when the whole map is balanced."""
 TOLERANCE_CHANGED = 0.04
-"""Allowed deviation after drives change. It is looser, so that few drives need tuning, but stays
-below the documented 5 %."""
+"""Allowed relative deviation from a drive's fair share after drives change. It is looser than for a
+full balancing, so that few drives need tuning, but stays below the documented 5 %.
+"""
 
 
 def balance_map(cluster: ClusterMap) -> ClusterMap:

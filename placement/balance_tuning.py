@@ -18,7 +18,9 @@ from placement.hashing import HASH_DOMAIN, SPREAD_MAX, DriveRanking
 
 ROUNDS_MAX, ROUNDS_MIN = 24, 4
 DRAWS_MAX = 1 << 31
-"""Limit on the draws of all rounds: minutes of work, reached only with thousands of drives."""
+"""The most hash values computed in all tuning rounds together. That is minutes of work, and is
+reached only with thousands of drives.
+"""
 FIRST_STEP, STEP_DECAY, STEP_MIN = 0.9, 0.7, 0.2
 """Fraction of the ideal correction applied per round, damped because all weights change at once."""
 WEIGHT_FACTOR_MAX = 16.0
@@ -28,7 +30,7 @@ ADJUSTMENT_THRESHOLD = 0.8
 """A drive whose deviation is below this fraction of the tolerance is not adjusted."""
 _ROWS = 256
 _CACHED_DRAWS_MAX = 1 << 25
-"""Maximum number of draws cached between rounds (256 MiB). Larger maps recompute them."""
+"""The most hash values cached between tuning rounds (256 MiB). Larger maps recompute them."""
 
 _Weights = NDArray[np.float64]
 
@@ -36,11 +38,11 @@ _Weights = NDArray[np.float64]
 def tune_effective_weights(
     drives: Sequence[MapDrive], width: int, partitions: int, tolerance: float
 ) -> dict[int, float]:
-    """Return tuned effective weights by slot, starting from the drives' current ones.
+    """Tune the drives' effective weights, starting from the current ones, and return them by slot.
 
-    The goal is that each drive is among the first `width` drives in its fair share of partitions,
-    within the relative `tolerance` or one partition. If that is impossible, return the best weights
-    found.
+    The goal is that each drive holds shards of its fair share of partitions, within the relative
+    `tolerance` or one partition. `width` is the number of shards per blob. If the goal cannot be
+    met, return the best weights found.
     """
     simulation = _PlacementSimulation(DriveRanking(drives), width, partitions)
     drives = simulation.ranking.drives

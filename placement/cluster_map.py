@@ -1,4 +1,4 @@
-"""The cluster map: an immutable value per epoch, used to place and find shards."""
+"""The cluster map: an immutable, versioned list of drives that is used to place and find shards."""
 
 import itertools
 import math
@@ -103,7 +103,7 @@ class MapDrive:
 
 @dataclass(frozen=True, slots=True)
 class ClusterMap:
-    """The drives, the default scheme and the storage classes' schemes of one epoch."""
+    """One version (epoch) of the cluster's drives and erasure-coding schemes."""
 
     epoch: Epoch
     drives: tuple[MapDrive, ...]
@@ -112,9 +112,10 @@ class ClusterMap:
     open_epochs: tuple[Epoch, ...] = field(default=())
     """Earlier epochs whose shards may not all have been moved yet, newest first."""
     lineage: tuple[Epoch, ...] = ()
-    """Earlier epochs with a different placement, oldest first. Drives keep the shard indexes that
-    they had in these epochs, so a change moves no shard between drives that stay (see
-    `hashing.Placement`)."""
+    """Earlier epochs with a different placement, oldest first. A drive keeps the shard index that
+    it had in these epochs, so that no shard moves between drives that stay in the map (see
+    `hashing.Placement`).
+    """
     classes: tuple[tuple[str, Scheme], ...] = ()
     """The storage classes that have their own scheme, sorted by name."""
     balanced: bool = False
@@ -181,7 +182,7 @@ class ClusterMap:
 
     @classmethod
     def decode(cls, data: bytes) -> "ClusterMap":
-        """Parse a stored map. Raise ValueError, or NewerFormat if a newer release wrote it."""
+        """Parse a stored map. Raises ValueError, or NewerFormat if a newer release wrote it."""
         if not data or data[0] < FORMAT_VERSION:
             raise ValueError("malformed cluster map: the format version is missing")
         if data[0] > BOUND_FRAGMENTS_VERSION:

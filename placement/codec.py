@@ -44,8 +44,10 @@ def checksum_bytes(buffer: Buffer, seed: int = 0) -> bytes:
 
 
 def verify_fragment(stored: Buffer) -> memoryview | None:
-    """Verify a stored checksum followed by its fragment. Return the fragment, or None on a
-    mismatch. `stored` must contain at least the checksum."""
+    """Return the fragment in `stored` (a checksum and a fragment), or None on a mismatch.
+
+    `stored` must contain at least the checksum.
+    """
     fragment = memoryview(stored)[CHECKSUM_SIZE_BYTES:]
     return fragment if checksum(fragment) == _UNPACK_CHECKSUM(stored)[0] else None
 
@@ -64,7 +66,7 @@ class Codec:
     """
 
     def __init__(self, k: int, m: int, *, direct: bool = True) -> None:
-        """With `direct=False`, use pyeclib, the reference implementation, instead of ISA-L."""
+        """Create a codec. `direct=False` selects pyeclib, the reference, instead of ISA-L."""
         if not (1 <= k <= 32 and 0 <= m <= 16):
             raise CodingError(f"unsupported scheme {k}+{m}")
         self.k = k
@@ -77,7 +79,9 @@ class Codec:
 
     @property
     def is_direct(self) -> bool:
-        """Whether ISA-L is called directly (faster, and without the GIL) rather than by pyeclib."""
+        """Whether the codec calls ISA-L directly, which is faster than pyeclib and frees the
+        GIL.
+        """
         return not isinstance(self._coder, _ReferenceCoder)
 
     def padded_size_bytes(self, stripe_bytes: int) -> int:
@@ -205,7 +209,7 @@ class Codec:
 
 @lru_cache(maxsize=64)
 def codec_for(k: int, m: int) -> Codec:
-    """Return the shared codec for scheme k+m."""
+    """Return the cached codec for scheme k+m."""
     return Codec(k, m)
 
 

@@ -28,7 +28,9 @@ class CodingError(PlacementError):
 
 
 class MetastoreUnavailable(PlacementError):
-    """The metadata store is unreachable. Only the subclass `OutcomeUnknown` may have written."""
+    """The metadata store is unreachable. Nothing was written, unless this is an
+    `OutcomeUnknown`.
+    """
 
 
 class MetastoreFull(MetastoreUnavailable):

@@ -15,7 +15,7 @@ _SEED_MAX: Final = (1 << 64) - 1
 
 
 def shard_seed(blob: bytes, index: int, k: int) -> int:
-    """Return the checksum seed of a shard's first fragment. Full copies (k = 1) share a seed."""
+    """Return the checksum seed of a shard's first fragment. With k = 1, all shards share a seed."""
     return _checksum(blob + bytes((index if k > 1 else 0,)))
 
 
@@ -33,8 +33,10 @@ def matches_checksum(
     *,
     is_multi_stripe: bool,
 ) -> bool:
-    """Return whether a fragment matches its stored checksum under the position's seed or seed 0.
-    `is_multi_stripe` only decides which seed is tried first."""
+    """Return whether a fragment matches its checksum, using either its position's seed or seed 0.
+
+    `is_multi_stripe` only decides which seed is tried first.
+    """
     seeds = (
         (stripe_seed(first_seed, stripe), 0)
         if is_multi_stripe

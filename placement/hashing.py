@@ -33,11 +33,13 @@ _UNIFORM = float(1 << 53)
 _digest = xxhash.xxh3_64_intdigest
 _PARTITION_BITS_MAX = 16
 SPREAD_MAX = 64
-"""Number of leading positions that respect failure domains. It exceeds the widest scheme, 32+16."""
+"""The number of leading drives in an order that are spread over failure domains. It exceeds the
+widest scheme, 32+16.
+"""
 BULK_DRIVES = 64
 """With at least this many drives, orders are computed for a block of partitions at a time."""
 BLOCK_DRAWS = 1 << 15
-"""Approximate number of draws per block, which is one or two milliseconds of work."""
+"""The approximate number of hashes per block of partitions: one or two milliseconds of work."""
 Block = list["array[int]"]
 """For each partition in a block, the indexes of the drives in order of preference."""
 
@@ -58,12 +60,12 @@ def order_of(cluster: ClusterMap, partition: Partition) -> tuple[Slot, ...]:
 
 
 class Placement:
-    """Computes and caches the drive orders of one cluster map.
+    """Computes and caches which drives hold each partition's shards under one cluster map.
 
-    `ancestors` are the maps of its lineage, oldest first. `known` is the placement of an earlier
-    map, whose results are reused where they still apply. In the methods, `width` is a blob's number
-    of shards. The first `width` drives of an order are the preferred drives by shard index, and the
-    rest are spares.
+    `ancestors` are the earlier maps whose shard indexes are preserved, oldest first. `known` is the
+    placement of an earlier map, whose results are reused where they still apply. In the methods,
+    `width` is a blob's number of shards. The first `width` drives of an order are the preferred
+    drives by shard index, and the rest are spares.
     """
 
     def __init__(
@@ -115,7 +117,9 @@ class Placement:
             return order
 
     def write_order_of(self, partition: Partition) -> tuple[MapDrive, ...]:
-        """Return a partition's writable drives by rank, ignoring the lineage."""
+        """Return a partition's writable drives by rank, without preserving earlier shard
+        indexes.
+        """
         return self.write_order_for_width(partition, 0)
 
     def read_order_of(self, partition: Partition, width: int = 0) -> tuple[MapDrive, ...]:
@@ -167,11 +171,10 @@ class Placement:
         return self._writable if self._writable.ranks_like(drives) else None
 
     def find_by_lineage(self, chain: tuple[Epoch, ...]) -> "Placement | None":
-        """Return this placement or its predecessor if its ancestors plus itself are exactly
-        `chain`.
+        """Return the placement that was computed from exactly the epochs in `chain`, or None.
 
-        The whole chain must match. Lineages are truncated, so a map can have a different set of
-        ancestors when it is itself an ancestor.
+        Only this placement and its predecessor are considered. All epochs must match: lineages are
+        truncated, so one map can be computed from different sets of earlier maps.
         """
         if self._chain == chain:
             return self._previous
@@ -256,7 +259,7 @@ class DriveRanking:
         return block[row]
 
     def _compute_block(self, number: int) -> "Block":
-        """Compute the orders of a block of partitions, at a tenth of the cost for each."""
+        """Compute the drive orders of a block of partitions, ten times faster than one by one."""
         from placement import partition_tables
 
         first = number * self._block_rows
@@ -275,10 +278,11 @@ class DriveRanking:
         return block
 
     def _rank(self, partition: Partition) -> list[int]:
-        """Return the drive indexes sorted by their draws for the partition.
+        """Return the drive indexes sorted by a weighted hash of the partition and each drive's
+        slot.
 
-        A draw is exponentially distributed with the effective weight as its rate, so a drive has
-        the smallest draw in proportion to that weight. Ties are broken by slot.
+        The hash is exponentially distributed with the effective weight as its rate, so a drive
+        comes first in proportion to that weight. Ties are broken by slot.
         """
         head, log, digest = _HASH_HEAD.pack(HASH_DOMAIN, partition), math.log, _digest
         draws = [

@@ -16,14 +16,14 @@ from placement.membership.records import DriveRecord
 from placement.schemes import Scheme, default_scheme
 
 WEIGHT_UNIT_BYTES = 1 << 40
-"""A drive of 1 TiB has weight 1."""
+"""The capacity that corresponds to a weight of 1."""
 REWEIGHT_RATIO_MIN = 1.01
-"""Weights that are this close to the drives' sizes are not worth moving shards for."""
+"""Drives are not reweighted if their weights are within this factor of their sizes."""
 OPEN_EPOCHS_MAX = 8
 DRIVE_DOMAIN_LENGTH = 3
 """Length of the tuple from `domain_of` when the failure domain is a single drive."""
 LINEAGE_MAX = 16
-"""Number of earlier maps from which shard indexes are kept. The limit only causes extra moves."""
+"""The most earlier maps whose shard indexes are preserved. Exceeding it only moves extra shards."""
 
 
 class MapChangeError(CodedError):
@@ -31,13 +31,14 @@ class MapChangeError(CodedError):
 
 
 def weight_of(capacity_bytes: int) -> float:
-    """Return the weight of a drive of this size."""
     return max(round(capacity_bytes / WEIGHT_UNIT_BYTES, 6), 1e-6)
 
 
 def scale_weights_to_capacity(cluster: ClusterMap, mean_capacity_bytes: float) -> ClusterMap:
-    """Scale all weights to the unit of `weight_of`, so that drives added later get a fitting share.
-    The proportions stay the same, so no shard moves."""
+    """Scale all weights to the unit of `weight_of`, so that drives added later get a fair share.
+
+    The proportions stay the same, so no shard moves.
+    """
     mean = sum(drive.weight for drive in cluster.drives) / max(len(cluster.drives), 1)
     if mean <= 0 or mean_capacity_bytes <= 0:
         return cluster
@@ -232,7 +233,10 @@ def reweight(current: ClusterMap, capacities: Mapping[DriveId, int]) -> ClusterM
 
 
 def close_epochs(current: ClusterMap) -> ClusterMap:
-    """Return a map without open epochs. Call this once all shard moves have been verified."""
+    """Return a map that no longer tells readers to search earlier epochs.
+
+    Call this once all shard moves have been verified.
+    """
     return dataclasses.replace(current, epoch=Epoch(current.epoch + 1), open_epochs=())
 
 
@@ -303,8 +307,11 @@ def auto_out_blocker(current: ClusterMap, lost: Collection[DriveId]) -> str | No
 def _with_drives(
     current: ClusterMap, drives: Iterable[MapDrive], *, waits: bool = True
 ) -> ClusterMap:
-    """Return the next map with new drives. With `waits=False` the change is urgent: it neither
-    waits for earlier moves nor rebalances."""
+    """Return the next map, with `drives` as its drives.
+
+    With `waits=False` the change is urgent: it neither waits for earlier shard moves nor
+    rebalances.
+    """
     if not waits:
         return _advance_epoch(current, dataclasses.replace(current, drives=tuple(drives)))
     _require_no_open_epochs(current)

@@ -1,9 +1,9 @@
 """Computes the drive orders of many partitions at once with numpy.
 
-A map with hundreds of drives needs millions of draws, which take a fraction of a second when
-vectorized. The results match `placement.hashing` exactly; partitions in which rounding could matter
-are reported so that the caller recomputes them. This module is imported lazily, so small clusters
-never load numpy.
+A map with hundreds of drives needs millions of draws (hashes of a partition and a drive's slot),
+which take a fraction of a second when vectorized. The results match `placement.hashing` exactly;
+partitions in which rounding could matter are reported so that the caller recomputes them. This
+module is imported lazily, so small clusters never load numpy.
 """
 
 from array import array
@@ -29,7 +29,10 @@ NEAR_TIE = 1e-12
 
 
 def exponential_draws(domain: bytes, partitions: Sequence[int], slots: Sequence[int]) -> Floats:
-    """Return the unweighted draws, with one row per partition and one column per slot."""
+    """Hash each (partition, slot) pair to an exponentially distributed number.
+
+    The result has one row per partition and one column per slot, and is not weighted.
+    """
     hashed = _hashes(
         domain, np.asarray(partitions, dtype=np.uint64), np.asarray(slots, dtype=np.uint64)
     )
@@ -78,11 +81,12 @@ def rank_draws(draws: Floats) -> tuple[DriveIndexes, list[int]]:
 def spread_over_domains(
     order: DriveIndexes, zones: Sequence[int], hosts: Sequence[int], spread_max: int
 ) -> DriveIndexes:
-    """Spread the first `spread_max` ranked columns over zones and hosts, as `hashing` does.
+    """Reorder each row's first `spread_max` drives to spread them over zones and hosts.
 
-    Let a drive be the r-th of its host by draw, and the z-th of its zone by (r, draw). The result
-    is sorted by (z, r, draw). Hosts and zones have the same sizes in every row, so after sorting by
-    host or by zone, a column's position gives its r or z.
+    The result matches `placement.hashing`. Let a drive be the r-th of its host by draw, and the
+    z-th of its zone by (r, draw). The result is sorted by (z, r, draw). Hosts and zones have the
+    same sizes in every row, so after sorting by host or by zone, a column's position gives its r or
+    z.
     """
     count = order.shape[1]
     zone_of, host_of = np.asarray(zones), np.asarray(hosts)

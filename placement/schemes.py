@@ -28,7 +28,6 @@ class Scheme:
 
     @property
     def width(self) -> int:
-        """The number of fragments per stripe, k + m."""
         return self.k + self.m
 
     @property
@@ -53,7 +52,6 @@ class Schemes:
     classes: tuple[tuple[str, Scheme], ...] = ()
 
     def for_class(self, name: str) -> Scheme | None:
-        """Return a storage class's own scheme, or None if it has none."""
         return next((scheme for known, scheme in self.classes if known == name), None)
 
     @property

@@ -21,7 +21,6 @@ _log = logging.getLogger("ostraka.leadership")
 
 
 def leader_key(job: str) -> bytes:
-    """Return the metadata key that names the leader of a background job."""
     return LEADERS + job.encode()
 
 
@@ -43,7 +42,7 @@ class Leadership:
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Start renewing the lease in the background."""
+        """Start renewing the leadership lease in the background."""
         self._task = start_supervised(self._keep_alive, self._clock, "renewing the leadership")
 
     async def close(self) -> None:

@@ -124,12 +124,10 @@ def decode(kind: type[R], value: bytes) -> R:
 
 
 def node_key(name: str) -> bytes:
-    """Return the metadata key of a node's record."""
     return NODES + name.encode()
 
 
 def drive_key(drive: DriveId | bytes) -> bytes:
-    """Return the metadata key of a drive's record."""
     return DRIVES + drive
 
 
@@ -176,7 +174,7 @@ async def require_cluster(metastore: Metastore, cluster_id: bytes) -> Compare:
 
 
 def cluster_record(cluster_id: bytes, incarnation: int, cluster_key: bytes) -> ClusterRecord:
-    """Build a cluster record that can verify `cluster_key`."""
+    """Build a cluster record with a check value that can verify `cluster_key`."""
     return ClusterRecord(
         cluster_id=cluster_id,
         incarnation=incarnation,
@@ -185,7 +183,6 @@ def cluster_record(cluster_id: bytes, incarnation: int, cluster_key: bytes) -> C
 
 
 def matches_cluster_key(record: ClusterRecord, cluster_key: bytes) -> bool:
-    """Return whether `cluster_key` is the key of the cluster in `record`."""
     return hmac.compare_digest(record.key_check, _key_check(cluster_key, record.cluster_id))
 
 

@@ -50,7 +50,7 @@ class Registrar:
         lease_seconds: int = LEASE_SECONDS,
         cluster_id: bytes = b"",
     ) -> None:
-        """If `cluster_id` is not empty, register only in that cluster."""
+        """Create a registrar. If `cluster_id` is not empty, it registers only in that cluster."""
         self._metastore = metastore
         self._node = node
         self._clock = clock

@@ -39,7 +39,6 @@ class MembershipView:
         self._task = start_supervised(self._follow, self._clock, "watching the membership")
 
     async def close(self) -> None:
-        """Stop watching for changes."""
         if self._task is not None:
             await cancel_and_wait(self._task)
 

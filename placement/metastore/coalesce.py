@@ -25,7 +25,7 @@ BATCH_SIZE_BYTES_MAX = 1 << 20
 SCAN_MAX = 256
 """Maximum number of queued transactions that are considered for one batch."""
 WAITING_MAX = 65_536
-"""Maximum number of queued requests. Further requests fail with MetastoreUnavailable."""
+"""The most queued requests. Further requests fail with MetastoreUnavailable."""
 
 EAGER_BATCH_SIZE = 16
 """With this many queued requests, a batch is sent even while another is in flight. Smaller batches
@@ -215,12 +215,13 @@ Item = TypeVar("Item", bound=QueuedRequest)
 
 
 class Coalescer(Generic[Item]):
-    """Collects the requests of one event loop iteration, or those that arrive while batches are in
-    flight, and sends them in batches.
+    """Sends concurrent metadata requests in batches.
 
-    `take` selects the next batch from the queue. `send` executes it and returns one result per
-    member. An exception that `send` returns fails that member; one that it raises fails the whole
-    batch. With `batch_delay`, a batch briefly waits for more members (see `BatchDelay`).
+    A batch holds the requests of one event loop iteration, or those that arrived while other
+    batches were in flight. `take` selects the next batch from the queue. `send` executes it and
+    returns one result per request. An exception that `send` returns fails that request; one that it
+    raises fails the whole batch. With `batch_delay`, a batch briefly waits for more requests (see
+    `BatchDelay`).
     """
 
     def __init__(

@@ -2,11 +2,11 @@
 
 Each batch of transactions is one record, which holds the changes between two revisions. Every start
 of the process begins a new **term**, whose first record states the revision at which the log
-continues. The end of the log after a crash is therefore decided only once: anything that an earlier
-term wrote beyond that revision is void, whichever drives return later.
+continues. Anything that an earlier term wrote beyond that revision is void (never applied),
+whichever drives return later. The end of the log after a crash is therefore decided only once.
 
-The first record also names the term that it continues from. Any term in between is void, too. It
-was begun by a process that died, on drives that were offline at the next start.
+The first record also names the term that it continues from. Any term in between is void, too: a
+process began that term and died, and the drives that hold it were offline at the next start.
 """
 
 from collections import defaultdict, deque
@@ -29,7 +29,10 @@ class LogDamaged(ValueError):
 
 
 class TermId(NamedTuple):
-    """Identifies a log term within an incarnation of the metadata. Later terms are greater."""
+    """Identifies a term of the metadata log. Later terms compare greater.
+
+    `incarnation` increases when the metadata is rebuilt or restored, and the term at every start.
+    """
 
     incarnation: int
     term: int
@@ -67,11 +70,11 @@ class LogRecord(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """For each slot, the revision of the last record that its drive had flushed before this record
     was written. A drive that holds less was restored from a snapshot."""
     run: bytes = b""
-    """The id of the run that wrote this record to the drives. See `placement.metastore.lineage`."""
+    """The id of the process start that wrote this record. See `placement.metastore.lineage`."""
 
     @property
     def place(self) -> TermId:
-        """The incarnation and term that the record belongs to."""
+        """The id of the log term that the record belongs to."""
         return TermId(self.incarnation, self.term)
 
 
@@ -102,9 +105,7 @@ class AttachedShards(Protocol):
     """Shards that are written with the log record of the transaction that makes them visible."""
 
     @property
-    def blob(self) -> bytes:
-        """The id of the blob that the shards belong to."""
-        ...
+    def blob(self) -> bytes: ...
 
     @property
     def size_bytes(self) -> int:
@@ -180,11 +181,11 @@ def append_all(log: CommitLog, records: Iterator[LogRecord], done: Callable[[boo
 
 
 class LogEnd(NamedTuple):
-    """The result of following the log from a revision.
+    """The log records that follow a given revision, and whether the log is complete.
 
     `records` must be applied in order. `covers_start` says whether the log reaches back to that
-    revision. `has_gap` means that there are later records after a gap of lost ones. `newest` is
-    the latest term found.
+    revision. `has_gap` means that there are later records after a gap of lost ones. `newest` is the
+    latest term found.
     """
 
     records: Sequence[LogRecord]
@@ -199,7 +200,7 @@ def follow_log(
     place: TermId,
     is_whole: Callable[[LogRecord], bool] = lambda record: True,
 ) -> LogEnd:
-    """Select the committed records that follow `revision`, for metadata in term `place` or later.
+    """Select the committed log records after `revision`, ignoring terms older than `place`.
 
     `is_whole` checks that the shards of the last record exist. If they do not, that record was
     never acknowledged and is dropped.
@@ -243,7 +244,9 @@ def follow_log(
 
 
 def _void_terms(records: Collection[LogRecord]) -> set[int]:
-    """Return the terms that are void because a later term continues from before them."""
+    """Return the abandoned terms: those that a later term skips by continuing from an earlier
+    one.
+    """
     follows = {r.term: r.follows for r in records if 0 < r.follows < r.term}
     terms = {r.term for r in records}
     void: set[int] = set()
@@ -254,12 +257,15 @@ def _void_terms(records: Collection[LogRecord]) -> set[int]:
 
 
 def records_to_resend(records: Sequence[LogRecord]) -> list[LogRecord]:
-    """Return the records that may have too few copies: the last of each term, whose write a crash
-    may have interrupted, and those written while drives were offline."""
+    """Return the log records that may be on too few drives.
+
+    These are the last record of each term, whose write a crash may have interrupted, and the
+    records written while drives were offline.
+    """
     last = {record.term: record for record in records}
     return [r for r in records if r.is_short or r is last[r.term]]
 
 
 def has_voided_changes(log_records: Iterable[LogRecord], revision: int, place: TermId) -> bool:
-    """Return whether metadata at `revision` in term `place` has changes that were voided later."""
+    """Return whether metadata at `revision` in term `place` has changes that the log discarded."""
     return any(r.place > place and r.before < revision for r in log_records)

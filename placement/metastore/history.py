@@ -35,7 +35,7 @@ class _Entry(NamedTuple):
 
 
 class History:
-    """The changes of each revision after `floor`, the oldest revision that can still be read."""
+    """Stores the changes of each recent revision. `floor` is the oldest readable revision."""
 
     def __init__(
         self, floor: int, *, changes_max: int = CHANGES_MAX, size_bytes_max: int = SIZE_BYTES_MAX
@@ -135,8 +135,10 @@ class _Watch:
 
 
 class Watches:
-    """The active watches on a history. The history is their only buffer, so a watch that falls too
-    far behind gets Compacted."""
+    """Delivers changes from a `History` to the active watches.
+
+    Watches have no buffer of their own, so a watch that falls too far behind gets Compacted.
+    """
 
     def __init__(self, history: History, revision: int) -> None:
         self.revision = revision

@@ -38,15 +38,16 @@ class KeyValue(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 GuardedValue = tuple[int, bytes | None, int | None]
-"""The result of reading a key and a guard key from one snapshot: the guard's mod_revision, the
-key's value and the key's mod_revision. If the guard is absent, its revision is 0 and the key is not
-read."""
+"""The result of reading a key together with a second "guard" key from one snapshot: the guard's
+mod_revision, the key's value and the key's mod_revision. If the guard is absent, its revision is 0
+and the key is not read.
+"""
 
 UNGUARDED: GuardedValue = (0, None, None)
 
 
 class GuardedScan(NamedTuple):
-    """The result of reading a page of a range and a guard key from one snapshot.
+    """The result of reading a page of keys together with a separate "guard" key, from one snapshot.
 
     `more` means that further keys follow. If the guard is absent, its revision is 0 and the range
     is not read.

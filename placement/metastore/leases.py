@@ -58,17 +58,17 @@ class Leases:
         return self._deadlines.pop(lease, None) is not None
 
     def expired_ids(self) -> list[int]:
-        """Return the ids of the leases that have expired."""
         now = self._clock.monotonic()
         return [lease for lease, (_, deadline) in self._deadlines.items() if deadline <= now]
 
     def watch(self, expire: Callable[[int], Awaitable[None]]) -> None:
-        """Ensure that a task calls `expire` for each lease when it expires."""
+        """Start a background task, unless one is running, that calls `expire` for each expired
+        lease.
+        """
         if self._deadlines and (self._expiry_task is None or self._expiry_task.done()):
             self._expiry_task = asyncio.get_running_loop().create_task(self._run(expire))
 
     async def close(self) -> None:
-        """Stop the expiry task."""
         if self._expiry_task is not None:
             await cancel_and_wait(self._expiry_task)
 

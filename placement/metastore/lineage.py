@@ -35,8 +35,9 @@ BEGINNING = HistoryPosition(0, 0)
 class Run(msgspec.Struct, array_like=True, frozen=True):
     """One start of the storage process.
 
-    `number` grows along a history. `start` is where the previous run ended. `merged` holds the last
-    runs of other histories whose drives an operator took over at this start.
+    `number` increases with each start. `start` is the metadata position at which the previous run
+    ended. `merged` holds the last runs of diverged drives that an operator chose to keep at this
+    start.
     """
 
     id: bytes
@@ -46,7 +47,9 @@ class Run(msgspec.Struct, array_like=True, frozen=True):
 
 
 Lineage = tuple[Run, ...]
-"""The runs that led to a copy, oldest first. Empty if an earlier release wrote the copy."""
+"""The starts of the store that led to a metadata copy, oldest first. Empty if an earlier release
+wrote the copy.
+"""
 
 _decoder = msgspec.msgpack.Decoder(Lineage)
 
@@ -75,11 +78,12 @@ class TermSpan(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class MetadataCopy:
-    """The history of the metadata copy in the store directory (`slot` is None) or on one drive.
+    """Describes how recent one copy of the metadata is, and which starts of the store produced it.
 
-    `committed` is a position that was certainly committed. `logged` is the newest position that the
-    drive holds or, for the store directory, that drives have confirmed. `witnessed` maps slots to a
-    position that the drive in that slot had flushed.
+    The copy is in the store directory if `slot` is None, and on that drive otherwise. `committed`
+    is a position that was certainly committed. `logged` is the newest position that the drive holds
+    or, for the store directory, that drives have confirmed. `witnessed` maps slots to a position
+    that the drive in that slot is known to have flushed.
     """
 
     slot: int | None
@@ -91,7 +95,6 @@ class MetadataCopy:
 
     @property
     def is_drive(self) -> bool:
-        """Whether this copy is on a drive rather than in the store directory."""
         return self.slot is not None
 
     @property
@@ -109,13 +112,16 @@ class LogRedundancy(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class HistoryAgreement:
-    """The store continues from the `accepted` copies. The `rejected` copies must not be read."""
+    """The decision on which metadata copies to use: `accepted` ones, and never `rejected` ones."""
 
     accepted: tuple[MetadataCopy, ...]
     rejected: tuple[MetadataCopy, ...] = ()
 
     def next_lineage(self, run_id: bytes, start: HistoryPosition, *, merges: bool) -> Lineage:
-        """Return a new run's lineage. With `merges`, it includes the rejected drives' runs."""
+        """Return the list of runs extended by a new run.
+
+        With `merges`, the new run records that it takes over the rejected drives.
+        """
         parent = max(self.accepted, key=lambda copy: copy.age).runs if self.accepted else ()
         others = [copy.runs[-1] for copy in self.rejected if merges and copy.runs]
         number = 1 + max((run.number for run in (*parent[-1:], *others)), default=0)
@@ -133,8 +139,11 @@ class DisputeReason(Enum):
 
 
 class RecoveryOption(NamedTuple):
-    """A state of the metadata that an operator can choose to continue from. The operator selects it
-    by naming the copy `keep`. `holders` are all copies in that state."""
+    """A state of the metadata that an operator can choose to continue from.
+
+    The operator selects the state by naming the copy `keep`. `holders` are all copies in that
+    state.
+    """
 
     keep: MetadataCopy
     holders: tuple[MetadataCopy, ...]
@@ -151,14 +160,16 @@ class HistoryDispute:
     rolled_back: tuple[MetadataCopy, ...] = ()
 
     def option_of(self, copy: MetadataCopy) -> RecoveryOption | None:
-        """Return the option that naming this copy selects, or None if that is ambiguous."""
+        """Return the option that an operator selects by naming `copy`, or None if it is
+        ambiguous.
+        """
         named = [option for option in self.options if option.keep == copy]
         held = named or [option for option in self.options if copy in option.holders]
         return held[0] if len(held) == 1 else None
 
 
 def have_forked(one: MetadataCopy, other: MetadataCopy) -> bool:
-    """Return whether each copy holds committed changes that the other copy's history excludes."""
+    """Return whether two metadata copies have diverged: each has commits that the other lacks."""
     if not (one.runs and other.runs):
         return _term_contradicts(one, other) or _term_contradicts(other, one)
     return not (_leads_to(one, other) or _leads_to(other, one))
@@ -176,7 +187,7 @@ def _leads_to(earlier: MetadataCopy, later: MetadataCopy) -> bool:
 
 
 def _term_contradicts(later: MetadataCopy, earlier: MetadataCopy) -> bool:
-    """Return whether a later term continues from a revision that an earlier term had passed."""
+    """Return whether `later` continued the log from before changes that `earlier` had committed."""
     if later.term is None or earlier.term is None:
         return False
     return (
@@ -189,10 +200,10 @@ def _term_contradicts(later: MetadataCopy, earlier: MetadataCopy) -> bool:
 def reconcile_copies(
     copies: Sequence[MetadataCopy], redundancy: LogRedundancy
 ) -> HistoryAgreement | HistoryDispute:
-    """Decide which copies the store continues from, or which choices an operator has.
+    """Decide which metadata copies the store continues from, or which choices an operator has.
 
-    A history wins if it has more copies than any other, DIR does not contradict it, and no more
-    drives are missing, rejected or rolled back than the scheme tolerates.
+    A history wins if it has more copies than any other, the store directory does not contradict it,
+    and no more drives are missing, rejected or rolled back than the scheme tolerates.
     """
     histories = _group_by_history(copies)
     if not histories:
@@ -259,7 +270,7 @@ def _group_by_history(copies: Sequence[MetadataCopy]) -> list[tuple[MetadataCopy
 
 
 def _are_incompatible(copy: MetadataCopy, member: MetadataCopy, head: MetadataCopy) -> bool:
-    """Return whether two copies conflict in the history of `head`, which may have merged them."""
+    """Return whether two copies have diverged, unless the history of `head` has merged them."""
     is_settled = member is not head and all(one.runs for one in (copy, member, head))
     return not is_settled and have_forked(copy, member)
 
@@ -305,6 +316,8 @@ def _representative(
 def _copies_as_old_as(
     restored: MetadataCopy, history: Sequence[MetadataCopy]
 ) -> tuple[MetadataCopy, ...]:
-    """Return the copies that remain when the store goes back to the state of a restored drive."""
+    """Return the copies that stay usable if the store is rolled back to a restored drive's
+    state.
+    """
     older = tuple(copy for copy in history if not _proves_rollback(copy, restored))
     return tuple(copy for copy in older if copy.is_drive) if _is_directory_ahead(older) else older

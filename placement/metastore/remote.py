@@ -120,11 +120,12 @@ class EmbeddedMetastore:
         await self._call(Verb.COMPACT, encode_values(revision))
 
     async def verify(self, *, afresh: bool = False) -> None:
-        """Have the owner check all keys, which takes minutes for many millions of them."""
+        """Have the owning process verify all keys, which takes minutes for many millions of
+        keys.
+        """
         await self._call(Verb.VERIFY, encode_values(afresh), timeout_seconds=_VERIFY_SECONDS)
 
     async def close(self) -> None:
-        """Close the database file."""
         if self._follow in self._client.on_connect:
             self._client.on_connect.remove(self._follow)
         self._reads.close()

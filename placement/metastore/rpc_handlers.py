@@ -22,10 +22,11 @@ from placement.metastore.wire import (
 from placement.rpc.server import Handler, Request
 
 WATCH_BATCH_SECONDS = 0.1
-"""How long changes are collected for watches that request previous values. Such watches do
-accounting and are not urgent, and a message per commit would add over 10 % to the cost of a PUT."""
+"""How long changes are batched for watches that request previous values. Such watches do accounting
+and are not urgent, and a message per commit would add over 10 % to the cost of a PUT.
+"""
 WATCH_BATCH_EVENTS = 256
-"""After a batch with this many events, the next follows without a pause so the watch keeps up."""
+"""After a batch with this many events, the next is sent without a pause, so the watch keeps up."""
 
 
 def serve_metastore(owner: SqliteOwner) -> Mapping[int, Handler]:

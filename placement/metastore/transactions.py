@@ -47,9 +47,7 @@ _GREATER = Relation.GREATER
 class KeySpace(Protocol):
     """The current contents of an ordered key-value store, on which transactions are executed."""
 
-    def get(self, key: bytes) -> KeyValue | None:
-        """Return a key's entry, or None if it is absent."""
-        ...
+    def get(self, key: bytes) -> KeyValue | None: ...
 
     def scan(
         self, key: bytes, range_end: bytes | None, limit: int, *, keys_only: bool = False
@@ -57,13 +55,9 @@ class KeySpace(Protocol):
         """Return the entries of a range in key order, at most `limit` unless that is 0."""
         ...
 
-    def count(self, key: bytes, range_end: bytes | None) -> int:
-        """Return the number of keys in a range."""
-        ...
+    def count(self, key: bytes, range_end: bytes | None) -> int: ...
 
-    def put(self, kv: KeyValue) -> None:
-        """Insert or replace an entry."""
-        ...
+    def put(self, kv: KeyValue) -> None: ...
 
     def delete(self, key: bytes) -> None:
         """Delete a key, which must exist."""

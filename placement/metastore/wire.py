@@ -108,7 +108,6 @@ def decode_values(data: Buffer, count: int) -> list[Any]:
 
 
 def encode_txn(txn: Txn) -> bytes:
-    """Encode a transaction as the header of a TXN request."""
     return _encode((FORMAT_VERSION, txn.compares, txn.success, txn.failure))
 
 
@@ -124,7 +123,6 @@ def decode_txn(data: Buffer) -> Txn:
 
 
 def encode_txn_result(result: TxnResult) -> bytes:
-    """Encode a transaction's result as the header of a TXN response."""
     return _encode((FORMAT_VERSION, *pack_txn_result(result)))
 
 
@@ -169,7 +167,6 @@ def _unpack_result(kind: int, *fields: Any) -> Result:
 
 
 def encode_ranges(requests: Sequence[Range]) -> bytes:
-    """Encode ranges as the header of a READ request."""
     return encode_values([msgspec.structs.astuple(request) for request in requests])
 
 
@@ -182,7 +179,6 @@ def decode_ranges(data: Buffer) -> tuple[Range, ...]:
 
 
 def encode_range_results(results: Sequence[RangeResult]) -> bytes:
-    """Encode range results as the header of a READ response."""
     return encode_values([_pack_range_result(result) for result in results])
 
 
@@ -192,7 +188,6 @@ def decode_range_results(data: Buffer) -> tuple[RangeResult, ...]:
 
 
 def encode_watch_batch(batch: WatchBatch) -> bytes:
-    """Encode a batch of events as one element of a WATCH stream."""
     return encode_values(
         batch.revision,
         [

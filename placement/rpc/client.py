@@ -93,7 +93,9 @@ class RpcClient:
     def __init__(
         self, target: str | TcpEndpoint, *, name: str, randomness: Randomness | None = None
     ) -> None:
-        """Use `connect` or `dial` instead. `target` is a Unix socket path or a TCP endpoint."""
+        """Create a client for a Unix socket path or TCP endpoint. Callers use `connect` or
+        `dial`.
+        """
         self.name = name
         self.on_connect: list[Callable[[], None]] = []
         self.on_disconnect: list[Callable[[], None]] = []
@@ -145,7 +147,6 @@ class RpcClient:
 
     @property
     def connected(self) -> bool:
-        """Whether calls can be sent now."""
         return self._protocol is not None
 
     def call(

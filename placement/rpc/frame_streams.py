@@ -53,7 +53,10 @@ class FramedProtocol(asyncio.BufferedProtocol):
         congested: Callable[[bool], None] | None = None,
         admit: Callable[[], bool] | None = None,
     ) -> None:
-        """`admit` decides whether to keep a connection. If TLS fails, no callback runs."""
+        """Create the protocol. `admit` decides whether to keep a connection.
+
+        If the TLS handshake fails, no callback runs.
+        """
         self._handshake = handshake
         self._receive = receive
         self._opened = opened
@@ -67,7 +70,7 @@ class FramedProtocol(asyncio.BufferedProtocol):
         self._frame_size_bytes_max = HANDSHAKE_FRAME_SIZE_BYTES_MAX
         self._handshake_timer: asyncio.TimerHandle | None = None
         self.received_data = False
-        """Set whenever bytes arrive. The liveness check clears it."""
+        """Whether bytes have arrived since the last liveness check."""
         self._buffer = bytearray(_RECEIVE_SIZE_BYTES)
         self._view = memoryview(self._buffer)
         self._filled = 0
@@ -127,7 +130,6 @@ class FramedProtocol(asyncio.BufferedProtocol):
         return self._view[self._filled :]
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Deliver every complete frame."""
         self.received_data = True
         try:
             if self._large is None:

@@ -98,7 +98,7 @@ class Hello(NamedTuple):
 
 
 def encode_hello(name: str, features: int = 0, nonce: bytes = b"") -> tuple[bytes, bytes]:
-    """Return the header and payload of a hello frame."""
+    """Return the header and payload of a hello, the first frame of a connection."""
     return _HELLO.pack(_MAGIC, VERSION_MIN, VERSION_MAX, features) + nonce, name.encode()[:255]
 
 
@@ -120,7 +120,6 @@ def decode_hello(header: Buffer, payload: Buffer) -> Hello:
 
 
 def encode_error(code: int, message: str) -> bytes:
-    """Return the header of an error frame."""
     return _ERROR_CODE.pack(code) + message.encode()[:4096]
 
 

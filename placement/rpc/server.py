@@ -189,7 +189,6 @@ class Connection:
 
     @property
     def server(self) -> "RpcServer":
-        """The server that accepted this connection."""
         return self._server
 
     @property
@@ -342,7 +341,6 @@ class RpcServer:
 
     @property
     def connections(self) -> tuple[Connection, ...]:
-        """The currently open connections."""
         return tuple(self._connections)
 
     async def listen_unix(self, path: str, *, replaces: bool = False) -> None:
@@ -411,7 +409,6 @@ class RpcServer:
             connection.protocol.abort()
 
     def dispatch(self, request: Request) -> None:
-        """Start the handler of a request."""
         handler = self._handlers.get(request.verb)
         if handler is None:
             request.fail(ErrorCode.UNKNOWN_VERB, f"unknown verb {request.verb}")
@@ -469,7 +466,6 @@ class RpcServer:
         return True
 
     def forget(self, connection: Connection) -> None:
-        """Unregister a closed connection."""
         self._connections.discard(connection)
 
 

@@ -8,12 +8,12 @@ from placement.runtime.cpu_pressure import CpuPressure
 PAUSE_FACTOR = 8.0
 """Length of a pause as a multiple of the step's duration, so the work gets a ninth of the time."""
 PAUSE_SECONDS_MAX = 0.05
-"""Cap on a pause, because a step may be slow only because the machine is busy."""
+"""The longest pause. It is capped because a step may be slow only due to a busy machine."""
 BUSY_CALLS_PER_SECOND = 20.0
-"""A process is busy above this request rate. Idle processes send fewer requests than this."""
+"""The request rate above which a process counts as serving clients. Idle processes send fewer."""
 SAMPLE_INTERVAL_SECONDS = 0.1
 BUSY_CPU_PRESSURE = 0.2
-"""Throttle above this CPU pressure too, because other local processes may be serving clients."""
+"""The CPU pressure above which work is throttled too, since other processes may serve clients."""
 
 
 def no_calls() -> int:
@@ -22,7 +22,7 @@ def no_calls() -> int:
 
 
 class BackgroundThrottle:
-    """Throttles background work in favor of clients, whose requests `calls` counts."""
+    """Pauses background work while clients are active. `calls` returns the client request count."""
 
     def __init__(self, clock: Clock, cpu_pressure: CpuPressure) -> None:
         self.calls: Callable[[], int] = no_calls

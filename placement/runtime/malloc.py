@@ -48,7 +48,11 @@ class HeapTrimmer:
     """Returns memory to the kernel once it has been free at the heap's top for two seconds."""
 
     def __init__(self, top_size_bytes: Callable[[], int], keep: Callable[[int], object]) -> None:
-        """`top_size_bytes` returns the free bytes. `keep(n)` releases all but n of them."""
+        """Create a trimmer from two functions on the heap.
+
+        `top_size_bytes` returns the free bytes at its top, and `keep(n)` releases all but n of
+        them.
+        """
         self._top_size_bytes = top_size_bytes
         self._trim_to = keep
         self._samples: deque[int] = deque(maxlen=SAMPLES)

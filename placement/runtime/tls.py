@@ -123,7 +123,6 @@ def client_context(
 
 
 def watched_paths(files: TlsFiles) -> tuple[str, ...]:
-    """Return the paths of the CA, certificate and key files that a client context is built from."""
     ca_file = files.ca_file or ssl.get_default_verify_paths().cafile or ""
     return ca_file, files.certificate, files.key
 

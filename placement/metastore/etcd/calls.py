@@ -29,7 +29,7 @@ _BLOCKS_MAX = 64
 _STREAM_MAX = (1 << 31) - 1
 _CONNECT_SECONDS = 2.0
 _LINGER_SECONDS = 30.0
-"""How long a silent connection stays open, so that a stalled member can finish its requests."""
+"""How long an unresponsive connection stays open, so that a stalled etcd can finish requests."""
 _CLOSE_SECONDS = 1.0
 """How long closing waits for the responses to abandoned requests."""
 _PONG_SECONDS = 0.1
@@ -190,7 +190,9 @@ class _Connection(asyncio.Protocol):
         await asyncio.shield(self._closed)
 
     def _retire(self, reason: str, seconds: float) -> None:
-        """Fail all calls, and close after etcd's last response or at most `seconds`."""
+        """Fail all calls, and close the connection after etcd's last response or after
+        `seconds`.
+        """
         self.usable = False
         self._retired = True
         for call in self._calls.values():
@@ -264,13 +266,11 @@ class _Connection(asyncio.Protocol):
         )
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Fail all pending calls."""
         self._fail_all(CallFailed(grpc.StatusCode.UNAVAILABLE, f"the connection was lost: {exc}"))
         if not self._closed.done():
             self._closed.set_result(None)
 
     def data_received(self, data: bytes) -> None:
-        """Buffer received bytes and handle every complete frame."""
         self._read_count += 1
         self._buffer += data
         try:

@@ -23,12 +23,11 @@ class ChecksumMismatch(Exception):
 
 
 def add_checksum(key: bytes, value: bytes) -> bytes:
-    """Return the stored form of a value."""
+    """Return `value` with a checksum header, as it is stored in etcd."""
     return MAGIC + crc32(value, crc32(key)).to_bytes(4, "big") + value
 
 
 def has_checksum(stored: bytes) -> bool:
-    """Return whether a stored value has a checksum header."""
     return stored[:4] in _HEADERS
 
 

@@ -18,9 +18,9 @@ log = logging.getLogger("ostraka.etcd")
 async def read_intact(
     members: EtcdConnections, requests: Sequence[Range], mismatch: ChecksumMismatch
 ) -> tuple[RangeResult, ...]:
-    """Repeat a read that returned a damaged record, and switch to a member whose copy is intact.
+    """Repeat a read that returned a damaged record, and switch to a member with an intact copy.
 
-    If no member has an intact copy, the damaged record is returned in a form that no decoder
+    If no etcd member has an intact copy, the damaged record is returned in a form that no decoder
     accepts.
     """
     log.error("%s on etcd member %s; trying the other members", mismatch, members.preferred.address)

@@ -58,7 +58,6 @@ def status_code(number: int) -> grpc.StatusCode:
 
 
 def from_grpc_error(error: grpc.aio.AioRpcError) -> CallFailed:
-    """Convert a grpcio error to CallFailed."""
     return CallFailed(error.code(), error.details() or "")
 
 
@@ -87,7 +86,6 @@ _REJECTIONS: dict[str, type[PlacementError]] = {
 
 
 def classify_failure(failure: CallFailed) -> FailureKind:
-    """Classify a failed call by its gRPC status and etcd's error message."""
     code, details = failure.status, failure.details
     known = _BY_MESSAGE.get(details)
     if known is not None:

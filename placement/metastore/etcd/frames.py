@@ -49,7 +49,6 @@ class Frame(NamedTuple):
 
 
 def encode_frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
-    """Encode an HTTP/2 frame."""
     return b"%b%c%c%b%b" % (
         len(payload).to_bytes(3),
         kind,
@@ -79,7 +78,6 @@ def take_frames(buffer: bytearray) -> list[Frame]:
 
 
 def encode_settings(values: dict[int, int]) -> bytes:
-    """Encode a SETTINGS frame."""
     return encode_frame(
         SETTINGS, 0, 0, b"".join(k.to_bytes(2) + v.to_bytes(4) for k, v in values.items())
     )
@@ -96,7 +94,6 @@ def read_settings(payload: bytes) -> dict[int, int]:
 
 
 def encode_window_update(stream: int, increment: int) -> bytes:
-    """Encode a WINDOW_UPDATE frame."""
     return encode_frame(WINDOW_UPDATE, 0, stream, increment.to_bytes(4))
 
 

@@ -57,7 +57,7 @@ class MemberStatus:
     """The state of one etcd member. The fields after `error` are valid only if `error` is empty."""
 
     id: int
-    """0 if no member responded, so that only the configured address is known."""
+    """The member's id, or 0 if no member responded and only the configured address is known."""
     name: str
     """The member's name, or its address if it has never started or no member responded."""
     address: str
@@ -66,7 +66,9 @@ class MemberStatus:
     learner: bool = False
     reachable: bool = False
     error: str = ""
-    """Why there is no status. A member that denies permission is reachable and has an error."""
+    """Why there is no status, or "". It is also set for a reachable member that denies
+    permission.
+    """
     version: str = ""
     leader: bool = False
     """Whether this member is the leader."""
@@ -112,7 +114,7 @@ class Maintenance:
         self._grpc_tls = self._tls_context("h2")
         self._connections: dict[str, UnaryGrpcClient] = {}
         self._quotas: dict[str, tuple[float, int]] = {}
-        """By address: when the quota was read from the member's metrics, and its value."""
+        """The time at which each member's quota was last read, and that quota, by address."""
 
     async def statuses(self, timeout_seconds: float = STATUS_TIMEOUT_SECONDS) -> list[MemberStatus]:
         """Return the status of every member, sorted by name. This needs no quorum and does not
@@ -192,7 +194,6 @@ class Maintenance:
         await self._scan(address, _DEFRAGMENT, b"", timeout_seconds)
 
     async def close(self) -> None:
-        """Close all connections."""
         await self._close_connections_except(set())
 
     def _tls_context(self, protocol: str) -> ssl.SSLContext | None:
@@ -307,7 +308,7 @@ class Maintenance:
             raise MemberCallFailed(address, error) from error
 
     async def _token(self) -> Metadata:
-        """Return the token without `hasleader`, so that a member without a leader responds."""
+        """Return call metadata without `hasleader`, so that a member without a leader responds."""
         try:
             return tuple(pair for pair in await self._members.metadata() if pair[0] == "token")
         except MetastoreUnavailable:

@@ -123,13 +123,14 @@ class StreamChannel:
         return begin
 
     async def close(self) -> None:
-        """Close the channel and end its streams."""
         for channel in (self._channel, self._former):
             if channel is not None:
                 await channel.close(None)
 
     def _retire(self) -> None:
-        """Switch to a new channel. The old one serves its streams until the next renewal."""
+        """Switch to a new channel. The old one keeps its streams until the next certificate
+        change.
+        """
         former, self._former, self._channel = self._former, self._channel, self._open()
         if former is not None:
             self._closing = asyncio.ensure_future(former.close(None))
@@ -172,7 +173,6 @@ class EtcdConnections:
 
     @property
     def closed(self) -> bool:
-        """Whether `close` has been called."""
         return self._closed
 
     @property
@@ -182,7 +182,6 @@ class EtcdConnections:
 
     @property
     def count(self) -> int:
-        """The number of configured members."""
         return len(self._members)
 
     def prefer(self, member: MemberConnection) -> None:
@@ -357,7 +356,9 @@ class EtcdConnections:
                 await self._clock.sleep(pause)
 
     def _pause_seconds(self, tries: int) -> float:
-        """Return the backoff, which is zero until all members were tried and then grows."""
+        """Return the delay before a retry: zero until all members were tried, and growing after
+        that.
+        """
         rounds, remainder = divmod(tries, len(self._members))
         if remainder:
             return 0.0

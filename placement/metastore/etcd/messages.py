@@ -58,7 +58,6 @@ def encode_key(key: bytes) -> bytes:
 
 
 def encode_range(request: Range) -> bytes:
-    """Encode a RangeRequest."""
     message = _field(_KEY, request.key)
     if request.range_end:
         message += _field(_RANGE_END, request.range_end)
@@ -116,7 +115,6 @@ def _field(tag: bytes, content: bytes) -> bytes:
 
 
 def _varint(value: int) -> bytes:
-    """Encode a protobuf varint."""
     if 0 <= value < 128:
         return b"%c" % value
     value &= 0xFFFF_FFFF_FFFF_FFFF
@@ -196,7 +194,6 @@ def decode_txn(txn: Txn, response: Any, revision: int) -> TxnResult:
 
 
 def decode_event(event: Any) -> Event:
-    """Decode a watch event."""
     previous = decode_key_value(event.prev_kv) if event.HasField("prev_kv") else None
     return Event(decode_key_value(event.kv), event.type == _DELETED, previous)
 

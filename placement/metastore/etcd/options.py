@@ -54,7 +54,6 @@ class EtcdOptions:
 
     @property
     def tls(self) -> bool:
-        """Whether the endpoints use TLS."""
         return _split(self.endpoints[0])[0] == "https"
 
     @property
@@ -63,7 +62,7 @@ class EtcdOptions:
         return tuple(_split(url)[1] for url in self.endpoints)
 
     def newest_addresses(self) -> tuple[str, ...]:
-        """Read the current addresses from `endpoints_file`, or raise OSError or ValueError."""
+        """Read the current addresses from `endpoints_file`. Raises OSError or ValueError."""
         return replace(self, endpoints=read_endpoints_file(self.endpoints_file)).addresses
 
 

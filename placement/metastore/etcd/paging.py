@@ -14,7 +14,9 @@ from placement.metastore.interface import KeyValue, Range
 from placement.metastore.transactions import EVERYTHING_AFTER
 
 LIMIT_MIN = 32
-"""Smaller pages are read without an estimate. They are usually short ranges or existence checks."""
+"""The smallest page size for which an end key is estimated. Smaller reads are usually short ranges
+or existence checks.
+"""
 WIDTH_FACTORS = (2, 32, 1024, 1 << 20)
 """Multiples of the estimated page width that are tried in turn before the whole range."""
 _LARGE_RANGE_PAGES = 8
@@ -38,7 +40,9 @@ class PageEstimator:
         self._known: dict[bytes, _Density] = {}
 
     def estimate_ends(self, request: Range) -> tuple[bytes, ...]:
-        """Return the estimated range ends to try, in ascending order. There may be none."""
+        """Return estimates of the key at which the requested page ends, in ascending order, if
+        any.
+        """
         end = request.range_end
         known = self._known.get(end) if end and request.limit >= LIMIT_MIN else None
         if known is None or end is None or request.count_only:

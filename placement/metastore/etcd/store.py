@@ -110,8 +110,9 @@ class EtcdMetastore:
         self._alarm = SpaceAlarm(self._members, clock)
         self._limit = WriteLimit(self.maintenance, options.data_prefixes, clock)
         self.writes_checksums = False
-        """Whether values get a checksum, which earlier releases cannot read. It turns on when
-        this client reads a value that has one."""
+        """Whether written values get a checksum, which earlier releases cannot read. It is turned
+        on when this client reads a value that has one.
+        """
         self._pages = PageEstimator()
         self._reads: Coalescer[QueuedRead] = Coalescer(
             take_reads, self._send_reads, in_flight_max=options.reads_in_flight
@@ -131,7 +132,6 @@ class EtcdMetastore:
 
     @property
     def batch_stats(self) -> BatchStats:
-        """The request and batch counters, for metrics."""
         reads, writes = self._reads, self._writes
         return BatchStats(
             reads.members,
@@ -246,7 +246,6 @@ class EtcdMetastore:
 
     @property
     def member_api(self) -> MemberApi:
-        """The client for listing and changing etcd's members."""
         return MemberApi(self._members)
 
     async def status(self) -> EtcdStatus:
@@ -285,8 +284,10 @@ class EtcdMetastore:
     async def _read_pages(
         self, requests: Sequence[Range], parts: Sequence[Range]
     ) -> tuple[RangeResult, ...]:
-        """Read the ranges in `parts` and update the page estimates. Each is the matching range in
-        `requests` or a leading part of it."""
+        """Read the ranges in `parts` and update the key density estimates.
+
+        Each part is the corresponding range in `requests`, or a leading portion of that range.
+        """
         pinned = [request.revision > 0 for request in parts]
         responses, revision = await self._read_snapshot(list(map(encode_range, parts)), pinned)
         results = [decode_range(one, revision, strict=True) for one in responses]
@@ -314,7 +315,9 @@ class EtcdMetastore:
     async def _complete_page(
         self, request: Range, ends: tuple[bytes, ...], result: RangeResult
     ) -> RangeResult:
-        """Complete a page that `result` covers up to `ends[0]`, trying the other ends in turn."""
+        """Fill a page that was read only up to `ends[0]`, by reading on to each later end in
+        turn.
+        """
         kvs, more = list(result.kvs), result.more
         begin, revision = ends[0], request.revision or result.revision
         for end in (*ends[1:], request.range_end):
@@ -340,9 +343,9 @@ class EtcdMetastore:
     ) -> tuple[list[Any], int]:
         """Read encoded ranges from one snapshot, and return the RangeResponses and their revision.
 
-        `pinned` marks the ranges that specify their own revision. When it is full, an early etcd
-        3.5 rejects even read-only transactions, but not single ranges. In that case the first range
-        is read alone and the others at its revision.
+        `pinned` marks the ranges that specify their own revision. Early etcd 3.5 releases reject
+        read-only transactions when full, but accept single ranges. In that case the first range is
+        read alone and the others at its revision.
         """
         if len(messages) == 1:
             response = await self._read(UnaryMethod.RANGE, messages[0])

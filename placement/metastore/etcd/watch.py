@@ -208,10 +208,10 @@ def _check_canceled(response: Any) -> None:
 
 
 def _batch(held: list[Event], response: Any, position: int) -> WatchBatch | None:
-    """Return the events from revision `position` onward that can be delivered, or None.
+    """Convert a watch response to a batch of the events from revision `position` onward.
 
     If the response is a fragment, the events of its last revision stay in `held` until that
-    revision is complete.
+    revision is complete. Returns None if there is nothing to deliver.
     """
     events = [decode_event(one) for one in response.events if one.kv.mod_revision >= position]
     if response.events and not (held or events):

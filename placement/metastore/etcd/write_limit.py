@@ -27,7 +27,9 @@ _log = logging.getLogger("ostraka.etcd")
 
 
 def reserve_bytes(quota_bytes: int) -> int:
-    """Return the reserved part of a quota: a tenth, or up to a quarter of a small quota."""
+    """Return the part of etcd's quota kept for deletes: a tenth, or up to a quarter if it is
+    small.
+    """
     return max(quota_bytes // 10, min(quota_bytes // 4, 64 << 20))
 
 
@@ -49,7 +51,7 @@ def headroom_bytes(members: Iterable[MemberStatus]) -> int | None:
 
 
 def adds_data(txn: Txn, prefixes: tuple[bytes, ...]) -> bool:
-    """Return whether a transaction puts keys under the prefixes and deletes none of them."""
+    """Return whether a transaction puts keys under the prefixes and deletes no key under them."""
     changes = [change for change in _changes(txn) if change.key.startswith(prefixes)]
     return bool(changes) and all(isinstance(change, Put) for change in changes)
 
@@ -74,7 +76,10 @@ class WriteLimit:
         self._checking: asyncio.Future[None] | None = None
 
     def admit(self, txn: Txn) -> None:
-        """Raise MetastoreFull if the transaction adds data at the limit. This never blocks."""
+        """Raise MetastoreFull if the transaction adds data while etcd is at its write limit.
+
+        This never blocks.
+        """
         if (
             self._prefixes
             and self._checking is None
@@ -85,7 +90,6 @@ class WriteLimit:
             raise MetastoreFull("etcd is nearly at its quota: the rest is reserved for deletes")
 
     async def close(self) -> None:
-        """Stop polling."""
         if self._checking is not None:
             self._checking.cancel()
             with contextlib.suppress(asyncio.CancelledError):

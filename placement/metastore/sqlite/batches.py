@@ -10,7 +10,7 @@ from placement.metastore.interface import Txn
 
 BATCH_MAX = 512
 BACKGROUND_TXNS_MIN = 16
-"""The minimum number of background transactions allowed in a batch.
+"""The number of background transactions that a batch may always include.
 
 The limit rises to twice the number of client transactions, because each client delete causes two
 background ones. Each transaction delays clients by about 0.1 ms.
@@ -96,5 +96,5 @@ class TxnQueue:
         return active
 
     def release_cargo(self, txns: list[QueuedTxn]) -> None:
-        """Stop counting the attached shards of finished transactions."""
+        """Subtract the shards attached to finished transactions from the queue's memory use."""
         self.cargo_bytes -= sum([txn.cargo.size_bytes for txn in txns if txn.cargo is not None])

@@ -74,9 +74,9 @@ class RowCheck:
 
 
 class RowVerifier:
-    """Maintains the checksum sums of an open metadata file, and verifies the rows against them.
+    """Maintains the sums of an open metadata file's row checksums, and verifies the rows with them.
 
-    Use it only on the owner's event loop.
+    Use it only on the event loop of the process that writes the file.
     """
 
     def __init__(self, path: str, header: StoreHeader, revision: Callable[[], int]) -> None:

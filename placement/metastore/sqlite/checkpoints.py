@@ -28,7 +28,10 @@ class Checkpointer:
         loop: asyncio.AbstractEventLoop,
         done: Callable[[BaseException | None, bool], None],
     ) -> None:
-        """Call `done` with each checkpoint's error, if any, and whether it blocked commits."""
+        """Create a checkpointer that reports each checkpoint to `done`.
+
+        `done` receives the error, if any, and whether the checkpoint blocked commits.
+        """
         self._path = path
         self._thread = DiskThread(loop)
         self._done = done

@@ -73,12 +73,12 @@ _logger = logging.getLogger("ostraka.metadata")
 
 WAITING_MAX = 16_384
 COVERED_MIN = 100
-"""The backlog is trimmed only if a snapshot covers at least this many of its records."""
+"""The fewest obsolete records that are worth deleting from the backlog of unsent log records."""
 _SHARD_NOT_STORED = "a shard was not stored"
 
 
 class CommitStage(Enum):
-    """The stage of the metadata commit pipeline. The module docstring has the diagram."""
+    """The stage that the metadata commit pipeline is in."""
 
     IDLE = auto()
     SCHEDULED = auto()
@@ -296,7 +296,7 @@ class GroupCommit:
     # -- Failures --
 
     def _void(self, batch: Batch, then: Callable[[], None]) -> None:
-        """Void a failed batch's record if it was sent to the drives, and then call `then`."""
+        """Invalidate a failed batch's log record if it was sent to the drives, then call `then`."""
         if batch.has_record and self._log_writer.log is not None:
             self._stage = CommitStage.VOIDING
             self._log_writer.void_last_record(self.revision, then)
@@ -358,7 +358,7 @@ class GroupCommit:
     async def use_log(
         self, log: CommitLog, term: TermId, cpu_pressure: CpuPressure = no_cpu_pressure
     ) -> None:
-        """Start a new term and commit through `log` from now on. Raises MetastoreUnavailable.
+        """Start making commits durable through `log`, in a new term. Raises MetastoreUnavailable.
 
         While too few drives accept the log, SQLite keeps flushing each commit.
         """
@@ -394,9 +394,9 @@ class GroupCommit:
         self._schedule()
 
     async def trim_backlog(self, revision: int) -> None:
-        """Delete the backlog records that a snapshot up to `revision` covers.
+        """Delete the unsent log records that a snapshot up to `revision` has made obsolete.
 
-        Otherwise the backlog would grow while drives are offline. Raises MetastoreUnavailable.
+        Otherwise they would accumulate while drives are offline. Raises MetastoreUnavailable.
         """
         log_state = self._database.log_state
 
@@ -410,6 +410,8 @@ class GroupCommit:
 
 
 async def poll_while(condition: Callable[[], bool]) -> None:
-    """Sleep until `condition` is false. Startup and shutdown poll, so that commits pay nothing."""
+    """Poll until `condition` is false. For startup and shutdown, so that commits need not
+    signal.
+    """
     while condition():  # noqa: ASYNC110
         await asyncio.sleep(0.001)

@@ -92,7 +92,9 @@ class MetadataDraft:
         return SqliteReader(self._connection).get(key)
 
     def keep_log(self, place: TermId, records: Sequence[LogRecord]) -> None:
-        """Record that the drives' log was applied up to `records` and the term `place`."""
+        """Store the log term `place` in the new file, and queue the `records` that need
+        resending.
+        """
         log_state = LogState(self._connection)
         log_state.set_term(place)
         log_state.write_term()

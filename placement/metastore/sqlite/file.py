@@ -1,4 +1,4 @@
-"""The lock, connection and disk thread through which the owner accesses the metadata file."""
+"""The lock, connection and disk thread through which the writing process uses the metadata file."""
 
 import asyncio
 import fcntl
@@ -102,10 +102,10 @@ def log_reserve_error(error: BaseException | None) -> None:
 
 
 def commit(connection: sqlite3.Connection) -> None:
-    """Commit the open transaction.
+    """Commit the open transaction, which must exist.
 
     `Connection.commit` releases the GIL once, whereas a COMMIT statement does so several times and
-    contends with the event loop each time. It ignores a missing transaction, hence the assertion.
+    contends with the event loop each time.
     """
     assert connection.in_transaction, "SQLite ended the transaction unexpectedly"
     connection.commit()

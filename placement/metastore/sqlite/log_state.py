@@ -59,18 +59,19 @@ _COUNT_COVERED, _DROP_COVERED = f"SELECT count(*) {_COVERED}", f"DELETE {_COVERE
 
 
 class LogPosition(NamedTuple):
-    """The revision and log term of a closed metadata file. `place` is None without a log."""
+    """The revision and log term (`place`) of a closed metadata file. The term is None without a
+    log.
+    """
 
     revision: int
     place: TermId | None
 
 
 def read_position(path: str) -> LogPosition | None:
-    """Return the position of the metadata file at `path`, or None if it is empty. Raises
-    sqlite3.Error.
+    """Return the revision and log term of the metadata file at `path`, or None if it is empty.
 
     If the store has no log on its drives, the file is left untouched, because its WAL may need
-    repair first.
+    repair first. Raises sqlite3.Error.
     """
     try:
         with closing(sqlite3.connect(f"{Path(path).as_uri()}?immutable=1", uri=True)) as connection:
@@ -100,10 +101,10 @@ class FileState(NamedTuple):
 def read_file_state(
     path: str, key: bytes, cluster_id: bytes, *, verifies: bool
 ) -> FileState | None:
-    """Read a file that nobody has open, without changing it or its write-ahead log.
+    """Read a closed metadata file's log position and `key`, without changing the file or its WAL.
 
-    Returns None if the file has no log on the drives or belongs to another store. `verifies`
-    checks all rows first, which is slow. Raises sqlite3.Error, OSError and MetastoreUnavailable.
+    Returns None if the file has no log on the drives or belongs to another store. `verifies` checks
+    all rows first, which is slow. Raises sqlite3.Error, OSError and MetastoreUnavailable.
     """
     mode = "mode=ro"
     if not Path(f"{path}-wal").exists():
@@ -169,10 +170,10 @@ def apply_record(connection: sqlite3.Connection, sums: RowSums, record: LogRecor
 
 
 class LogState:
-    """Tracks the log's term and backlog in one metadata file. `has_log` is true if the store has a
-    log on its drives.
+    """Tracks a metadata file's log term and its backlog of records not yet on the drives.
 
-    Methods that access the file raise sqlite3.Error.
+    `has_log` is true if the store has a log on its drives. Methods that access the file raise
+    sqlite3.Error.
     """
 
     def __init__(self, connection: sqlite3.Connection) -> None:
@@ -183,7 +184,9 @@ class LogState:
         self._leases_before: list[tuple[int, int]] = []
         self._is_term_unwritten = self._is_first = False
         self._follows = self._last = 0
-        """The term that the current one continues from, and that of the last committed record."""
+        """The term that the current term continues from, and the term of the last committed
+        record.
+        """
         self._is_startup_term = False
         tables = connection.execute("SELECT 1 FROM sqlite_master WHERE name = 'log_place'")
         self.has_log = tables.fetchone() is not None
@@ -223,7 +226,7 @@ class LogState:
         self.place, self._is_term_unwritten = place, True
 
     def next_term(self) -> None:
-        """Start the next term, which voids the current term's uncommitted record on the drives."""
+        """Start the next log term, so that recovery ignores this term's uncommitted record."""
         self._follows = self._last
         self.set_term(self.place._replace(term=self.place.term + 1))
 
@@ -297,10 +300,10 @@ class LogState:
                 yield decode_record(data)
 
     def records_to_send(self, revision: int, copies: int = 0) -> Iterator[LogRecord]:
-        """Yield the backlog and then the current term's first record, each set to require `copies`
-        copies.
+        """Yield the log records that the drives lack, and then the current term's first record.
 
-        A `copies` of 0 means that too few drives are online, and marks the records as short.
+        Each is set to require `copies` copies. 0 means that too few drives are online, and sets
+        `is_short`.
         """
         for record in chain(self.read_backlog(), [self.make_term_record(revision, copies)]):
             yield msgspec.structs.replace(record, copies=max(copies, 1), is_short=not copies)

@@ -45,7 +45,9 @@ class DriveLogWriter:
     """Tracks whether the log on the drives is up to date, and brings it up to date."""
 
     def __init__(self, database: OwnedDatabase, on_fatal: Callable[[str], None]) -> None:
-        """Call `on_fatal` with a reason if an error makes the store unusable."""
+        """Create a writer that calls `on_fatal` with a reason if an error makes the store
+        unusable.
+        """
         self._database = database
         self._state = database.log_state
         self._on_fatal = on_fatal
@@ -67,7 +69,10 @@ class DriveLogWriter:
         return 1 if log is None else max(1, min(log.copies, log.drives))
 
     def attach(self, log: CommitLog, term: TermId, revision: int) -> None:
-        """Start a new term at `revision` in the file. Raises MetastoreUnavailable."""
+        """Start using `log`, and record in the file that `term` begins at `revision`.
+
+        Raises MetastoreUnavailable.
+        """
         connection = self._database.connection
         try:
             self._state.begin()
@@ -96,9 +101,10 @@ class DriveLogWriter:
     def send_backlog(
         self, revision: int, done: Callable[[bool], None], *, is_short: bool = False
     ) -> None:
-        """Send the backlog and the term's first record. `done` learns if enough drives have them.
+        """Send the drives the log records that they lack, followed by the term's first record.
 
-        With `is_short`, too few drives are online, and the records are marked accordingly.
+        `done` is called with whether enough drives stored them. `is_short` means that too few
+        drives are online, and is set on the records.
         """
         assert self.log is not None
         append_all(self.log, self._read_backlog(revision, 0 if is_short else self.log.copies), done)
@@ -133,7 +139,9 @@ class DriveLogWriter:
         self.mode = LogMode.CURRENT
 
     def void_last_record(self, revision: int, then: Callable[[], None]) -> None:
-        """Void the uncommitted record after `revision` by starting a new term, then call `then`."""
+        """Start a new term, so that recovery ignores the record after `revision`, then call
+        `then`.
+        """
         assert self.log is not None
         self._state.next_term()
         record = self._state.make_term_record(revision, self.log.copies)

@@ -135,7 +135,7 @@ class CommittedReader:
     def read(
         self, requests: Sequence[Range], history: History | None = None
     ) -> tuple[RangeResult, ...]:
-        """Read several ranges from one snapshot. Older revisions need the owner's `history`."""
+        """Read several ranges from one snapshot. Reading older revisions requires `history`."""
         if len(requests) > OPERATIONS_MAX:
             raise RequestTooLarge(f"{len(requests)} ranges exceed the limit of {OPERATIONS_MAX}")
         if not all(request.key for request in requests):

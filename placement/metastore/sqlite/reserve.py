@@ -104,7 +104,7 @@ class SpaceMonitor:
     """
 
     def __init__(self, reserve: SpaceReserve, make_reserve: Callable[[], None]) -> None:
-        """Measure the disk. `make_reserve` is called when space returns. Raises OSError."""
+        """Measure the disk. `make_reserve` is called when space is free again. Raises OSError."""
         self.reserve = reserve
         self._make_reserve = make_reserve
         self._now = asyncio.get_running_loop().time

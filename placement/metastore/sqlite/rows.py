@@ -118,7 +118,7 @@ def checksum_fields(*data: bytes, numbers: Sequence[int] = ()) -> bytes:
 
 
 Sums = dict[bytes, int]
-"""The sum of the row checksums for each kind of key."""
+"""The sum of the row checksums for each two-byte key prefix."""
 
 
 class RowSums:

@@ -59,7 +59,9 @@ class SqliteOwner(GroupCommit):
         self.has_lost_commits = database.has_lost_commits
         """Whether durable commits were lost, because SQLite's WAL was damaged beyond repair."""
         self.is_starting = False
-        """If set, writes are accepted even on a full disk until `use_log` is called."""
+        """Whether the store is starting, and accepts writes even on a full disk. `use_log` ends
+        this.
+        """
         self._leases.watch(self._expire)
 
     async def get_many(self, keys: Sequence[bytes]) -> tuple[KeyValue | None, ...]:
@@ -98,9 +100,10 @@ class SqliteOwner(GroupCommit):
     ) -> None:
         """Queue a transaction and deliver its result or rejection to `promise`.
 
-        `cargo` is allowed if `takes_cargo` is true, and is flushed with the transaction. If it is
-        not stored, the promise gets AttachedShardsLost. `is_background` means that no client waits
-        for the result, so batches do not wait for a follow-up.
+        `cargo` holds shards to flush together with the transaction, and is allowed if `takes_cargo`
+        is true. If they are not stored, the promise gets AttachedShardsLost. `is_background` means
+        that no client waits for the result, so the next batch does not wait for another write from
+        this caller.
         """
         try:
             check_txn(txn)
@@ -120,8 +123,9 @@ class SqliteOwner(GroupCommit):
         return self._database.log_state.has_log
 
     def unconfirmed_blobs(self) -> set[bytes]:
-        """Return the blobs of the last batches before a crash, whose shards may be incomplete. Call
-        this before `use_log`.
+        """Return the blobs that were written just before a crash, whose shards may be incomplete.
+
+        Call this before `use_log`.
         """
         return {blob for record in self._database.log_state.read_backlog() for blob in record.needs}
 

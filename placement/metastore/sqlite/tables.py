@@ -281,7 +281,7 @@ class SqliteReader:
 
 
 class SqliteSpace:
-    """The owner's key space, which caches recently used keys and buffers writes until `flush`.
+    """The writing process's view of the keys, which caches reads and buffers writes until `flush`.
 
     The cache is always valid because no other process writes the file.
     """

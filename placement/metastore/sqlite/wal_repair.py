@@ -271,7 +271,7 @@ def _find_page_copies(
 
 
 def _is_likely_fix(frame: bytes, fix: bytes, copies: Sequence[bytes]) -> bool:
-    """Return whether the byte that `fix` replaces appears in no other copy of the page."""
+    """Return whether no other copy of the page has the byte value that `fix` would replace."""
     at = next(at for at, (is_, was) in enumerate(zip(frame, fix, strict=True)) if is_ != was)
     inside = at - FRAME_HEAD_SIZE_BYTES
     return inside >= 0 and not any(

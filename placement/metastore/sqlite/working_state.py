@@ -1,4 +1,4 @@
-"""The owner's in-memory view of the metadata, which runs ahead of the file during a batch."""
+"""The in-memory state of the metadata, including the batch that is not committed yet."""
 
 from placement.errors import PlacementError
 from placement.metastore.history import History, Watches
@@ -11,7 +11,7 @@ from placement.metastore.sqlite.tables import SqliteSpace, read_leases
 from placement.metastore.transactions import execute, point_keys
 
 RECORD_SIZE_BYTES_MAX = 4 << 20
-"""The limit on the values in one batch and its log record. The last transaction may exceed it."""
+"""The size limit for the values in one batch. The batch's last transaction may exceed it."""
 
 
 class WorkingState:
@@ -34,7 +34,6 @@ class WorkingState:
 
     @property
     def has_changes(self) -> bool:
-        """Return whether the open batch has changed any key."""
         return self.revision != self.watches.revision
 
     def apply(self, batch: Batch) -> list[QueuedTxn]:
