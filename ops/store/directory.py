@@ -47,7 +47,7 @@ log = logging.getLogger("ostraka.store")
 
 FORMAT_VERSION = 2
 MIN_READER_VERSION = 2
-"""The format version of DIR. From version 2, the latest metadata may exist only on the drives."""
+"""Programs that know only older formats must not open DIR: its metadata may lag behind the drives."""
 MACHINE_NAME = "machine.json"
 """The marker file in the directory of a cluster machine, which `ostraka up` runs."""
 MACHINE_MOVING_NAME = "machine.moving.json"
