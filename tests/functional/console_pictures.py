@@ -25,6 +25,10 @@ from tests.support.store_process import StoreProcess
 
 PICTURES_DIRECTORY = Path(__file__).parents[2] / "ops" / "docs" / "pictures"
 HOUR = SPANS["hour"]
+SHORTEN_PATHS = """
+for (const cell of document.querySelectorAll('td.drive'))
+  cell.textContent = '/mnt/' + cell.textContent.split('/').pop();
+"""
 
 
 def add_sample_data(store: StoreProcess) -> None:
@@ -81,6 +85,8 @@ async def write_history(store: StoreProcess) -> None:
 
 def take_screenshot(browser: Browser, name: str) -> None:
     """Save a screenshot under the given name."""
+    # All drives here are directories on one disk, which a real store's would not be.
+    browser.run("document.querySelector('p.warning')?.remove()")
     options = {"format": "webp", "quality": 80}
     screenshot = browser.command("Page.captureScreenshot", **options)
     (PICTURES_DIRECTORY / f"console-{name}.webp").write_bytes(base64.b64decode(screenshot["data"]))
@@ -141,6 +147,8 @@ def main() -> None:
                 with console_at(endpoints) as address:
                     sign_in(browser, address, cluster.credentials)
                     browser.open(f"{address}/drives")
+                    browser.run(SHORTEN_PATHS)
+                    browser.size(1000, 820)
                     take_screenshot(browser, "drives")
         finally:
             store.kill()

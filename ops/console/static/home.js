@@ -8,7 +8,7 @@ async function refresh() {
   if (document.hidden || container.contains(document.activeElement) || container.querySelector("svg:hover")) return;
   const response = await fetch(container.dataset.refresh).catch(() => null); // The next poll retries.
   if (!response?.ok || response.redirected) return;
-  const open = [...now.querySelectorAll("details[open]")].map((each) => each.id);
+  const open = [...container.querySelectorAll("details[open]")].map((each) => each.id);
   container.innerHTML = await response.text(); // The server has rendered and escaped this HTML.
   for (const id of open) document.getElementById(id)?.setAttribute("open", "");
 }
