@@ -18,7 +18,7 @@ from placement.schemes import Scheme, default_scheme
 WEIGHT_UNIT_BYTES = 1 << 40
 """The capacity that corresponds to a weight of 1."""
 REWEIGHT_RATIO_MIN = 1.01
-"""Drives are not reweighted if their weights are within this factor of their sizes."""
+"""Drives are not reweighted if their weights are proportional to their sizes within this factor."""
 OPEN_EPOCHS_MAX = 8
 DRIVE_DOMAIN_LENGTH = 3
 """Length of the tuple from `domain_of` when the failure domain is a single drive."""

@@ -119,7 +119,7 @@ async def _reconcile_and_admit(directory: MachineDirectory, settings: MachineSet
 
 
 def _record_key_hash(directory: MachineDirectory, cluster: ClusterRecord) -> None:
-    """Store the hash by which damage to the cluster key is detected without asking etcd."""
+    """Store the cluster key's hash, so that a damaged key file can be detected without etcd."""
     try:
         key, state = directory.cluster_key.read_bytes(), directory.state()
         if not state.key_hash and matches_cluster_key(cluster, key):
@@ -176,7 +176,9 @@ class Agent:
         self._ready = self._is_registered = False
 
     async def run(self, registered: threading.Event) -> None:
-        """Run forever. Set `registered` once the cluster knows this machine at its current address."""
+        """Reconcile forever. Set `registered` once the cluster has this machine's current
+        address.
+        """
         while True:
             if self._is_registered:
                 registered.set()
@@ -206,8 +208,8 @@ class Agent:
             _log.warning("still retrying after an error: %s", message)
 
     async def check_machine(self, request: JoinRequest) -> None:
-        """Check whether a machine may join. Raises TokenRejected, or JoinDeferred if it should
-        retry.
+        """Raise TokenRejected if a machine may not join, or JoinDeferred if it should retry
+        later.
         """
         if not request.name or not request.address:
             raise TokenRejected("the join request lacks the machine's name or address")
@@ -225,8 +227,8 @@ class Agent:
             raise JoinDeferred("the cluster's etcd does not respond") from error
 
     async def _require_free_name(self, request: JoinRequest) -> None:
-        """Raise TokenRejected if the name is in use. The name of a lost machine passes to its
-        replacement.
+        """Raise TokenRejected if the joining machine's name belongs to a machine that is not
+        lost.
         """
         machines = await read_machines(self._metastore)
         known = machines.get(request.name)
@@ -312,7 +314,9 @@ class Agent:
     async def _reconcile_member(
         self, own: MachineRecord, machines: dict[str, MachineRecord]
     ) -> bool:
-        """Take the next step for this machine's etcd member, and return whether there was one."""
+        """Make the next change to this machine's etcd membership, and return whether one was
+        due.
+        """
         api = self._metastore.member_api
         members = await api.all()
         self._directory.write_endpoints(
@@ -452,7 +456,6 @@ def voter_urls(members: list[EtcdMember]) -> list[str]:
 
 
 def machine_key(name: str) -> bytes:
-    """Return the etcd key of a machine's record."""
     return MACHINES + name.encode()
 
 
@@ -462,7 +465,6 @@ async def delete_machine_record(metastore: EtcdMetastore, name: str) -> None:
 
 
 async def read_machines(metastore: EtcdMetastore) -> dict[str, MachineRecord]:
-    """Return the records of the cluster's machines, by name."""
     result = await metastore.range(Range(MACHINES, prefix_end(MACHINES)))
     records = [decode(MachineRecord, kv.value) for kv in result.kvs]
     return {record.name: record for record in records}

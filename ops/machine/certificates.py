@@ -19,7 +19,7 @@ _CA_VALIDITY: Final = (
     datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC),
     datetime.datetime(9999, 12, 31, 23, 59, 59, tzinfo=datetime.UTC),
 )
-"""The CA never expires: it is never renewed, and the first machine's clock may be wrong."""
+"""The CA's expiry date: never, because it is not renewed and the clock may be wrong."""
 LIFETIME_SECONDS = 90 * 86_400.0
 RENEWAL_FRACTION = 1 / 3
 """A certificate is renewed after this fraction of its lifetime."""
@@ -113,7 +113,7 @@ def verify_issuer(certificate: bytes, ca_certificate: bytes) -> None:
 
 
 def verify_key(key: bytes, certificate: bytes) -> None:
-    """Raise ValueError unless the private key is intact and belongs to the certificate, which must be intact."""
+    """Raise ValueError unless the private key is intact and matches the (verified) certificate."""
     der = _decode_pem(key, b"PRIVATE KEY")
     try:
         private = serialization.load_der_private_key(der, None)
@@ -129,7 +129,10 @@ def verify_key(key: bytes, certificate: bytes) -> None:
 
 
 def _decode_pem(pem: bytes, label: bytes) -> bytes:
-    """Return the DER content. Only exact framing is accepted: etcd, gRPC and OpenSSL tolerate different damage."""
+    """Return the DER content of a PEM block. Raises ValueError.
+
+    The framing must be exact, because etcd, gRPC and OpenSSL each tolerate different damage.
+    """
     der = base64.b64decode(b"".join(pem.split(b"\n")[1:-2]), validate=True)
     body = base64.b64encode(der)
     lines = [body[start : start + 64] for start in range(0, len(body), 64)]
@@ -139,7 +142,10 @@ def _decode_pem(pem: bytes, label: bytes) -> bytes:
 
 
 def _verify_bit_string(der: bytes, content: bytes) -> None:
-    """Check a bit string's padding count and first byte, where the cryptography package is more lenient than etcd."""
+    """Check an ASN.1 bit string's padding count and first byte.
+
+    etcd rejects damage there that the cryptography package accepts.
+    """
     if content[1:] in der and b"\0" + content not in der:
         raise ValueError("a bit string is damaged")
 

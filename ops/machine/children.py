@@ -171,7 +171,7 @@ class Machine:
         return self._state
 
     def _has_member(self, state: MachineState) -> bool:
-        """Return whether etcd should run.
+        """Return whether this machine's etcd member should run.
 
         A member that has lost its data is not started. If it is still running it may continue,
         because it still has the data open and the other members may need its vote.

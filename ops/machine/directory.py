@@ -45,7 +45,7 @@ class MachineSettings(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     address: str
     former_addresses: list[str] = []
-    """Addresses under which the cluster may still know this machine. Empty unless an address change is unfinished."""
+    """The machine's earlier addresses, while an address change is unfinished."""
     drives: list[str]
     zone: str = "default"
     bind: str = "0.0.0.0"  # noqa: S104 - clients connect from other machines
@@ -94,7 +94,7 @@ class MachineState(msgspec.Struct, frozen=True, kw_only=True):
     mapped: bool = False
     """Whether the cluster has a map, which the gateway and the keeper need."""
     placed: list[str] = []
-    """The drives that were once added to the map. If removed, they are not added again."""
+    """The drives that were ever added to the map. A removed drive is not added again."""
     others: dict[str, str] = {}
     """The addresses of the other machines, by name."""
     goes_on_alone: bool = False
@@ -104,7 +104,10 @@ class MachineState(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class EndpointsCopy(msgspec.Struct, frozen=True, kw_only=True):
-    """The copy of etcd.members. It is written first, so etcd.members may still hold the `previous` list."""
+    """The contents of etcd.members.json, a checksummed backup of the list of etcd URLs.
+
+    The backup is written first, so etcd.members may still hold the `previous` list.
+    """
 
     urls: list[str]
     previous: list[str] = []
@@ -174,26 +177,28 @@ class MachineDirectory:
         return _read_settings(self._planned)
 
     def write_settings(self, settings: MachineSettings) -> None:
-        """Write the settings durably. The machine counts as set up once this file exists."""
+        """Write the settings durably. The machine counts as set up once they exist."""
         write_durably(self.settings_file, encode_checked(settings))
 
     def finish_move(self, address: str) -> None:
-        """Record that the cluster knows this machine at `address`, unless the address has changed again."""
+        """Record that the change to `address` is complete, unless the address has changed again."""
         settings = self.settings()
         if settings is not None and settings.address == address:
             self.write_settings(msgspec.structs.replace(settings, former_addresses=[]))
 
     def plan_conversion(self, settings: MachineSettings) -> None:
-        """Record durably that the `serve` store here is to become this machine."""
+        """Store the settings for converting this directory's `serve` store into a cluster
+        machine.
+        """
         write_durably(self._planned, encode_checked(settings))
 
     def finish_conversion(self) -> None:
-        """Complete the conversion from `serve` by activating the planned settings."""
+        """Activate the planned settings, which turns this `serve` store into a cluster machine."""
         self._planned.rename(self.settings_file)
         flush_directory(self.path)
 
     def cancel_conversion(self) -> None:
-        """Cancel the conversion, so that the directory remains a `serve` store."""
+        """Delete the planned settings, so that the directory remains a `serve` store."""
         self._planned.unlink()
         flush_directory(self.path)
 
@@ -215,12 +220,12 @@ class MachineDirectory:
         return state.etcd is not None and (not state.etcd.has_run or self.has_etcd_data())
 
     def archive_etcd_data(self, now_ns: int) -> None:
-        """Move etcd's data aside as a last resort, so that the next member starts empty."""
+        """Move etcd's data aside for emergency recovery, so that the next member starts empty."""
         with contextlib.suppress(FileNotFoundError):
             self._member_data.rename(self.etcd_data / f"removed-{now_ns // 10**9}")
 
     def delete_archived_etcd_data(self) -> None:
-        """Delete the etcd data that was moved aside."""
+        """Delete the etcd data that `archive_etcd_data` moved aside."""
         beside = self.path.glob("etcd.removed-*")  # the location in earlier releases
         for former in (*self.etcd_data.glob("removed-*"), *beside):
             shutil.rmtree(former, ignore_errors=True)
@@ -268,7 +273,6 @@ class MachineDirectory:
         write_durably(self.left_mark, b"")
 
     def write_state(self, state: MachineState) -> None:
-        """Write state.json durably."""
         write_durably(self.state_file, encode_checked(state))
 
     def write_endpoints(self, urls: list[str]) -> None:

@@ -46,7 +46,7 @@ Verify = Callable[[bytes], object]
 
 class _Spare(msgspec.Struct, frozen=True):
     files: dict[str, bytes]
-    """Contents by path, relative to the machine's directory."""
+    """The backup copies of the files, by path relative to the machine's directory."""
 
 
 class _RootKeys(msgspec.Struct, frozen=True):
@@ -55,9 +55,10 @@ class _RootKeys(msgspec.Struct, frozen=True):
 
 
 def repair_files(directory: MachineDirectory, report: Report) -> None:
-    """Repair what is damaged or missing, and update the spare copies. Do nothing where no machine is set up.
+    """Restore a machine directory's damaged or missing files, and update their backup copies.
 
-    Raises ConfigError for damage that cannot be repaired, and OSError.
+    Does nothing if no machine is set up there. Raises ConfigError for damage that cannot be
+    repaired, and OSError.
     """
     if directory.has_left() or not (directory.settings_file.exists() or directory.spare.exists()):
         return
@@ -79,7 +80,9 @@ class FileWatch:
         self._problem = ""
 
     def check(self, *, now: bool = False) -> None:
-        """Check the files if `now` is set or a check is due. A lasting problem is reported once."""
+        """Repair the files if `now` is set or a check is due. A lasting problem is reported
+        once.
+        """
         if not now and self._clock.monotonic() < self._check_at:
             return
         self._check_at = self._clock.monotonic() + CHECK_SECONDS
@@ -135,7 +138,7 @@ class _Repair:
         self._write_if_changed(directory.spare, encode_checked(_Spare(self._intact)))
 
     def _recover(self, path: Path, verify: Verify) -> bytes | None:
-        """Return the file's intact content, after restoring it if necessary. Return None if no copy is intact."""
+        """Return a file's content, restoring it if it is damaged, or None if no copy is intact."""
         name = str(path.relative_to(self._directory.path))
         content = _read(path)
         if not _passes(verify, content):
@@ -246,7 +249,7 @@ def _describe(path: Path) -> str:
 
 
 def _read(path: Path) -> bytes | None:
-    """Return None for a file that is missing or that the disk cannot read. Raises PermissionError."""
+    """Return a file's content, or None if it is missing or unreadable. Raises PermissionError."""
     try:
         return path.read_bytes()
     except PermissionError:
@@ -262,7 +265,7 @@ def _watched_files(directory: MachineDirectory) -> list[Path]:
 
 
 def _chown_root_files(directory: MachineDirectory) -> None:
-    """Keep the files that root has rewritten readable for the service's user."""
+    """Give the files that root has rewritten back to the service's user."""
     if os.geteuid() != 0:
         return
     owner = directory.path.stat()

@@ -29,7 +29,7 @@ LINE_SIZE_BYTES_MAX: Final = 16_384
 TIMEOUT_SECONDS: Final = 10.0
 _CONNECTIONS_MAX: Final = 32
 _CLOCK_SKEW_MINUTES_MAX: Final = 15
-"""S3 rejects requests that were signed with a clock this far off."""
+"""The largest clock difference allowed when joining. S3 rejects signatures beyond it."""
 _log = logging.getLogger("ostraka.machine")
 
 
@@ -48,7 +48,9 @@ class JoinRequest(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class JoinResponse(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The response to a join request. `refused` is final; `wait` is a reason to retry."""
+    """The response to a join request. `refused` holds a final error, and `wait` a reason to
+    retry.
+    """
 
     refused: str = ""
     wait: str = ""
@@ -106,7 +108,6 @@ class JoinServer:
         )
 
     async def close(self) -> None:
-        """Stop listening for join requests."""
         if self._server is not None:
             self._server.close()
 

@@ -87,7 +87,7 @@ async def leave_cluster(
 
 
 async def _mark_leaving(metastore: EtcdMetastore, leaving: MachineRecord) -> None:
-    """Store the record that marks this machine as leaving. A restart clears the mark."""
+    """Store the record that marks this machine as leaving. A restart of the machine undoes it."""
     await metastore.txn(Txn((), (Put(machine_key(leaving.name), encode(leaving)),)))
 
 
@@ -124,7 +124,7 @@ async def _empty_drives(
 async def _drain(
     clients: Clients, drives: Sequence[DriveId], report: Callable[[str], None]
 ) -> None:
-    """Start draining as soon as no earlier move is in progress. Raises MapChangeError."""
+    """Start draining drives once no earlier shard move is in progress. Raises MapChangeError."""
     last_reason = ""
     while True:
         await clients.topology.refresh()

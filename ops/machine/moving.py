@@ -82,9 +82,7 @@ def parse_peers(settings: MachineSettings, peers: Sequence[str]) -> list[str]:
 
 
 def find_foreign_address(settings: MachineSettings) -> str:
-    """Return an address that this machine is set to listen on but does not have, or "" if there is
-    none.
-    """
+    """Return a configured listening address that this machine does not have, or "" if none."""
     for host in (etcd_host(settings), settings.bind):
         try:
             with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
@@ -106,9 +104,7 @@ def require_own_address(settings: MachineSettings) -> None:
 
 
 def require_not_cloned(directory: MachineDirectory, known: MachineSettings) -> None:
-    """Raise OperationFailed if the machine still runs at its stored address, so that this directory
-    is a copy.
-    """
+    """Raise OperationFailed if this directory is a copy of a machine that is still running."""
     with contextlib.suppress(OSError, ValueError):  # nothing of this cluster listens there
         if identify_machine(directory, known.address, known.internal_port("join")) == known.name:
             raise OperationFailed(
@@ -147,7 +143,7 @@ def _accepts_connections(url: str) -> bool:
 
 
 def prepare_move(directory: MachineDirectory, settings: MachineSettings) -> None:
-    """Make the local etcd member start, and be found, at the new address."""
+    """Configure the local etcd member to start, and be found, at the machine's new address."""
     state = directory.state()
     if state.etcd is None:
         return

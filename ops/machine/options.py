@@ -166,7 +166,7 @@ class GivenS3Options(NamedTuple):
 
 
 class SettingChanges(NamedTuple):
-    """The settings that one `ostraka up` command gives. All other settings keep their values."""
+    """The settings given in one `ostraka up` command. All other settings keep their values."""
 
     machine: MachineOptions = MachineOptions()
     drives: tuple[str, ...] = ()
@@ -193,7 +193,6 @@ def _with_absolute_path(option: str, value: Any) -> Any:
 
 
 def new_machine(drives: Sequence[str]) -> MachineSettings:
-    """Return the default settings for a new machine with these drives."""
     return MachineSettings(name=socket.gethostname(), address="", drives=list(drives))
 
 

@@ -20,7 +20,9 @@ ETCD_UNREACHABLE_MESSAGE: Final = (
 _CONNECT_SECONDS: Final = 3.0
 _NAMED_MAX: Final = 5
 _PAUSE_SECONDS_MAX: Final = 15.0
-"""A longer gap between two checks is treated as an etcd outage and is not counted."""
+"""The longest interval between two checks that counts as offline time. A longer one is treated as
+an etcd outage.
+"""
 
 
 class OfflineMachines:

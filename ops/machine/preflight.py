@@ -46,8 +46,9 @@ def check_new_machine(start: StartPlan) -> None:
 
 
 def check_restart(start: StartPlan, known: MachineSettings) -> None:
-    """Validate the address and quota of a machine that was set up before. Raises ConfigError,
-    OperationFailed.
+    """Validate the address and quota of an existing machine.
+
+    Raises ConfigError or OperationFailed.
     """
     directory, options, settings = start.directory, start.options, start.settings
     if settings.etcd_quota < known.etcd_quota:
@@ -67,7 +68,7 @@ def check_restart(start: StartPlan, known: MachineSettings) -> None:
 
 
 def _require_data_fits(directory: MachineDirectory, quota_bytes: int) -> None:
-    """Reject a quota that the database exceeds. One full member stops all writes."""
+    """Reject an etcd quota that the database already exceeds: one full member stops all writes."""
     database = directory.etcd_data / "member" / "snap" / "db"
     size_bytes = database.stat().st_size if database.exists() else 0
     if size_bytes - _ETCD_PREALLOCATED_BYTES > write_limit_bytes(quota_bytes):
@@ -91,7 +92,6 @@ def _require_valid_name(name: str) -> None:
 
 
 def _require_resolvable(address: str) -> None:
-    """Raise ConfigError unless the address can be resolved."""
     try:
         socket.getaddrinfo(address, None)
     except (OSError, UnicodeError):

@@ -119,7 +119,7 @@ def _service_user(directory: MachineDirectory) -> str:
 
 
 def _log_files(settings: MachineSettings) -> list[Path]:
-    """Return the paths of the access log and the audit log, as far as they are files."""
+    """Return the paths of the access log and the audit log, if they are written to files."""
     given = (settings.s3.access_log, settings.s3.audit_log)
     return [Path(log) for log in given if log not in ("", "-") and not is_webhook(log)]
 

@@ -30,7 +30,6 @@ class StartPlan(NamedTuple):
     """Whether the directory holds a `serve` store that is to be converted."""
 
     def with_etcd(self, program: str) -> "StartPlan":
-        """Return a copy that uses this etcd program."""
         return self._replace(settings=msgspec.structs.replace(self.settings, etcd_program=program))
 
 

@@ -25,7 +25,7 @@ class TokenRejected(Exception):
 
 
 class JoinToken(msgspec.Struct, frozen=True, array_like=True):
-    """The decoded value of `--join`."""
+    """The decoded join token that is passed to `ostraka up --join`."""
 
     version: int
     host: str
@@ -84,7 +84,7 @@ def redeem_token(directory: Path, secret: bytes, machine: str, now_ns: int) -> N
 
 
 def check_token(directory: Path, secret: bytes, machine: str, now_ns: int) -> _Invitation:
-    """Return a secret's invitation without consuming it, or raise TokenRejected."""
+    """Return the stored record of a token without using the token up. Raises TokenRejected."""
     invitation = _read(_file(directory, secret))
     if invitation.until_ns < now_ns:
         raise TokenRejected(

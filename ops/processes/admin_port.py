@@ -30,7 +30,9 @@ class AdminApiPort(AdminPort):
         )
 
     def admit(self, backend: AdminBackend) -> None:
-        """Open the audit log, then accept signed requests. SIGHUP reopens the log."""
+        """Open the audit log, then start accepting signed admin requests. SIGHUP reopens the
+        log.
+        """
         self._audit_log = open_audit_log(self._settings, backend.clients)
         reopen_on_sighup(self._audit_log)
         self.gate.backend = backend

@@ -13,7 +13,6 @@ from ops.store.clients import Clients
 
 
 def open_audit_log(settings: ProcessSettings, clients: Clients) -> AuditLog | None:
-    """Open the configured audit log, or return None if there is none."""
     destination = settings.audit_log
     if not destination:
         return None

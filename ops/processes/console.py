@@ -1,4 +1,4 @@
-"""The console process of `serve_console`."""
+"""The web console's child process under `ostraka serve`."""
 
 import asyncio
 import socket

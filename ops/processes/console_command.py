@@ -1,4 +1,4 @@
-"""Runs the web console, for `ostraka console` and for `serve_console`."""
+"""Runs the web console, for `ostraka console` and for `ostraka serve`."""
 
 import asyncio
 import socket

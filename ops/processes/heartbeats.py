@@ -17,7 +17,9 @@ class Heartbeat:
         self._silent_seconds = 0.0
 
     def start(self) -> None:
-        """In the child, beat once a second for as long as the running event loop is responsive."""
+        """In the child, send a heartbeat every second for as long as the event loop is
+        responsive.
+        """
         self._byte[0] = self._byte[0] % 255 + 1  # 0 means that the child has not started yet
         asyncio.get_running_loop().call_later(BEAT_SECONDS, self.start)
 

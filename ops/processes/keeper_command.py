@@ -52,7 +52,7 @@ PUBLISHED_WITH = (
     | {"last-seen": "sightings"}
     | dict.fromkeys(("history", "progress", "drive watch"), REPAIR)
 )
-"""The lease that a keeper must hold to publish a job's status, if it is not the job's own."""
+"""Maps a job to the job whose leader publishes its status, where the two differ."""
 log = logging.getLogger("ostraka.keeper")
 
 
@@ -160,10 +160,10 @@ class ClusterJobs:
         return job
 
     async def _begin(self, name: str) -> bool:
-        """Prepare a job for the current term, and return False if the term has already ended.
+        """Prepare a job for this keeper's leadership term, and return False if the term has ended.
 
-        A new term reloads the map, because the watch may lag, and discards what the repair job saw
-        in earlier terms. Raises MetastoreUnavailable.
+        A new term reloads the cluster map, because the watch may lag, and discards the repair job's
+        results from earlier terms. Raises MetastoreUnavailable.
         """
         term = self._leadership.term(name)
         if self._terms.get(name) != term:
@@ -176,7 +176,9 @@ class ClusterJobs:
         return term != NO_TERM
 
     def repair_term(self) -> int:
-        """Return the term in which this keeper leads repairs, or `NO_TERM` if in doubt."""
+        """Return this keeper's term as the repair leader, or `NO_TERM` if it may not be the
+        leader.
+        """
         term = self._leadership.term(REPAIR)
         return term if term == self._terms.get(REPAIR) else NO_TERM
 
@@ -204,7 +206,9 @@ class ClusterJobs:
         return False
 
     async def finish(self) -> None:
-        """At shutdown, copy the last metadata changes to the drives if leading that job."""
+        """At shutdown, copy the last metadata changes to the drives if this keeper leads that
+        job.
+        """
         with contextlib.suppress(MetastoreUnavailable, TimeoutError):
             async with asyncio.timeout(FINISH_SECONDS):
                 leads = await self._leadership.leads("snapshot")

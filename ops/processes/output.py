@@ -65,7 +65,6 @@ def _level(default: int) -> int:
 
 
 def is_json_log() -> bool:
-    """Return whether the command was started with `--log-format json`."""
     return _formatter.options.log_format is LogFormat.JSON
 
 

@@ -22,7 +22,7 @@ _ROLES_WITH_REQUEST_LOGS = ("worker", "keeper", "admin")
 
 
 def role_child(name: str, settings: ProcessSettings, descriptors: tuple[int, ...]) -> Child:
-    """Return the description from which a supervisor runs the role that `settings` name."""
+    """Return the supervisor's `Child` for the process role given in `settings`."""
     role = settings.role
     hand_off_connections = partial(mark_offline, settings.counts_fd, settings.number)
     return Child(

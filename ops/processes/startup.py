@@ -80,7 +80,7 @@ def run_cluster_process(role: str, main: Main, heartbeat: Heartbeat | None = Non
 
 
 def _settle_memory() -> None:
-    """Start returning unused heap memory, and exempt start-up's objects from garbage collection."""
+    """Start trimming the heap, and exclude the objects created so far from garbage collection."""
     if (heap := HeapTrimmer.for_process()) is not None:
         heap.watch()
     gc.collect()

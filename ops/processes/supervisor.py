@@ -53,7 +53,7 @@ class SupervisorLink(NamedTuple):
 
     status_fd: int
     heartbeat: Heartbeat
-    """A child that never starts its heartbeat is never considered hung."""
+    """The child's heartbeat. A child that never starts it is never considered hung."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,25 +62,32 @@ class Child:
 
     name: str
     program: Callable[[SupervisorLink], int]
-    """Runs in the forked process and returns its exit status."""
+    """The function that runs in the forked process and returns its exit status."""
     descriptors: tuple[int, ...] = ()
-    """The descriptors that the child needs. Those that only other children list are closed in it."""
+    """The descriptors that the child inherits. Descriptors that only other children list are
+    closed.
+    """
     stop_group: int = 0
-    """Groups stop in ascending order. The children of one group stop concurrently."""
+    """The child's position in the shutdown order. Lower groups stop first, each concurrently."""
     stop_signal: int = STOP
     stop_seconds: float = 30.0
     """The time from the stop signal to SIGKILL."""
     kill_wait_seconds: float = math.inf
     """How long a shutdown waits for the child to die after SIGKILL."""
     owns_drives: bool = False
-    """Doubles the hang timeout, because writes depend on this child and a busy minute must not cost
-    a restart. The child is also replaced only after it has died and so released its locks."""
+    """Whether the child holds the drives. If so, its hang timeout is doubled, so that a busy minute
+    does not cause a restart, and it is replaced only after it has died and released its locks.
+    """
     reopens_logs: bool = False
     """Whether the supervisor forwards SIGHUP to the child, so that it reopens its log files."""
     preload: Callable[[], object] = lambda: None
-    """Imports the child's modules in the supervisor, so that all children share that memory."""
+    """A function that imports the child's modules in the supervisor, so that children share
+    them.
+    """
     on_unavailable: Callable[[], None] = lambda: None
-    """Runs in the supervisor when the child has exited, and at each check while it is stalled."""
+    """A function that the supervisor calls when the child exits, and at each check while it
+    hangs.
+    """
 
 
 @dataclass(slots=True)
@@ -125,7 +132,7 @@ class Supervisor:
         self._dying: list[Fork] = []
 
     def install_signal_handlers(self) -> None:
-        """Handle SIGTERM, SIGINT, SIGHUP and SIGCHLD. Each of them also ends a wait at once."""
+        """Install handlers for SIGTERM, SIGINT, SIGHUP and SIGCHLD, which also interrupt `wait`."""
         signal.set_wakeup_fd(self._wake_write)
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, self._note_stop_signal)
@@ -179,7 +186,9 @@ class Supervisor:
         self._states[name].send_signal(number)
 
     def check_children(self) -> None:
-        """Kill the children that hang, and start those that are not running and are due."""
+        """Kill the children that hang, and start the stopped ones whose restart delay has
+        passed.
+        """
         now = time.monotonic()
         self._dying = [process for process in self._dying if process.poll() is None]
         for state in self._states.values():
@@ -326,7 +335,9 @@ class Supervisor:
         state.started_at = time.monotonic()
 
     def _descriptors_to_close(self, child: Child) -> set[int]:
-        """Return what `child` must not inherit. It would keep other children's sockets open."""
+        """Return the descriptors that `child` must close, or it would keep other children's
+        open.
+        """
         states = self._states.values()
         listed = {descriptor for state in states for descriptor in state.child.descriptors}
         pipes = {state.status_fd for state in states if state.status_fd >= 0}

@@ -115,7 +115,7 @@ async def run_worker(
 
 
 def _connection_balancer(settings: ProcessSettings) -> ConnectionBalancer | None:
-    """Return the balancer that passes connections between workers, or None for one worker."""
+    """Return the balancer that passes connections between workers, or None if there is only one."""
     if settings.workers == 1:
         return None
     others = {

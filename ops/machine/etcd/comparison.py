@@ -1,4 +1,4 @@
-"""Compares the data of etcd's members by their hashes, and lets the majority decide which members are damaged."""
+"""Finds damaged etcd members by comparing hashes of their data and trusting the majority."""
 
 import asyncio
 import contextlib
@@ -18,20 +18,26 @@ _CATCH_UP_POLLS: Final = 20
 
 
 class Comparison(NamedTuple):
-    """The result of one comparison, as member ids. A member in neither set could not be compared."""
+    """The result of comparing the data of etcd's members, as sets of member ids.
+
+    A member in neither `majority` nor `outliers` could not be compared.
+    """
 
     majority: frozenset[int] = frozenset()
     """Members with identical data. Empty unless they are a majority of all voting members."""
     outliers: frozenset[int] = frozenset()
     """Members whose data differs from the majority's."""
     disputed: bool = False
-    """Members differ, and no majority agrees."""
+    """Whether members differ and no majority agrees."""
     verified: frozenset[int] = frozenset()
-    """The members of the majority whose hash covered all their data and all the cluster's data."""
+    """The members of the majority that were compared at an up-to-date revision."""
 
 
 def decide_by_majority(hashes: Mapping[int, KeyValueHash], voter_count: int) -> Comparison:
-    """Find the majority and the outliers. `hashes` has an entry for each voting member that responded."""
+    """Split etcd members into the majority and the outliers by their data hashes.
+
+    `hashes` has an entry for each voting member that responded.
+    """
     common, count = next(iter(Counter(hashes.values()).most_common(1)), (None, 0))
     if common is None or count <= voter_count // 2:
         scopes = [(one.revision, one.compact_revision) for one in set(hashes.values())]
@@ -50,12 +56,14 @@ def _contradicts(one: KeyValueHash, common: KeyValueHash) -> bool:
 
 
 def voting_members(members: Sequence[MemberStatus]) -> list[MemberStatus]:
-    """Return the members that are not learners."""
     return [member for member in members if not member.learner]
 
 
 async def compare_members(maintenance: Maintenance, members: Sequence[MemberStatus]) -> Comparison:
-    """Hash all voting members at one revision and evaluate the result. `members` is a recent status of all members."""
+    """Compare the data hashes of all voting etcd members at one revision.
+
+    `members` is a recent status of all members.
+    """
     voter_count = len(voting_members(members))
     before = _revisions(members)
     if len(before) <= voter_count // 2:
@@ -97,7 +105,7 @@ def _revisions(members: Sequence[MemberStatus]) -> dict[int, int]:
 async def _hashes(
     maintenance: Maintenance, addresses: Mapping[int, str], revision: int
 ) -> dict[int, KeyValueHash]:
-    """Ask all members at once, so that no compaction is likely to come between their hashes."""
+    """Fetch the members' hashes concurrently, so that a compaction between them is unlikely."""
     hashes = {}
 
     async def fetch(member: int) -> None:

@@ -37,12 +37,12 @@ class ExitCause(Enum):
 
 
 class CrashRecord(msgspec.Struct, frozen=True):
-    """The member's most recent exit."""
+    """The cause of the etcd member's most recent exit."""
 
     cause: ExitCause = ExitCause.OTHER
     reason: str = ""
     count: int = 0
-    """Number of consecutive exits with the cause DATA."""
+    """The number of consecutive exits with `ExitCause.DATA`."""
 
 
 def fatal_reason(line: str) -> str:
@@ -59,7 +59,10 @@ def fatal_reason(line: str) -> str:
 
 
 def record_exit(previous: CrashRecord, reason: str) -> CrashRecord:
-    """Return the record after an exit. `reason` is the first fatal error, or "" if there was none."""
+    """Return the crash record updated for an exit of etcd.
+
+    `reason` is etcd's first fatal error, or "" if there was none.
+    """
     short = reason[:_REASON_CHARACTERS_MAX]
     if _MISMATCH in reason:
         return CrashRecord(ExitCause.MISMATCH, short, previous.count)
@@ -69,7 +72,7 @@ def record_exit(previous: CrashRecord, reason: str) -> CrashRecord:
 
 
 def read_crashes(directory: MachineDirectory) -> CrashRecord:
-    """Return the record. A missing or damaged one counts as empty: the next crash writes it again."""
+    """Read the etcd member's crash record. A missing or damaged file yields an empty record."""
     try:
         return msgspec.json.decode(_path(directory).read_bytes(), type=CrashRecord)
     except (OSError, ValueError):
@@ -77,7 +80,7 @@ def read_crashes(directory: MachineDirectory) -> CrashRecord:
 
 
 def write_crashes(directory: MachineDirectory, record: CrashRecord) -> None:
-    """Store the record, or remove it if it is empty. Raises OSError."""
+    """Store the etcd member's crash record, or delete the file if it is empty. Raises OSError."""
     if record == CrashRecord():
         _path(directory).unlink(missing_ok=True)
     else:

@@ -17,7 +17,9 @@ _UNVERIFIED_NAME: Final = "unverified.invalid"
 
 
 class ClientGate:
-    """The certificate that this machine's member presents on its client port."""
+    """Blocks or admits the local etcd member's clients by swapping its client port's
+    certificate.
+    """
 
     def __init__(self, directory: MachineDirectory) -> None:
         self._directory = directory
@@ -45,7 +47,11 @@ class ClientGate:
         link.rename(self.path)
 
     def close_if_damaged(self, now_ns: int) -> None:
-        """Replace a missing or unusable certificate, which would keep the verification out too. Raises OSError."""
+        """Block etcd's clients if the client port's certificate is missing or unusable.
+
+        This writes a new certificate, without which the member could not be verified. Raises
+        OSError.
+        """
         try:
             if not self.path.is_symlink():
                 certificate = self.path.read_bytes()
@@ -55,7 +61,9 @@ class ClientGate:
             self.close(now_ns)
 
     def closure(self) -> bytes | None:
-        """Return a value that is unique to each closing of the gate, or None if the gate is not closed."""
+        """Return a value unique to the current blocking of clients, or None if they are not
+        blocked.
+        """
         try:
             return None if self.path.is_symlink() else self.path.read_bytes()
         except FileNotFoundError:

@@ -60,7 +60,7 @@ async def maintain_etcd(directory: MachineDirectory, settings: MachineSettings) 
 
 
 class _ProblemLog:
-    """Logs each problem that lasts, at most once in ten minutes."""
+    """Logs recurring etcd maintenance problems, each at most once in ten minutes."""
 
     def __init__(self, clock: SystemClock) -> None:
         self._clock = clock

@@ -52,7 +52,7 @@ def next_step(
     lost: Collection[str],
     members_max: int,
 ) -> MembershipStep:
-    """Return the next membership change for the machine `own`.
+    """Return the next change to etcd's membership that the machine `own` should make.
 
     `runs` is whether the machine has a member that can run. `lost` names the machines that have
     been offline for longer than the grace period.
@@ -87,8 +87,7 @@ def next_step(
 def _remove_spare(
     members: Sequence[EtcdMember], machines: Collection[MachineRecord], lost: Collection[str]
 ) -> MembershipStep:
-    """Remove a lost machine's member if the number of members is even, as after one of five has
-    left.
+    """Return a step that removes a lost machine's etcd member if the member count is even.
 
     Such a member raises the quorum without contributing a vote.
     """
@@ -108,10 +107,10 @@ def next_removal(
     lost: Collection[str],
     members_max: int,
 ) -> int:
-    """Return the member that the leaving machine `own` removes next, or 0 if it must wait for
-    replacements.
+    """Return the id of the etcd member that the leaving machine `own` should remove next.
 
-    The members of lost machines are removed before its own, because each removal needs a quorum.
+    Returns 0 if it must wait for replacements. The members of lost machines are removed before its
+    own, because each removal needs a quorum.
     """
     available_urls = {m.etcd_peer_url for m in machines if not m.leaving and m.name not in lost}
     voting = [m for m in members if not m.learner and available_urls.intersection(m.peer_urls)]

@@ -49,7 +49,10 @@ class _Version(msgspec.Struct, frozen=True):
 def start_relays(
     directory: MachineDirectory, settings: MachineSettings, stop: threading.Event
 ) -> None:
-    """Start a thread for each other known member. After `stop` is set, the threads open no new streams."""
+    """Start one thread per etcd peer that relays its Raft messages to the local member.
+
+    After `stop` is set, the threads open no new streams.
+    """
     if directory.state().etcd is None:
         return
     for url in directory.endpoints.read_text().split():
@@ -60,7 +63,7 @@ def start_relays(
 
 
 def identify_machine(directory: MachineDirectory, host: str, port: int) -> str:
-    """Return the name of this cluster's machine that listens there. Raises OSError, ValueError."""
+    """Return the name of the cluster machine at `host` and `port`. Raises OSError, ValueError."""
     with (
         socket.create_connection((host, port), CONNECT_SECONDS) as connection,
         _tls_context(directory).wrap_socket(connection, server_hostname=host) as secured,

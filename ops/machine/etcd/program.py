@@ -75,9 +75,7 @@ def cluster_version(members: Iterable[MemberStatus]) -> str:
 
 
 def describe_mismatch(version: str, of_cluster: str) -> str:
-    """Return why this machine's etcd cannot run in the cluster and how to install one that can, or
-    "" if it can.
-    """
+    """Return an error message if etcd `version` cannot run in the cluster, or "" if it can."""
     if not version or not of_cluster or can_join(version, of_cluster):
         return ""
     wanted = of_cluster
@@ -90,7 +88,7 @@ def describe_mismatch(version: str, of_cluster: str) -> str:
 
 
 async def require_compatible_program(program: str, members: Iterable[MemberStatus]) -> None:
-    """Raise OperationFailed unless the program can run together with these members."""
+    """Raise OperationFailed unless this etcd program's version is compatible with the members."""
     try:
         version = await asyncio.to_thread(read_etcd_version, program)
     except ConfigError as error:
@@ -100,8 +98,9 @@ async def require_compatible_program(program: str, members: Iterable[MemberStatu
 
 
 def etcd_environment(environment: Mapping[str, str]) -> dict[str, str]:
-    """Remove our secrets, and the variables that would change etcd's options or send peers through
-    a proxy.
+    """Return the environment for etcd, without Ostraka's, etcd's own and proxy variables.
+
+    They would expose secrets, override etcd's options or send peer traffic through a proxy.
     """
     return {
         name: value

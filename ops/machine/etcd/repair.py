@@ -23,7 +23,7 @@ from placement.runtime.clock import Clock
 
 CRASHES_BEFORE_REPLACEMENT: Final = 3
 _CONFIRMATIONS: Final = 3
-"""A member is removed only after it differed from the majority in this many consecutive comparisons."""
+"""The number of consecutive comparisons that a member must fail before it is removed."""
 _RETRY_SECONDS_MAX: Final = 30.0
 _SPARE_DISK_BYTES: Final = 256 << 20
 """Disk space that a new member needs besides its database. etcd preallocates two 64 MB log files."""
@@ -50,7 +50,7 @@ class MemberRepair:
         self._gate = ClientGate(directory)
         self._crashes_seen = read_crashes(directory).count
         self._differences: dict[int, int] = {}
-        """By member id: the number of consecutive comparisons in which it was an outlier."""
+        """The number of consecutive comparisons that each member has failed, by member id."""
         self._online: set[int] = set()
         self._announced_id = 0
         self._compare_at = 0.0
@@ -59,11 +59,14 @@ class MemberRepair:
 
     @property
     def is_verifying(self) -> bool:
-        """Whether this machine's member is waiting behind its gate."""
+        """Whether this machine's etcd member rejects clients until its data has been verified."""
         return self._closure is not None
 
     async def check(self, members: Sequence[MemberStatus]) -> None:
-        """Take the next verification or repair step. OperationFailed carries advice."""
+        """Take the next step in verifying or replacing etcd members.
+
+        Raises OperationFailed if the operator must be told of a problem.
+        """
         peer_url, name = self._settings.etcd_url("etcd peers"), self._settings.name
         own = next((m for m in members if m.name == name), None) or next(
             (m for m in members if peer_url in m.peer_urls), None
@@ -113,7 +116,7 @@ class MemberRepair:
     async def _check_offline(
         self, own: MemberStatus, members: Sequence[MemberStatus], crashes: CrashRecord
     ) -> None:
-        """Remove this machine's member if it keeps crashing and new data would cure that."""
+        """Remove this machine's etcd member if it keeps crashing and fresh data would fix that."""
         # Earlier crashes prove nothing: the operator may have repaired the data since.
         is_looping = crashes.count - self._crashes_seen >= CRASHES_BEFORE_REPLACEMENT
         if not is_looping and not own.learner:
@@ -142,7 +145,7 @@ class MemberRepair:
             )
 
     def _obstacle(self, own: MemberStatus, members: Sequence[MemberStatus]) -> str:
-        """Return why a replacement would not help, or "" if it would."""
+        """Return why replacing the etcd member's data would not help, or "" if it would."""
         if own.learner:
             return "it crashed with a new copy of the data. Check this machine's disk and memory"
         if self._settings.etcd_url("etcd peers") not in own.peer_urls:
@@ -156,7 +159,7 @@ class MemberRepair:
         return ""
 
     async def _compare(self, members: Sequence[MemberStatus]) -> Comparison | None:
-        """Compare the members, or return None if the last comparison was too recent. Hashing delays writes."""
+        """Compare the members' data, or return None if that was done recently. It delays writes."""
         online = {member.id for member in voting_members(members) if member.has_leader}
         if online != self._online:
             self._online, self._retry_seconds = online, 0.0

@@ -36,7 +36,7 @@ _STABLE_SECONDS: Final = 600.0
 """A member that ran this long was not in a crash loop."""
 _EXIT_SECONDS: Final = 20.0
 _REJECTED: Final = "its data belongs to a member that was removed from the cluster"
-"""The reason for an exit with status 0, as after an old copy of etcd's data was restored."""
+"""The reason to report when etcd exits with status 0, as it does after a restore of old data."""
 _HARMLESS: Final = re.compile(
     r"failed to update storage version.*missing (term|confstate) information"
     r"|Validation on configuration change failed.*too many learner members"
@@ -82,7 +82,7 @@ def _prepare(
     state: MachineState,
     crashes: CrashRecord,
 ) -> list[str]:
-    """Set the client gate and return etcd's command line."""
+    """Block clients if the member must be verified first, and return etcd's command line."""
     version = read_etcd_version(settings.etcd_program)
     gate = ClientGate(directory)
     if directory.has_etcd_data() and directory.endpoints.read_text().split() != [
@@ -119,7 +119,10 @@ def version_options(version: str, *, initial_check: bool) -> list[str]:
 
 
 def _metrics_options(settings: MachineSettings) -> list[str]:
-    """The metrics port follows the cluster's ports. It is optional, because earlier releases did not reserve it."""
+    """Return etcd's option for its metrics port, or none if that port is unavailable.
+
+    The port is optional, because earlier releases did not reserve it.
+    """
     host, port = etcd_host(settings), settings.cluster_port + len(PORTS)
     if port in (settings.port, settings.admin_port, settings.s3.website_port):
         print_error(f"etcd runs without its metrics port: the gateway uses port {port}")

@@ -18,7 +18,9 @@ from placement.runtime.clock import Clock
 REPACK_SECONDS = 60.0
 """Minimum interval between defragmentations of a full member that reports few free pages."""
 _REPACK_DURATIONS: Final = 100
-"""Minimum interval between two repacks, as a multiple of the last defragmentation's duration."""
+"""Minimum interval between defragmentations of a full member with few free pages, as a multiple of
+the last one's duration.
+"""
 _DEFRAGMENT_SECONDS_MIN: Final = 10.0
 _FAILED_DEFRAGMENT_SECONDS: Final = 300.0
 _COMPACT_SECONDS: Final = 10.0
@@ -29,7 +31,7 @@ _FULL: Final = (
 
 
 def is_in_emergency(member: MemberStatus) -> bool:
-    """Return whether the member has used up half of its reserve, so that recent history must go too."""
+    """Return whether an etcd member is so near its quota that recent history must be compacted."""
     return member.in_use_bytes >= member.quota_bytes - reserve_bytes(member.quota_bytes) // 2
 
 
@@ -51,7 +53,7 @@ def has_room(member: MemberStatus) -> bool:
 
 
 class _Schedule(NamedTuple):
-    """The earliest times at which a member may be defragmented and repacked."""
+    """The earliest times at which a member may be defragmented with, and without, free pages."""
 
     defragment_at: float = 0.0
     repack_at: float = 0.0
@@ -69,7 +71,10 @@ class SpaceMaintenance:
         self._previous_revision = 0
 
     async def check(self, members: Sequence[MemberStatus]) -> None:
-        """Take the next step to free space. OperationFailed carries advice."""
+        """Take the next step to free space in etcd.
+
+        Raises OperationFailed if the operator must be told of a problem.
+        """
         own = next((m for m in members if m.name == self._name and m.leader), None)
         previous, self._previous_revision = self._previous_revision, own.revision if own else 0
         # A new leader skips one turn: its predecessor's last request may still be on its way.
@@ -93,7 +98,7 @@ class SpaceMaintenance:
             raise OperationFailed(_FULL)
 
     async def _compact(self, revision: int) -> bool:
-        """Discard the history before a revision that is a few seconds old. Return whether any was discarded."""
+        """Compact etcd's history up to `revision`, and return whether any was discarded."""
         if self._clock.monotonic() < self._compact_at:
             return False
         self._compact_at = self._clock.monotonic() + _COMPACT_SECONDS

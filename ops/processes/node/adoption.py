@@ -21,10 +21,10 @@ _read: MessageDecoder[tuple[bytes, bool]] = MessageDecoder(tuple[bytes, bool])
 def adopt_handler(
     node: Node, metastore: Metastore, name: str, cluster_id: bytes
 ) -> Callable[[Request], Awaitable[None]]:
-    """Return the handler of `NodeVerb.ADOPT`, which responds with an error message or "" on
-    success.
+    """Return the handler of `NodeVerb.ADOPT`, which makes a new drive replace a dead one.
 
-    The handler only marks the new drive. The node then detects the drive automatically.
+    The handler only marks the new drive, which the node then detects automatically. It responds
+    with an error message, or "" on success.
     """
 
     async def adopt(dead: DriveId, *, no_mount: bool) -> None:

@@ -30,7 +30,7 @@ from storage_node.io.files import RealFiles
 
 RETRY_SECONDS = 1.0
 UNASSIGNED_SLOT = Slot(0xFFFF_FFFF)
-"""The slot in the identity of a drive that a node created. The cluster map has the real slot."""
+"""The placeholder slot in a new drive's identity file. The cluster map has the real slot."""
 
 log = logging.getLogger("ostraka.node")
 

@@ -57,7 +57,7 @@ REPORT_SECONDS = 1.0
 FREE_SPACE_CHANGE_MIN = 0.02
 """A drive's record is updated when its free space has changed by this fraction of its capacity."""
 LEAVE_SECONDS = 0.5
-"""The delay between unregistering and closing the port, for gateways to notice the former."""
+"""The delay between unregistering the node and closing its port, so that gateways can notice."""
 
 log = logging.getLogger("ostraka.node")
 

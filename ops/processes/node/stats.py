@@ -15,7 +15,9 @@ _COMMAND_ROLE = "admin"
 
 
 def stats_handler(node: Node) -> Callable[[Request], Awaitable[None]]:
-    """Return the `STATS` handler. It reports clients' builds, as gateways register nowhere."""
+    """Return the `STATS` handler. It also reports the builds of connected gateways, which are not
+    registered anywhere else.
+    """
     build, directories = build_id(), EmptyDirectories()
 
     async def handle(request: Request) -> None:

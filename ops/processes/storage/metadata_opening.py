@@ -60,11 +60,11 @@ log = logging.getLogger("ostraka.metadata")
 VERIFY_SECONDS = 1.0
 """The time that a start may spend verifying the metadata. It is enough for about 500,000 keys."""
 REVISIONS_SKIPPED = 1_000_000
-"""Restored metadata starts this far above the highest known revision, so none is reused."""
+"""Restored metadata starts this many revisions above the highest known one, so none is reused."""
 
 
 class OpenedMetadata(NamedTuple):
-    """The opened metadata store and its incarnation number.
+    """The opened metadata store and its incarnation, which increases with each rebuild or restore.
 
     `held` is set if recent changes are missing from the metadata and may survive only as shards.
     """
@@ -75,7 +75,7 @@ class OpenedMetadata(NamedTuple):
 
 
 class _StalePosition(NamedTuple):
-    """The position of stale metadata. Only a copy that is newer may replace it."""
+    """The log position of an outdated metadata file. Only a newer copy may replace the file."""
 
     incarnation: int = 0
     revision: int = 0
@@ -84,7 +84,10 @@ class _StalePosition(NamedTuple):
 async def open_metadata(
     settings: ProcessSettings, survey: StoreSurvey, clock: Clock, randomness: Randomness
 ) -> OpenedMetadata:
-    """Open the metadata of the history that the survey accepted, restoring it if necessary."""
+    """Open the store's metadata, restoring it from the drives if it is lost, damaged or stale.
+
+    `survey` says which copies of the metadata belong to the store's history.
+    """
     path = str(Path(settings.directory, "metadata", "metadata.sqlite"))
     older = _StalePosition()
     if survey.discards_metadata:
@@ -160,7 +163,7 @@ def _is_missing(path: str) -> bool:
 async def _open(
     settings: ProcessSettings, files: RealFiles, path: str, clock: Clock, randomness: Randomness
 ) -> tuple[OpenedMetadata, _StalePosition | None]:
-    """Open the metadata file, and also return its position if the drives may be newer."""
+    """Open the metadata file. If the drives may hold newer metadata, also return its position."""
     owner = SqliteOwner(
         path, clock, cluster_id=settings.cluster_id, report_progress=progress_reporter(settings)
     )
@@ -333,7 +336,10 @@ async def _restore_from_log(
     drives: Sequence[tuple[str, DriveIdentity]],
     drives_mark: MetadataMark | None,
 ) -> bool:
-    """Restore metadata that has no snapshot yet from its log. Return whether that worked."""
+    """Restore the metadata from the drives' log alone, and return whether that worked.
+
+    This is for a store that has no metadata snapshot yet.
+    """
     incarnation = max((identity.incarnation for _, identity in drives), default=1)
     draft = MetadataDraft(path, settings.cluster_id)
     if await _replay_log(settings, draft, LogPosition(0, TermId(incarnation, 0)), drives_mark):
@@ -344,9 +350,9 @@ async def _restore_from_log(
 
 
 def _is_restored_key(kv: KeyValue) -> bool:
-    """Return whether a key is restored from the log.
+    """Return whether a key should be restored from the metadata log.
 
-    The snapshot's progress is included, so that the keeper does not take the metadata for stale.
+    The snapshot's progress is included, so that the keeper does not consider the metadata stale.
     """
     return is_included(kv.key) or kv.key == keys.SNAPSHOT
 
@@ -357,7 +363,7 @@ async def _replay_log(
     since: LogPosition,
     drives_mark: MetadataMark | None,
 ) -> bool:
-    """Apply the drives' log to the draft. Return whether it reached the newest change."""
+    """Apply the drives' log to a new metadata file, and return whether no change is missing."""
     assert since.place is not None
     drives_log = await asyncio.to_thread(read_drives_log, settings, since)
     revision = fill_from_log(draft, drives_log, since, _is_restored_key)

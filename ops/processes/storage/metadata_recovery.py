@@ -198,7 +198,9 @@ def read_drives_log(settings: ProcessSettings, since: LogPosition) -> LogTail:
 
 
 def has_drives_log(settings: ProcessSettings, path: str) -> bool:
-    """Return whether the drives hold a log for the file's incarnation or for a later one."""
+    """Return whether the drives hold a log for the metadata file at `path` or for newer
+    metadata.
+    """
     here = [path for path, _ in read_drive_identities(settings)]
     newest = read_log_incarnation(RealFiles(), here, derive_log_secret(settings.cluster_key))
     if not newest:
@@ -226,7 +228,7 @@ def require_log_drives(found: LogTail, settings: ProcessSettings) -> None:
 def require_missing_drives(
     settings: ProcessSettings, offline: Sequence[str], needed: int, reason: str
 ) -> None:
-    """Raise OperationFailed, asking for `needed` of the offline drives to be brought back.
+    """Raise OperationFailed with a request to bring back `needed` of the `offline` drives.
 
     If the operator has marked all of them as lost, only log an error.
     """

@@ -34,7 +34,7 @@ log = logging.getLogger("ostraka.storage")
 
 
 class ServeMapStore(MapStore):
-    """The cluster map of `serve`, as the storage process updates it when drives change."""
+    """Updates the cluster map of `ostraka serve` when its drives change."""
 
     async def record_replacement(self, slot: Slot, old: DriveId, new: DriveId) -> None:
         """Record in the map that a new drive has replaced the drive in `slot`."""
@@ -82,18 +82,18 @@ def exclude_removed_drives(
 
 
 def drive_sizes(node: Node) -> dict[DriveId, DriveSize]:
-    """Return the sizes that the node last measured."""
+    """Return the sizes of the node's drives, as last measured."""
     return {r.drive: DriveSize(r.capacity_bytes, r.device) for r in node.reports()}
 
 
 def unneeded_slots(cluster_map: ClusterMap) -> frozenset[Slot]:
-    """Return the slots whose drives a start does not wait for: those that are out or completely drained."""
+    """Return the slots of the drives that startup does not wait for: those out or fully drained."""
     states = {DriveState.OUT} if cluster_map.open_epochs else {DriveState.OUT, DriveState.DRAINING}
     return frozenset(drive.slot for drive in cluster_map.drives if drive.state in states)
 
 
 def log_copies(cluster_map: ClusterMap) -> int:
-    """Return the copies that a log record needs to survive as many lost drives as an object."""
+    """Return how many copies a metadata log record needs to be as redundant as an object."""
     return min(cluster_map.scheme.m + 1, len(cluster_map.drives))
 
 

@@ -1,4 +1,4 @@
-"""Records each start in the store's lineage, and applies the operator's choice of history."""
+"""Records each start of the store in its metadata, so that diverged copies can be detected."""
 
 from pathlib import Path
 
@@ -28,7 +28,10 @@ async def begin_run(
     incarnation: int,
     randomness: Randomness,
 ) -> tuple[int, LineageAdmission]:
-    """Write a new run to DIR. Return its incarnation, and the check that drives must pass."""
+    """Record this start of the store in the metadata. Raises OperationFailed.
+
+    Returns the metadata's incarnation, and a check that rejects drives with a diverged history.
+    """
     try:
         if survey.is_chosen:
             incarnation = await supersede_incarnations(owner, survey.incarnation)
@@ -51,7 +54,10 @@ async def begin_run(
 
 
 def finish_choice(settings: ProcessSettings, survey: StoreSurvey) -> None:
-    """Delete the operator's choice of history once the drives have recorded the new run."""
+    """Delete the file in which an operator chose between diverged copies of the metadata.
+
+    Call this once the drives have recorded the new start.
+    """
     try:
         remove_choice(Path(settings.directory))
     except OSError as error:
