@@ -18,7 +18,7 @@ from gateway.http.deadlines import Deadline
 from gateway.http.error_responses import ErrorResponse, InvalidHttpError
 from gateway.http.message import HttpRequest
 from gateway.http.proxy_protocol import NO_HEADER, ProxyHeader
-from gateway.http.request_head import END_OF_HEAD, RequestHead, cannot_become_head
+from gateway.http.request_head import END_OF_HEAD, RequestHead, is_invalid_head_prefix
 from gateway.http.response_head import UnsafeHeaderError, encode_head, has_body
 from gateway.http.response_writer import ResponseWriter
 from gateway.http.trusted_proxies import ClientInfo, TrustedProxies
@@ -265,7 +265,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
         else:
             limit, progress = settings.linger_seconds, 0
         if self._deadline.has_expired(now, self._state(), progress, limit):
-            self._expire(unsent=bool(unsent))
+            self._handle_timeout(unsent=bool(unsent))
 
     def _state(self) -> object:
         """Return a value that identifies the connection's current state for timeout tracking."""
@@ -308,7 +308,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
         if end < 0:
             if len(data) >= head_bytes_max:
                 self._reject(error_responses.HEAD_TOO_LARGE)
-            elif data and data != b"\r" and cannot_become_head(data):
+            elif data and data != b"\r" and is_invalid_head_prefix(data):
                 self._reject(error_responses.BAD_REQUEST)
             elif self._eof_received:
                 self._close()
@@ -644,7 +644,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
         self._transport.write_eof()
         self._resume_reading()
 
-    def _expire(self, *, unsent: bool) -> None:
+    def _handle_timeout(self, *, unsent: bool) -> None:
         """Handle a client timeout by sending RequestTimeout or closing the connection."""
         if unsent or self._phase in (Phase.LINGERING, Phase.CLOSED, Phase.DRAINING):
             self._abort()

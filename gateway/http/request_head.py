@@ -77,7 +77,7 @@ class HeadParser:
             self._check_host(host)
         elif is_http11:
             raise InvalidHttpError(error_responses.BAD_HOST)
-        content_length, chunked = _framing(headers, is_http11)
+        content_length, chunked = _parse_body_framing(headers, is_http11)
         keep_alive = is_http11
         if "connection" in headers and is_http11:
             tokens = headers["connection"].lower().split(",")
@@ -156,7 +156,7 @@ class SyntaxChecker:
         except httptools.HttpParserUpgrade:
             pass  # Upgrades are not supported, so serve the request normally.
         except httptools.HttpParserError:
-            # Errors after the blank line concern the transfer coding, which `_framing` reports.
+            # Errors after the blank line concern the transfer coding, which `_parse_body_framing` reports.
             if not self._head_ended:
                 raise InvalidHttpError(error_responses.BAD_REQUEST) from None
         finally:
@@ -179,7 +179,7 @@ def _join_repeated(pairs: list[tuple[str, str]]) -> dict[str, str]:
     return headers
 
 
-def cannot_become_head(data: bytes) -> bool:
+def is_invalid_head_prefix(data: bytes) -> bool:
     """Return whether an incomplete request head is already certain to be invalid."""
     return data[0] not in _FIRST_BYTES or b"\n\n" in data
 
@@ -201,7 +201,7 @@ def _origin_form(target: bytes, headers: dict[str, str]) -> bytes:
     return path if path[:1] == b"/" else b"/" + path
 
 
-def _framing(headers: dict[str, str], is_http11: bool) -> tuple[int | None, bool]:
+def _parse_body_framing(headers: dict[str, str], is_http11: bool) -> tuple[int | None, bool]:
     """Return the Content-Length and whether the body is chunked.
 
     A request that has both is rejected (RFC 9112, 6.3).

@@ -61,7 +61,7 @@ def parse_managed_document(call: ActionCall) -> str:
     return document
 
 
-def lists_only_boundaries(call: ActionCall) -> bool:
+def requests_only_boundaries(call: ActionCall) -> bool:
     """Return whether a listing asks only for permissions boundaries, and so must be empty."""
     return call.form.choice("PolicyUsageFilter", _USAGES) == "PermissionsBoundary"
 
@@ -98,7 +98,7 @@ async def _get(call: ActionCall) -> ActionResult:
 async def _list(call: ActionCall) -> ActionResult:
     """List customer managed policies, then built-in ones. There are few enough to read them all."""
     form = call.form
-    scope, only_boundaries = form.choice("Scope", _SCOPES) or "All", lists_only_boundaries(call)
+    scope, only_boundaries = form.choice("Scope", _SCOPES) or "All", requests_only_boundaries(call)
     marker, limit, prefix = form.marker(), form.limit(), form.path_prefix()
     attached_only = form.flag("OnlyAttached")
     items: list[tuple[str, Element]] = []

@@ -5,7 +5,7 @@ from typing import Final
 from gateway.domain.identity.iam import GROUP, POLICY, ROLE, USER
 from gateway.domain.identity.managed_policies import managed_policy
 from gateway.iam.action import ActionCall, IamAction
-from gateway.iam.policies import find_customer_policy, lists_only_boundaries, policy_arn
+from gateway.iam.policies import find_customer_policy, policy_arn, requests_only_boundaries
 from gateway.iam.response_elements import Element, split_page
 from gateway.iam.responses import ActionResult
 from gateway.metadata.identities import policy_attachments
@@ -33,7 +33,7 @@ async def _list(call: ActionCall) -> ActionResult:
     """List groups, then roles, then users, each sorted by name. All count toward the page size."""
     form = call.form
     entity_filter, prefix = form.choice("EntityFilter", _FILTERS), form.path_prefix()
-    only_boundaries = lists_only_boundaries(call)
+    only_boundaries = requests_only_boundaries(call)
     items = [
         (f"{each.kind.title}/{each.record.name.lower()}", each)
         for each in await _attached_entities(call)

@@ -89,7 +89,7 @@ class VaultTransit:
         wrapped = (await self._call("encrypt", key_id, payload)).get("ciphertext")
         if not isinstance(wrapped, str) or not wrapped.startswith("vault:"):
             raise KeyServiceUnavailable("Vault's response contains no ciphertext")
-        self._remember((key_id, wrapped.encode(), context), key)
+        self._cache_data_key((key_id, wrapped.encode(), context), key)
         return wrapped.encode()
 
     async def unwrap_data_key(self, key_id: str, wrapped: bytes, context: bytes) -> bytes:
@@ -107,10 +107,10 @@ class VaultTransit:
             key = b""
         if len(key) != DATA_KEY_SIZE_BYTES:
             raise KeyUnusable(f"what Vault decrypted with key {key_id!r} is not a valid data key")
-        self._remember(cache_key, key)
+        self._cache_data_key(cache_key, key)
         return key
 
-    def _remember(self, cache_key: tuple[str, bytes, bytes], key: bytes) -> None:
+    def _cache_data_key(self, cache_key: tuple[str, bytes, bytes], key: bytes) -> None:
         self._cache[cache_key] = (self._clock.monotonic(), key)
         self._cache.move_to_end(cache_key)
         if len(self._cache) > CACHED_MAX:

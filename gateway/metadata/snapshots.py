@@ -183,7 +183,7 @@ def size_of(changes: Iterable[KeyChange]) -> int:
     return sum(len(key) + len(value or b"") + 8 for key, value in changes)
 
 
-def has_passed(state: SnapshotState, number: int, part: int) -> bool:
+def has_reached_part(state: SnapshotState, number: int, part: int) -> bool:
     """Return whether the snapshot writer has reached or passed this part.
 
     If so, a blob of this part that the metadata does not refer to is an orphan: rewriting `state`

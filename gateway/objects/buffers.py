@@ -179,7 +179,7 @@ class WriteBuffers:
 
     def __init__(self, scheme: Scheme, count: int, before: "WriteBuffers | None" = None) -> None:
         """Size the pools for `scheme` at any width, and at least as large as `before`."""
-        buffer, region = _sizes_of(scheme)
+        buffer, region = _buffer_sizes(scheme)
         if before is not None:
             buffer = max(buffer, before.buffers.size_bytes)
             region = max(region, before.regions.size_bytes)
@@ -189,7 +189,7 @@ class WriteBuffers:
 
     def fits(self, scheme: Scheme) -> bool:
         """Return whether the pools' buffers are large enough for this scheme."""
-        buffer, region = _sizes_of(scheme)
+        buffer, region = _buffer_sizes(scheme)
         return buffer <= self.buffers.size_bytes and region <= self.regions.size_bytes
 
     def layout(self, geometry: StripeGeometry, m: int) -> BatchLayout:
@@ -199,7 +199,7 @@ class WriteBuffers:
         )
 
 
-def _sizes_of(scheme: Scheme) -> tuple[int, int]:
+def _buffer_sizes(scheme: Scheme) -> tuple[int, int]:
     """Return the sizes of the receive buffer and the encoding buffer that `scheme` needs.
 
     They fit a full batch, or one stripe at reduced width.

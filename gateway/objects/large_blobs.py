@@ -288,7 +288,9 @@ class LargeWriter:
         while buffers:
             self._memory.buffers.release(buffers.pop())
         if self._lanes:
-            self._cleanup_task = asyncio.get_running_loop().create_task(self._clean_up_lanes())
+            self._cleanup_task = asyncio.get_running_loop().create_task(
+                self._free_unfinished_batches()
+            )
             return
         if self._defer_release(self._abandoned, buffers):
             return
@@ -296,14 +298,14 @@ class LargeWriter:
             file.close()
         self._files.clear()
 
-    async def _clean_up_lanes(self) -> None:
+    async def _free_unfinished_batches(self) -> None:
         """Free the encoding buffers that a failed request left in use.
 
         The wait for a stuck disk is limited, because failed requests would otherwise come to hold
         every buffer.
         """
         while self._lanes:
-            await self._free_oldest()
+            await self._free_oldest_batch()
         self._release_when_idle([])
 
     def _defer_release(self, futures: Sequence[Future[None]], buffers: list[memoryview]) -> bool:
@@ -381,12 +383,12 @@ class LargeWriter:
     async def _finish_oldest_write(self) -> None:
         """Wait until the oldest batch is on disk, and free its encoding buffer."""
         lane = self._lanes[0]
-        await self._free_oldest()
+        await self._free_oldest_batch()
         for write in lane.writes:
             write.result()
         self._require_quorum()
 
-    async def _free_oldest(self) -> None:
+    async def _free_oldest_batch(self) -> None:
         lane = self._lanes[0]
         whole = await self._wait_for_writes(lane.writes)
         self._lanes.popleft()

@@ -174,14 +174,18 @@ class ObjectStore:
         blob = _as_staged_blob(staged)
         if isinstance(blob, StagedBytes):
             fresh = await self.stage_bytes(
-                blob.data, group=_group_of(blob), scheme=blob.requested_scheme
+                blob.data, group=_group_to_keep(blob), scheme=blob.requested_scheme
             )
         else:
             try:
                 stream = await self.read([(blob.ref, 0, blob.ref.size_bytes)])
                 body = StreamBody(stream)
                 fresh = await self._stage_files(
-                    body, blob.ref.size_bytes, NoHashing(), _group_of(blob), blob.requested_scheme
+                    body,
+                    blob.ref.size_bytes,
+                    NoHashing(),
+                    _group_to_keep(blob),
+                    blob.requested_scheme,
                 )
             except BlobDamaged as error:
                 raise NotEnoughDrives("too many drives failed during the write") from error
@@ -431,7 +435,7 @@ def _as_staged_blob(staged: StagedWrite) -> StagedBlob:
     return staged
 
 
-def _group_of(blob: StagedBlob) -> GroupId | None:
+def _group_to_keep(blob: StagedBlob) -> GroupId | None:
     """Return the blob group to keep when a blob is staged again, or None if it is its own."""
     return None if blob.group == blob.ref.blob else blob.group
 

@@ -312,7 +312,7 @@ class Topology:
             self.record_unreachable(name)
             return
         for report in reports:
-            if self._served_elsewhere(name, report.drive):
+            if self._is_served_elsewhere(name, report.drive):
                 continue
             self._conditions[report.drive] = report.condition
             self.loads.record_busy(report.drive, report.busy)
@@ -321,7 +321,7 @@ class Topology:
             if self._full_at.get(report.drive, requested_at) < requested_at:
                 del self._full_at[report.drive]
 
-    def _served_elsewhere(self, node: str, drive: DriveId) -> bool:
+    def _is_served_elsewhere(self, node: str, drive: DriveId) -> bool:
         """Return whether another node serves the drive, so that `node` has a stale copy."""
         record = None if self._view is None else self._view.drives.get(drive)
         return record is not None and record.node != node
@@ -357,7 +357,7 @@ class Topology:
             if found_current.revision < self._read_revision != known:
                 return found_current.revision  # a concurrent call loaded a newer state
             earlier = [by_epoch[e] for e in newest.open_epochs if e in by_epoch]
-            self._adopt(newest, earlier, by_epoch)
+            self._adopt_maps(newest, earlier, by_epoch)
             self._read_revision = found_current.revision
             self._map_revision = current.mod_revision
             self._map_compare = unchanged(keys.MAP_CURRENT, current.mod_revision)
@@ -384,7 +384,7 @@ class Topology:
                 stored = ClusterMap.decode(kv.value)
                 known[stored.epoch] = stored
 
-    def _adopt(
+    def _adopt_maps(
         self,
         newest: ClusterMap,
         earlier: Sequence[ClusterMap],

@@ -5,7 +5,7 @@ from enum import Enum
 from gateway.metadata import keys
 from gateway.metadata.multipart import uploads
 from gateway.metadata.records import BlobRef, RecordError, decode
-from gateway.metadata.snapshots import SnapshotPart, SnapshotState, has_passed, parse_part_key
+from gateway.metadata.snapshots import SnapshotPart, SnapshotState, has_reached_part, parse_part_key
 from gateway.metadata.transactions.blob_groups import claim
 from placement.ids import BlobId
 from placement.metastore.interface import Metastore, Put, Txn, unchanged
@@ -98,7 +98,7 @@ async def _part_claim_txn(metastore: Metastore, envelope: ShardEnvelope) -> Txn 
         if named is not None and decode(SnapshotPart, named.value).data.blob == envelope.blob:
             return None
         state = decode(SnapshotState, stored_state.value)
-        if not has_passed(state, *parse_part_key(envelope.owner_key)):
+        if not has_reached_part(state, *parse_part_key(envelope.owner_key)):
             return None
     except (RecordError, ValueError):
         return None

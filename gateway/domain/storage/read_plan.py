@@ -115,7 +115,7 @@ class ReadPlan:
             if fallback_only:
                 spare.sort(key=fallback_only.__contains__)
             chosen = spare[: max(short, 0)]
-            if len(chosen) < short and self._promote():
+            if len(chosen) < short and self._add_fallback_drives():
                 return self.next_reads()
         locations = tuple(self._candidates[index].pop(0) for index in chosen)
         self._outstanding.update(dict.fromkeys(locations))
@@ -159,7 +159,7 @@ class ReadPlan:
             if known is not None and location not in failed and location not in known:
                 known.append(location)
 
-    def _promote(self) -> bool:
+    def _add_fallback_drives(self) -> bool:
         """Fall back to overloaded drives, then unhealthy ones. Return False if none is left."""
         if not self._reserves:
             return False

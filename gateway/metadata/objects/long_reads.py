@@ -90,7 +90,7 @@ class LongReads:
         reading = ActiveRead(record.group, record.size_bytes, self._clock.monotonic())
         self._reads.append(weakref.ref(reading))
         if self._task is None or self._task.done():
-            self._task = asyncio.get_running_loop().create_task(self._watch())
+            self._task = asyncio.get_running_loop().create_task(self._update_periodically())
         found: bytes | ResponseStream = b""
         try:
             found = await opening()
@@ -113,7 +113,7 @@ class LongReads:
         """Forget an expired lease, so that the next update registers the long reads again."""
         self._lease, self._registered = 0, set()
 
-    async def _watch(self) -> None:
+    async def _update_periodically(self) -> None:
         """Update the registered reads periodically until no read is left."""
         while self._reads or self._long or self._lease:
             await self._clock.sleep(ROUND_SECONDS)

@@ -71,7 +71,9 @@ class ObjectChanges:
             watch = self._metastore.watch(prefix, prefix_end(prefix), previous=True)
             async with aclosing(watch) as batches:  # type: ignore[type-var]
                 async for batch in batches:
-                    markers = await self._markers([each for each in batch.events if each.deleted])
+                    markers = await self._read_delete_markers(
+                        [each for each in batch.events if each.deleted]
+                    )
                     changes = [
                         to_object_change(each, markers.get(each.kv)) for each in batch.events
                     ]
@@ -79,7 +81,7 @@ class ObjectChanges:
         finally:
             self._followers -= 1
 
-    async def _markers(self, deletions: list[Event]) -> dict[KeyValue, ObjectRecord]:
+    async def _read_delete_markers(self, deletions: list[Event]) -> dict[KeyValue, ObjectRecord]:
         """Return the delete markers that replaced these objects, keyed by each event's `kv`."""
         found: dict[KeyValue, ObjectRecord] = {}
         for start in range(0, len(deletions), OPERATIONS_MAX):

@@ -19,7 +19,11 @@ from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import TooMuchContention
 from gateway.metadata.objects import versions
 from gateway.metadata.objects.event_queue import DELETED, MARKER_CREATED, queue_event
-from gateway.metadata.objects.version_commits import RACES_MAX, VersionCommits, null_unchanged
+from gateway.metadata.objects.version_commits import (
+    RACES_MAX,
+    VersionCommits,
+    null_version_compares,
+)
 from gateway.metadata.objects.versions import KeyState
 from gateway.metadata.records import ObjectRecord, encode
 from gateway.metadata.settings.quotas import Quotas, growth_of
@@ -200,8 +204,8 @@ class Renames:
             entry.unchanged,
             *source.compares,
             *destination.compares,
-            *null_unchanged(source),
-            *null_unchanged(destination),
+            *null_version_compares(source),
+            *null_version_compares(destination),
         )
         reencode = (
             (Put(keys.reduced_width(destination.object_key), b""),) if source.reduced_width else ()

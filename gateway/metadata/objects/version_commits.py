@@ -288,7 +288,7 @@ class VersionCommits:
             compares = [
                 entry.unchanged,
                 *state.compares,
-                *null_unchanged(state),
+                *null_version_compares(state),
                 *write.preconditions,
             ]
             operations = (*write.operations, *extra_writes, *events, *tasks)
@@ -428,7 +428,7 @@ class VersionCommits:
                 marker, tasks = queue_new_version(entry, object_key, marker, cause)
                 now_ms = self._clock.now_ms()
                 events = queue_event(entry, cause, object_key, marker, now_ms, kind=MARKER_CREATED)
-                compares = (entry.unchanged, *state.compares, *null_unchanged(state))
+                compares = (entry.unchanged, *state.compares, *null_version_compares(state))
                 if marker.order > state.order:
                     writes = versions.make_current(state, marker, encode(marker), now_ms)
                 else:
@@ -553,7 +553,7 @@ def _is_same_version(version: ObjectEntry, found: ObjectEntry | None) -> bool:
     return found.record.group == version.record.group
 
 
-def null_unchanged(state: KeyState) -> tuple[Compare, ...]:
+def null_version_compares(state: KeyState) -> tuple[Compare, ...]:
     """Return a transaction condition that the noncurrent null version, if read, is unchanged."""
     if state.null is None:
         return ()

@@ -36,7 +36,7 @@ from gateway.metadata.errors import GarbageBacklogged, MetadataError
 from gateway.metadata.multipart import upload_commits, uploads
 from gateway.metadata.objects import event_queue, versions
 from gateway.metadata.objects.event_queue import DELETED, MARKER_CREATED, queue_event
-from gateway.metadata.objects.version_commits import null_unchanged
+from gateway.metadata.objects.version_commits import null_version_compares
 from gateway.metadata.records import (
     BucketRecord,
     ObjectRecord,
@@ -376,7 +376,7 @@ class Lifecycle:
         events = queue_event(
             entry, EXPIRATION, version.record_key, marker, now_ms, kind=MARKER_CREATED
         )
-        compares = (entry.unchanged, *slot.compares, *null_unchanged(slot))
+        compares = (entry.unchanged, *slot.compares, *null_version_compares(slot))
         return await self._run(Txn(compares, writes.operations(events)))
 
     async def _process_versions(self, entry: BucketEntry, family: bytes) -> AsyncIterator[None]:

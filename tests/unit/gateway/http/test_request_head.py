@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from gateway.http import error_responses
 from gateway.http.error_responses import ErrorResponse, InvalidHttpError
-from gateway.http.request_head import HeadParser, RequestHead, cannot_become_head
+from gateway.http.request_head import HeadParser, RequestHead, is_invalid_head_prefix
 
 
 def parse(text: bytes, *, headers_max: int = 100) -> RequestHead:
@@ -172,9 +172,9 @@ def test_too_many_headers_are_rejected() -> None:
 
 
 def test_invalid_head_prefix_is_detected_early() -> None:
-    assert cannot_become_head(b"\x16\x03\x01")
-    assert cannot_become_head(b"GET / HTTP/1.1\nHost: h\n\n")
-    assert not cannot_become_head(b"GET / HT")
+    assert is_invalid_head_prefix(b"\x16\x03\x01")
+    assert is_invalid_head_prefix(b"GET / HTTP/1.1\nHost: h\n\n")
+    assert not is_invalid_head_prefix(b"GET / HT")
 
 
 @given(st.binary(max_size=300))
