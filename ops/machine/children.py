@@ -21,7 +21,7 @@ from ops.config.errors import ConfigError
 from ops.machine.agent import run_agent
 from ops.machine.directory import MachineDirectory, MachineSettings, MachineState
 from ops.machine.etcd.runner import run_member
-from ops.machine.file_repair import FileWatch
+from ops.machine.file_repair import FileRepairMonitor
 from ops.machine.peers import ETCD_UNREACHABLE_MESSAGE
 from ops.processes.gateway_command import run_gateway
 from ops.processes.node.process import NodeOptions, absolute_drives, run_node, server_tls
@@ -51,7 +51,7 @@ class Machine:
         """The descriptor that the children get as their standard error."""
         self._state = directory.state()
         self._state_stamp: object = None
-        self._files = FileWatch(directory, print_error)
+        self._files = FileRepairMonitor(directory, print_error)
         self._warn_at = time.monotonic() + _ETCD_WARNING_SECONDS
         """The time at which to warn that no etcd member accepts connections."""
         self._advice = ""

@@ -103,7 +103,7 @@ class MachineState(msgspec.Struct, frozen=True, kw_only=True):
     """SHA-256 of the cluster key, recorded once the cluster has accepted the key."""
 
 
-class EndpointsCopy(msgspec.Struct, frozen=True, kw_only=True):
+class EtcdEndpointsBackup(msgspec.Struct, frozen=True, kw_only=True):
     """The contents of etcd.members.json, a checksummed backup of the list of etcd URLs.
 
     The backup is written first, so etcd.members may still hold the `previous` list.
@@ -284,10 +284,10 @@ class MachineDirectory:
         # Accept the current list as the previous one only if the checksummed copy confirms it.
         previous: list[str] = []
         with contextlib.suppress(OSError, ValueError):
-            copy = decode_checked(self.endpoints_copy.read_bytes(), EndpointsCopy)
+            copy = decode_checked(self.endpoints_copy.read_bytes(), EtcdEndpointsBackup)
             previous = listed if listed in (copy.urls, copy.previous) else []
         write_durably(
-            self.endpoints_copy, encode_checked(EndpointsCopy(urls=urls, previous=previous))
+            self.endpoints_copy, encode_checked(EtcdEndpointsBackup(urls=urls, previous=previous))
         )
         write_durably(self.endpoints, "".join(f"{url}\n" for url in urls).encode())
 

@@ -21,8 +21,8 @@ from ops.machine import certificates
 from ops.machine.agent import renew_certificate
 from ops.machine.checked_json import decode_checked, encode_checked
 from ops.machine.directory import (
-    EndpointsCopy,
     EtcdBootstrap,
+    EtcdEndpointsBackup,
     MachineDirectory,
     MachineSettings,
     MachineState,
@@ -68,7 +68,7 @@ def repair_files(directory: MachineDirectory, report: Report) -> None:
         _chown_root_files(directory)
 
 
-class FileWatch:
+class FileRepairMonitor:
     """Runs `repair_files` whenever one of the files has changed."""
 
     def __init__(self, directory: MachineDirectory, report: Report) -> None:
@@ -195,9 +195,9 @@ class _Repair:
         is_list = bool(lines) and all(map(_URL.fullmatch, lines))
         listed = [line.decode() for line in lines] if is_list else []
         try:
-            copy = decode_checked(_read(directory.endpoints_copy) or b"", EndpointsCopy)
+            copy = decode_checked(_read(directory.endpoints_copy) or b"", EtcdEndpointsBackup)
         except ValueError:
-            copy = EndpointsCopy(urls=listed or _all_endpoints(settings, state))
+            copy = EtcdEndpointsBackup(urls=listed or _all_endpoints(settings, state))
             self._write_if_changed(directory.endpoints_copy, encode_checked(copy))
         if not listed or listed not in (copy.urls, copy.previous):
             self._report(f"{_describe(directory.endpoints)}: writing it again")

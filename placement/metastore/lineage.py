@@ -235,7 +235,7 @@ def reconcile_copies(
     options = [RecoveryOption(_representative(best, histories), current, _agreement(copies, best))]
     # Go back no further than to the newest state that the drives hold completely.
     for restored in sorted(rolled_back, key=lambda copy: copy.age, reverse=True):
-        older = _copies_as_old_as(restored, best)
+        older = _copies_after_rollback(restored, best)
         lacking = _rolled_back_drives(older, redundancy)
         if not lacking or _has_quorum([copy for copy in older if copy not in lacking], redundancy):
             break
@@ -313,7 +313,7 @@ def _representative(
     return history[0]
 
 
-def _copies_as_old_as(
+def _copies_after_rollback(
     restored: MetadataCopy, history: Sequence[MetadataCopy]
 ) -> tuple[MetadataCopy, ...]:
     """Return the copies that stay usable if the store is rolled back to a restored drive's

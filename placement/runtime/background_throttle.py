@@ -16,7 +16,7 @@ BUSY_CPU_PRESSURE = 0.2
 """The CPU pressure above which work is throttled too, since other processes may serve clients."""
 
 
-def no_calls() -> int:
+def no_client_requests() -> int:
     """Return 0, the client request count of a node that has no RPC server."""
     return 0
 
@@ -25,7 +25,7 @@ class BackgroundThrottle:
     """Pauses background work while clients are active. `calls` returns the client request count."""
 
     def __init__(self, clock: Clock, cpu_pressure: CpuPressure) -> None:
-        self.calls: Callable[[], int] = no_calls
+        self.calls: Callable[[], int] = no_client_requests
         self._clock = clock
         self._cpu_pressure = cpu_pressure
         self._counted = 0

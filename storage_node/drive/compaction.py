@@ -12,7 +12,7 @@ from storage_node.drive.committer import Committer, NodeBusy, PendingRecord, mak
 from storage_node.drive.drive import Drive
 from storage_node.drive.segments import remove_segment, segment_path
 from storage_node.formats.bad_sectors import pread_skipping_bad_blocks
-from storage_node.formats.log_keys import is_needed
+from storage_node.formats.log_keys import is_log_record_needed
 from storage_node.formats.segment_record import (
     HEADER_SIZE_BYTES,
     NO_PAYLOAD_CHECKSUM,
@@ -119,9 +119,12 @@ async def _compact(
         while records := await offload(lambda: list(islice(scan, SCAN_BATCH_SIZE))):
             for record in records:
                 if record.kind == RecordKind.LOG:
-                    keep, expected = is_needed(record.key, drive.usage.log_floor.covered), None
+                    keep, expected = (
+                        is_log_record_needed(record.key, drive.usage.log_floor.covered),
+                        None,
+                    )
                 else:
-                    keep, expected = _check_live(drive.index, record, segment, oldest)
+                    keep, expected = _must_copy(drive.index, record, segment, oldest)
                 if not keep:
                     continue
                 live_records.append((record, expected))
@@ -147,7 +150,7 @@ async def _compact(
     return True
 
 
-def _check_live(
+def _must_copy(
     index: ShardIndex, record: ScannedRecord, segment: int, oldest: int
 ) -> tuple[bool, bytes | None]:
     """Return whether compaction must copy a record, and the index entry if the record is a

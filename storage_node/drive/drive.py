@@ -148,7 +148,7 @@ class Drive:
         puts = 0
         for record in records:
             if record.kind is not put:
-                record.ticket.settle(record.position, self._apply_other(record, now, seconds))
+                record.ticket.settle(record.position, self._apply_non_put(record, now, seconds))
             elif record.expected is not None:
                 record.ticket.settle(record.position, self._apply_move(record, record.expected))
             else:
@@ -164,7 +164,7 @@ class Drive:
         last = records[-1]
         self.usage.update(last.segment, scanned=last.offset + last.size_bytes)
 
-    def _apply_other(self, record: PendingRecord, now: int, seconds: float) -> Outcome:
+    def _apply_non_put(self, record: PendingRecord, now: int, seconds: float) -> Outcome:
         usage, segment = self.usage, record.segment
         usage.update(segment, dead=record.size_bytes)
         if record.kind == RecordKind.LOG:

@@ -21,8 +21,8 @@ from storage_node.formats.identity import (
     check_identity,
     create_identity,
     decode_identity,
-    raise_incarnation,
     read_identity,
+    record_incarnation,
     rewrite_identity,
 )
 from storage_node.formats.layout import SEGMENTS
@@ -100,7 +100,7 @@ def _read_and_check(files: FileLayer, directory: DriveDirectory) -> DriveIdentit
     if unexpected and (restored := _restore_identity(files, directory)) is not None:
         return restored
     if identity.incarnation < directory.incarnation:
-        return raise_incarnation(files, path, identity, directory.incarnation)
+        return record_incarnation(files, path, identity, directory.incarnation)
     return identity
 
 

@@ -23,7 +23,7 @@ from storage_node.drive.segment_replay import (
 )
 from storage_node.drive.segments import ActiveSegment, list_segments, remove_segment, segment_path
 from storage_node.drive.shard_verification import verify_shard
-from storage_node.formats.bad_sectors import read_unless_unreadable
+from storage_node.formats.bad_sectors import read_unless_bad_sector
 from storage_node.formats.layout import (
     CLEAN_MARKER_NAME,
     FILES,
@@ -234,7 +234,7 @@ def finish_rebuild(
             drive.file_changes.remove(shard, quarantine=key in drive.index.damaged)
 
 
-async def finish_count(drive: Drive, difference: int, boot: str) -> None:
+async def apply_shard_recount(drive: Drive, difference: int, boot: str) -> None:
     """Apply a recount that found `difference` more shards than the index had recorded.
 
     If the index is being verified after a power cut, any difference fails the drive, and no
@@ -327,7 +327,7 @@ def _read_file(drive: Drive, shard: ShardId, *, is_suspected: bool) -> bytes | N
             return entry
         return None
 
-    return read_unless_unreadable(files, root, read)
+    return read_unless_bad_sector(files, root, read)
 
 
 def _count_dead(index: ShardIndex, stats: dict[int, SegmentStats]) -> dict[int, SegmentStats]:

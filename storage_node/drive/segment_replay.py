@@ -4,7 +4,7 @@ import os
 from dataclasses import dataclass, field
 
 from storage_node.drive.segments import ActiveSegment, segment_path
-from storage_node.formats.bad_sectors import read_unless_unreadable
+from storage_node.formats.bad_sectors import read_unless_bad_sector
 from storage_node.formats.layout import (
     QUARANTINE,
     file_directory,
@@ -171,7 +171,7 @@ def _reconcile_file(files: FileLayer, root: str, key: bytes, replay: ReplayResul
         replay.removals[shard] = False
     else:
         path = file_path(root, shard)
-        entry = read_unless_unreadable(files, root, lambda: read_file_entry(files, path, shard))
+        entry = read_unless_bad_sector(files, root, lambda: read_file_entry(files, path, shard))
         replay.changes[key] = entry if entry is not None else DELETED
         if entry is None and exists(files, path):
             replay.marks[key] = replay.removals[shard] = True

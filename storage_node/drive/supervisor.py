@@ -30,7 +30,7 @@ from storage_node.drive.identification import (
 from storage_node.drive.lock import DriveLock
 from storage_node.drive.recovery import (
     apply_replay,
-    finish_count,
+    apply_shard_recount,
     finish_rebuild,
     index_size_bytes,
     mark_clean,
@@ -587,7 +587,7 @@ class DriveSupervisor:
         try:
             difference = await count.run(self._offload, self._clock)
             if difference is not None:
-                await finish_count(drive, difference, self._boot_name(drive))
+                await apply_shard_recount(drive, difference, self._boot_name(drive))
         except IndexDamaged as error:
             drive.health.handle_index_damage(error)
         except OSError as error:

@@ -48,7 +48,7 @@ def probe_drive(files: FileLayer, root: str) -> None:
         files.unlink(path)
 
 
-def read_unless_unreadable(files: FileLayer, root: str, read: Callable[[], T]) -> T | None:
+def read_unless_bad_sector(files: FileLayer, root: str, read: Callable[[], T]) -> T | None:
     """Return the result of `read`, or None if it hits a bad sector twice on an otherwise working
     drive. Raises OSError.
     """

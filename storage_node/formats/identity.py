@@ -144,7 +144,7 @@ def rewrite_identity(files: FileLayer, path: str, identity: DriveIdentity) -> Dr
     return replace(identity, has_checksum=True)
 
 
-def raise_incarnation(
+def record_incarnation(
     files: FileLayer, path: str, identity: DriveIdentity, incarnation: int
 ) -> DriveIdentity:
     """Store a newer metadata generation (`incarnation`) in the drive's identity file.

@@ -39,7 +39,7 @@ def decode_log_key(data: bytes) -> LogKey:
     )
 
 
-def is_needed(key: bytes, covered: int | None) -> bool:
+def is_log_record_needed(key: bytes, covered: int | None) -> bool:
     """Return whether a log record must be kept, given a metadata snapshot up to revision `covered`.
 
     `covered` is None if the store has no log.

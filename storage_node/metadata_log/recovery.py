@@ -131,7 +131,7 @@ def read_log_incarnation(files: FileLayer, online: Sequence[str], secret: bytes)
     return newest
 
 
-def bring_up_to_date(
+def apply_log_to_metadata_file(
     path: str,
     read: Callable[[LogPosition], LogTail],
     require_drives: Callable[[LogTail], None],

@@ -160,7 +160,10 @@ class World:
             return
         with contextlib.suppress(sqlite3.Error):
             if self.path.exists() and (
-                log_recovery.bring_up_to_date(str(self.path), self._read, demand, is_begun) is None
+                log_recovery.apply_log_to_metadata_file(
+                    str(self.path), self._read, demand, is_begun
+                )
+                is None
             ):
                 return
         since = LogPosition(0, TermId(1, 0))

@@ -17,7 +17,7 @@ _POLL_SECONDS: Final = 0.1
 _CATCH_UP_POLLS: Final = 20
 
 
-class Comparison(NamedTuple):
+class MemberComparison(NamedTuple):
     """The result of comparing the data of etcd's members, as sets of member ids.
 
     A member in neither `majority` nor `outliers` could not be compared.
@@ -30,10 +30,12 @@ class Comparison(NamedTuple):
     disputed: bool = False
     """Whether members differ and no majority agrees."""
     verified: frozenset[int] = frozenset()
-    """The members of the majority that were compared at an up-to-date revision."""
+    """The members of the majority whose compared hash covered all of their own and the cluster's
+    data.
+    """
 
 
-def decide_by_majority(hashes: Mapping[int, KeyValueHash], voter_count: int) -> Comparison:
+def decide_by_majority(hashes: Mapping[int, KeyValueHash], voter_count: int) -> MemberComparison:
     """Split etcd members into the majority and the outliers by their data hashes.
 
     `hashes` has an entry for each voting member that responded.
@@ -41,8 +43,8 @@ def decide_by_majority(hashes: Mapping[int, KeyValueHash], voter_count: int) -> 
     common, count = next(iter(Counter(hashes.values()).most_common(1)), (None, 0))
     if common is None or count <= voter_count // 2:
         scopes = [(one.revision, one.compact_revision) for one in set(hashes.values())]
-        return Comparison(disputed=len(set(scopes)) < len(scopes))
-    return Comparison(
+        return MemberComparison(disputed=len(set(scopes)) < len(scopes))
+    return MemberComparison(
         majority=frozenset(member for member, one in hashes.items() if one == common),
         outliers=frozenset(member for member, one in hashes.items() if _contradicts(one, common)),
     )
@@ -59,7 +61,9 @@ def voting_members(members: Sequence[MemberStatus]) -> list[MemberStatus]:
     return [member for member in members if not member.learner]
 
 
-async def compare_members(maintenance: Maintenance, members: Sequence[MemberStatus]) -> Comparison:
+async def compare_members(
+    maintenance: Maintenance, members: Sequence[MemberStatus]
+) -> MemberComparison:
     """Compare the data hashes of all voting etcd members at one revision.
 
     `members` is a recent status of all members.
@@ -67,14 +71,14 @@ async def compare_members(maintenance: Maintenance, members: Sequence[MemberStat
     voter_count = len(voting_members(members))
     before = _revisions(members)
     if len(before) <= voter_count // 2:
-        return Comparison()
+        return MemberComparison()
     # Members apply a write at slightly different times. Choose a revision that a majority has reached after the
     # first status, then wait for the rest.
     await asyncio.sleep(_POLL_SECONDS)
     members = await maintenance.statuses()
     current = _revisions(members)
     if len(current) <= voter_count // 2 or len(voting_members(members)) != voter_count:
-        return Comparison()
+        return MemberComparison()
     target = sorted(current.values(), reverse=True)[voter_count // 2]
     for _ in range(_CATCH_UP_POLLS):
         if min(current.values(), default=target) >= target:

@@ -63,7 +63,7 @@ def next_step(
             return MembershipStep(MemberAction.FORGET)
         if mine.learner:
             return MembershipStep(MemberAction.PROMOTE) if mine.name else _NOTHING
-        return _remove_spare(members, machines, lost)
+        return _plan_lost_member_removal(members, machines, lost)
     if mine is not None:
         if not mine.name:
             return MembershipStep(MemberAction.START)
@@ -84,7 +84,7 @@ def next_step(
     return MembershipStep(MemberAction.ADD, removable[0].id if removable else 0)
 
 
-def _remove_spare(
+def _plan_lost_member_removal(
     members: Sequence[EtcdMember], machines: Collection[MachineRecord], lost: Collection[str]
 ) -> MembershipStep:
     """Return a step that removes a lost machine's etcd member if the member count is even.

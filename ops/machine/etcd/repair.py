@@ -13,7 +13,7 @@ from typing import Final
 
 from ops.errors import OperationFailed
 from ops.machine.directory import MachineDirectory, MachineSettings
-from ops.machine.etcd.comparison import Comparison, compare_members, voting_members
+from ops.machine.etcd.comparison import MemberComparison, compare_members, voting_members
 from ops.machine.etcd.crashes import CrashRecord, read_crashes
 from ops.machine.etcd.gate import ClientGate
 from ops.machine.etcd.program import require_compatible_program
@@ -130,7 +130,7 @@ class MemberRepair:
         if not is_looping:
             return
         problem = f"etcd keeps crashing ({crashes.reason})"
-        if obstacle := self._obstacle(own, members):
+        if obstacle := self._find_replacement_obstacle(own, members):
             raise OperationFailed(f"{problem}. It is not replaced, because {obstacle}")
         result = await self._compare(members)
         if (
@@ -144,7 +144,7 @@ class MemberRepair:
                 " start all machines that are offline"
             )
 
-    def _obstacle(self, own: MemberStatus, members: Sequence[MemberStatus]) -> str:
+    def _find_replacement_obstacle(self, own: MemberStatus, members: Sequence[MemberStatus]) -> str:
         """Return why replacing the etcd member's data would not help, or "" if it would."""
         if own.learner:
             return "it crashed with a new copy of the data. Check this machine's disk and memory"
@@ -158,7 +158,7 @@ class MemberRepair:
             )
         return ""
 
-    async def _compare(self, members: Sequence[MemberStatus]) -> Comparison | None:
+    async def _compare(self, members: Sequence[MemberStatus]) -> MemberComparison | None:
         """Compare the members' data, or return None if that was done recently. It delays writes."""
         online = {member.id for member in voting_members(members) if member.has_leader}
         if online != self._online:

@@ -98,7 +98,9 @@ class SpaceMaintenance:
             raise OperationFailed(_FULL)
 
     async def _compact(self, revision: int) -> bool:
-        """Compact etcd's history up to `revision`, and return whether any was discarded."""
+        """Compact etcd's history up to a `revision` from a few seconds ago. Return whether that
+        worked.
+        """
         if self._clock.monotonic() < self._compact_at:
             return False
         self._compact_at = self._clock.monotonic() + _COMPACT_SECONDS

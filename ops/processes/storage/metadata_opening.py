@@ -18,13 +18,13 @@ from gateway.metadata.snapshots import RebuiltRecord, is_included
 from ops.config.process_settings import NODE, DriveEntry, ProcessSettings
 from ops.errors import OperationFailed
 from ops.processes.storage.metadata_recovery import (
+    fail_unless_drives_marked_lost,
     has_drives_log,
     progress_reporter,
     read_drive_identities,
     read_drives_log,
     repair_vital_records,
     require_log_drives,
-    require_missing_drives,
     temporary_node,
 )
 from ops.processes.storage.store_drives import unneeded_slots
@@ -53,7 +53,7 @@ from storage_node.formats.identity import ALLOWED_IN_EMPTY_DRIVE, DriveIdentity
 from storage_node.formats.metadata_mark import MetadataMark, read_newest_mark
 from storage_node.interface import LOST, READABLE, DriveReport
 from storage_node.io.files import RealFiles
-from storage_node.metadata_log.recovery import bring_up_to_date, fill_from_log
+from storage_node.metadata_log.recovery import apply_log_to_metadata_file, fill_from_log
 
 log = logging.getLogger("ostraka.metadata")
 
@@ -124,7 +124,7 @@ def _apply_drives_log(settings: ProcessSettings, path: str) -> _StalePosition | 
     """
 
     def bring() -> LogPosition | None:
-        return bring_up_to_date(
+        return apply_log_to_metadata_file(
             path,
             lambda since: read_drives_log(settings, since),
             partial(require_log_drives, settings=settings),
@@ -275,7 +275,7 @@ async def _restore_from_drives(
             # The newest copy may be only on the offline drives, and an older copy would look
             # complete.
             if (needed := len(offline) - copied.map.scheme.m) > 0:
-                require_missing_drives(
+                fail_unless_drives_marked_lost(
                     settings, offline, needed, "they may hold the only copy of the newest metadata"
                 )
             if await _replay_log(settings, draft, since, drives_mark):

@@ -217,7 +217,7 @@ def has_drives_log(settings: ProcessSettings, path: str) -> bool:
 def require_log_drives(found: LogTail, settings: ProcessSettings) -> None:
     """Raise OperationFailed if the latest metadata changes may exist only on missing drives."""
     if found.drives_needed:
-        require_missing_drives(
+        fail_unless_drives_marked_lost(
             settings,
             found.offline,
             found.drives_needed,
@@ -225,7 +225,7 @@ def require_log_drives(found: LogTail, settings: ProcessSettings) -> None:
         )
 
 
-def require_missing_drives(
+def fail_unless_drives_marked_lost(
     settings: ProcessSettings, offline: Sequence[str], needed: int, reason: str
 ) -> None:
     """Raise OperationFailed with a request to bring back `needed` of the `offline` drives.

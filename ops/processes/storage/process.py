@@ -17,9 +17,9 @@ from ops.errors import OperationFailed
 from ops.processes.storage.metadata_opening import open_metadata
 from ops.processes.storage.metadata_recovery import (
     MetadataMarkTask,
+    fail_unless_drives_marked_lost,
     recover_recent_objects,
     require_log_drives,
-    require_missing_drives,
 )
 from ops.processes.storage.store_drives import (
     ServeMapStore,
@@ -30,7 +30,7 @@ from ops.processes.storage.store_drives import (
     read_drive_list,
     unneeded_slots,
 )
-from ops.processes.storage.store_run import begin_run, finish_choice
+from ops.processes.storage.store_run import begin_run, clear_history_choice
 from ops.runtime.process_metrics import CommitStats, MetadataStats, ProcessWatch
 from ops.runtime.verbs import StorageVerb
 from ops.store.directory import StoreDirectoryError, upgrade_marker_format
@@ -111,7 +111,7 @@ async def run_storage(
                 admission.run_id,
             )
             admission.flushed = drives.metadata_log.flushed
-            finish_choice(settings, survey)
+            clear_history_choice(settings, survey)
             watch = ProcessWatch("storage").start()
             server = RpcServer(
                 {
@@ -280,7 +280,7 @@ def _require_enough_drives(
     offline = [r.path for r in reports if r.condition in LOST and r.drive not in out]
     if (needed := len(offline) - cluster_map.scheme.m) > 0:
         tolerated = f"scheme {cluster_map.scheme} tolerates the loss of only {cluster_map.scheme.m}"
-        require_missing_drives(settings, offline, needed, tolerated)
+        fail_unless_drives_marked_lost(settings, offline, needed, tolerated)
 
 
 async def _ensure_root(settings: ProcessSettings, owner: Metastore) -> None:

@@ -53,7 +53,7 @@ async def begin_run(
     )
 
 
-def finish_choice(settings: ProcessSettings, survey: StoreSurvey) -> None:
+def clear_history_choice(settings: ProcessSettings, survey: StoreSurvey) -> None:
     """Delete the file in which an operator chose between diverged copies of the metadata.
 
     Call this once the drives have recorded the new start.

@@ -179,7 +179,7 @@ class Maintenance:
         """Return one member's hash at a revision, or at its newest for 0. Learners do not support
         this. Raises MemberCallFailed."""
         request = pb.HashKVRequest(revision=revision).SerializeToString()
-        raw = await self._scan(address, _HASH_KV, request, timeout_seconds)
+        raw = await self._call_on_new_connection(address, _HASH_KV, request, timeout_seconds)
         response = pb.HashKVResponse.FromString(raw)
         return KeyValueHash(
             response.hash, revision or response.header.revision, response.compact_revision
@@ -191,7 +191,7 @@ class Maintenance:
         The member serves no requests in the meantime, and needs free disk space for a second copy
         of its data.
         """
-        await self._scan(address, _DEFRAGMENT, b"", timeout_seconds)
+        await self._call_on_new_connection(address, _DEFRAGMENT, b"", timeout_seconds)
 
     async def close(self) -> None:
         await self._close_connections_except(set())
@@ -279,7 +279,9 @@ class Maintenance:
             self._connections[address] = UnaryGrpcClient(address, self._grpc_tls)
         return await self._send(self._connections[address], path, request, timeout_seconds)
 
-    async def _scan(self, address: str, path: str, request: bytes, timeout_seconds: float) -> bytes:
+    async def _call_on_new_connection(
+        self, address: str, path: str, request: bytes, timeout_seconds: float
+    ) -> bytes:
         """Send a slow request on its own connection, because timeouts close the shared one."""
         connection = UnaryGrpcClient(address, self._grpc_tls)
         try:

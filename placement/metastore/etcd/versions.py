@@ -10,7 +10,7 @@ OLDEST_MINOR: Final = (3, 5)
 _LOSSY_VERSIONS: Final = frozenset(("3.5.0", "3.5.1", "3.5.2"))
 
 
-class _Fault(NamedTuple):
+class _KnownBug(NamedTuple):
     """An etcd bug, with the first fixed release of each affected minor version."""
 
     fixed_in: tuple[tuple[int, int, int], ...]
@@ -19,11 +19,11 @@ class _Fault(NamedTuple):
 
 # Ordered by severity, worst first. Source: etcd's CHANGELOG-3.5 and CHANGELOG-3.6.
 _FAULTS: Final = (
-    _Fault(((3, 5, 3),), "may lose acknowledged writes when a member is killed"),
-    _Fault(((3, 5, 7),), "may panic when one of its clients is killed"),
-    _Fault(((3, 5, 13),), "may fail to deliver changes to watches"),
-    _Fault(((3, 5, 17),), "may apply a transaction partially"),
-    _Fault(
+    _KnownBug(((3, 5, 3),), "may lose acknowledged writes when a member is killed"),
+    _KnownBug(((3, 5, 7),), "may panic when one of its clients is killed"),
+    _KnownBug(((3, 5, 13),), "may fail to deliver changes to watches"),
+    _KnownBug(((3, 5, 17),), "may apply a transaction partially"),
+    _KnownBug(
         ((3, 5, 28), (3, 6, 9)),
         "may return stale data after a member has stalled",
     ),

@@ -161,7 +161,7 @@ async def _follow(
         while True:
             response = await _next(stream)
             _check_canceled(response)
-            batch = _batch(held, response, position)
+            batch = _make_batch(held, response, position)
             if batch is not None:
                 yield batch
     except (CallFailed, grpc.aio.AioRpcError) as error:
@@ -207,7 +207,7 @@ def _check_canceled(response: Any) -> None:
     raise CallFailed(grpc.StatusCode.UNAVAILABLE, reason)
 
 
-def _batch(held: list[Event], response: Any, position: int) -> WatchBatch | None:
+def _make_batch(held: list[Event], response: Any, position: int) -> WatchBatch | None:
     """Convert a watch response to a batch of the events from revision `position` onward.
 
     If the response is a fragment, the events of its last revision stay in `held` until that

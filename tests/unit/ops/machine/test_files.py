@@ -14,7 +14,7 @@ from ops.config.errors import ConfigError
 from ops.machine import agent, certificates, file_repair
 from ops.machine import directory as folder_module
 from ops.machine.etcd.crashes import read_crashes
-from ops.machine.file_repair import FileWatch, repair_files
+from ops.machine.file_repair import FileRepairMonitor, repair_files
 from ops.machine.set_up import replace_ca
 from tests.support.doubles.machine_directories import first_machine
 
@@ -118,7 +118,7 @@ def test_deliberate_changes_are_not_undone(folder):
 
 def test_a_running_machine_reports_lasting_damage_once(folder):
     reports: list[str] = []
-    watch = FileWatch(folder, reports.append)
+    watch = FileRepairMonitor(folder, reports.append)
     folder.spare.unlink()
     folder.cluster_key.unlink()
     for _ in range(3):
