@@ -44,16 +44,12 @@ def checksum_bytes(buffer: Buffer, seed: int = 0) -> bytes:
 
 
 def verify_fragment(stored: Buffer) -> memoryview | None:
-    """Return the fragment in `stored` (a checksum and a fragment), or None on a mismatch.
-
-    `stored` must contain at least the checksum.
-    """
+    """Return the fragment after the checksum that `stored` must start with, or None if corrupt."""
     fragment = memoryview(stored)[CHECKSUM_SIZE_BYTES:]
     return fragment if checksum(fragment) == _UNPACK_CHECKSUM(stored)[0] else None
 
 
 def fragment_size_bytes(k: int, stripe_bytes: int) -> int:
-    """Return the size of each fragment when a stripe is split into `k` data fragments."""
     return -(-stripe_bytes // k)
 
 
@@ -214,7 +210,6 @@ def codec_for(k: int, m: int) -> Codec:
 
 
 def _is_contiguous_bytes(view: memoryview) -> bool:
-    """Return whether the view is a contiguous run of bytes, so that indexes are byte offsets."""
     return view.contiguous and view.itemsize == 1 and view.ndim == 1
 
 

@@ -23,8 +23,7 @@ class PlacementError(Exception):
 
 
 class CodingError(PlacementError):
-    """Fragments cannot be encoded or decoded because there are too few or their size is wrong. The
-    cause is a bug or data loss."""
+    """Fragments are too few or have the wrong size, because of a bug or data loss."""
 
 
 class MetastoreUnavailable(PlacementError):

@@ -96,7 +96,6 @@ class CauchyCoder:
     def encode_fragments(
         self, fragments: Sequence[Buffer], parity: Sequence[bytearray | memoryview]
     ) -> None:
-        """Compute the parity of k fragments in separate buffers."""
         self._run(self._parity_tables, fragments, parity)
 
     def rebuild(

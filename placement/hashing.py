@@ -208,7 +208,6 @@ def _preserve_shard_indexes(
 
 
 def takes_writes(drive: MapDrive) -> bool:
-    """Return whether new shards can be placed on the drive."""
     return drive.state is DriveState.UP and drive.weight > 0
 
 
@@ -239,13 +238,11 @@ class DriveRanking:
         self._block_rows = 1 << max(BLOCK_DRAWS // max(count, 1), 8).bit_length()
 
     def ranks_like(self, drives: Sequence[MapDrive]) -> bool:
-        """Return whether `drives`, sorted by slot, would get exactly the same ranking."""
         return [_ranking_inputs(drive) for drive in drives] == [
             _ranking_inputs(drive) for drive in self.drives
         ]
 
     def order(self, partition: Partition, width: int | None = None) -> tuple[MapDrive, ...]:
-        """Return all drives, or the first `width`, in the partition's order of preference."""
         drives = self.drives
         return tuple([drives[index] for index in self._drive_indexes(partition)[:width]])
 
@@ -281,8 +278,8 @@ class DriveRanking:
         """Return the drive indexes sorted by a weighted hash of the partition and each drive's
         slot.
 
-        The hash is exponentially distributed with the effective weight as its rate, so a drive
-        comes first in proportion to that weight. Ties are broken by slot.
+        The hash is exponential with the effective weight as its rate, so a drive comes first in
+        proportion to that weight. Ties are broken by slot.
         """
         head, log, digest = _HASH_HEAD.pack(HASH_DOMAIN, partition), math.log, _digest
         draws = [

@@ -35,10 +35,7 @@ def weight_of(capacity_bytes: int) -> float:
 
 
 def scale_weights_to_capacity(cluster: ClusterMap, mean_capacity_bytes: float) -> ClusterMap:
-    """Scale all weights to the unit of `weight_of`, so that drives added later get a fair share.
-
-    The proportions stay the same, so no shard moves.
-    """
+    """Rescale all weights to the unit of `weight_of`, for later drives' sake. No shard moves."""
     mean = sum(drive.weight for drive in cluster.drives) / max(len(cluster.drives), 1)
     if mean <= 0 or mean_capacity_bytes <= 0:
         return cluster
@@ -57,7 +54,6 @@ def scale_weights_to_capacity(cluster: ClusterMap, mean_capacity_bytes: float) -
 def first_map(
     records: Sequence[DriveRecord], scheme: Scheme | None, partition_count: int
 ) -> ClusterMap:
-    """Build the balanced map of a new cluster from its registered drives."""
     if not records:
         raise MapChangeError(
             "no drive is registered: start the nodes first", "no_drives_registered"
@@ -233,10 +229,7 @@ def reweight(current: ClusterMap, capacities: Mapping[DriveId, int]) -> ClusterM
 
 
 def close_epochs(current: ClusterMap) -> ClusterMap:
-    """Return a map that no longer tells readers to search earlier epochs.
-
-    Call this once all shard moves have been verified.
-    """
+    """Return a map whose earlier epochs are no longer searched, once all moves are verified."""
     return dataclasses.replace(current, epoch=Epoch(current.epoch + 1), open_epochs=())
 
 
@@ -272,7 +265,6 @@ def without_class(current: ClusterMap, name: str) -> ClusterMap:
 
 
 def require_scheme_fits(current: ClusterMap, scheme: Scheme) -> None:
-    """Raise MapChangeError if the scheme needs more drives than are up."""
     up = sum(drive.state is DriveState.UP for drive in current.drives)
     if scheme.width > up:
         raise MapChangeError(

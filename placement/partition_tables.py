@@ -114,7 +114,6 @@ def spread_over_domains(
 
 
 def to_arrays(order: DriveIndexes) -> list["array[int]"]:
-    """Convert the rows to compact arrays with two bytes per index, or four if needed."""
     code, kind = ("H", np.uint16) if order.shape[1] <= 1 << 16 else ("I", np.uint32)
     return [array(code, row.tobytes()) for row in order.astype(kind)]
 

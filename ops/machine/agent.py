@@ -451,7 +451,6 @@ class Agent:
 
 
 def voter_urls(members: list[EtcdMember]) -> list[str]:
-    """Return the client URLs of the etcd members that are not learners."""
     return sorted(url for member in members if not member.learner for url in member.client_urls)
 
 
@@ -507,7 +506,6 @@ async def find_ready_url(settings: MachineSettings) -> str:
 
 
 async def _is_ready_at(settings: MachineSettings, host: str) -> bool:
-    """Return whether the gateway at `host` passes its readiness check."""
     certificate = settings.s3.tls_cert
     url = f"{'https' if certificate else 'http'}://{format_address(host, settings.admin_port)}"
     try:

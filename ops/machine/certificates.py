@@ -29,14 +29,12 @@ _PEM = serialization.Encoding.PEM
 
 
 def new_key() -> bytes:
-    """Generate a P-256 private key in PEM format."""
     return ec.generate_private_key(ec.SECP256R1()).private_bytes(
         _PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
 
 
 def new_ca(key: bytes) -> bytes:
-    """Create a self-signed CA certificate for `key`, in PEM format."""
     private = _load_private_key(key)
     name = _common_name("Ostraka cluster")
     usage = x509.KeyUsage(
@@ -165,7 +163,6 @@ def needs_renewal(certificate: bytes, now_ns: int) -> bool:
 
 
 def is_for_address(certificate: bytes, address: str) -> bool:
-    """Return whether peers accept the certificate from a machine at that address."""
     extensions = x509.load_pem_x509_certificate(certificate).extensions
     names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     return _general_name(address) in list(names)

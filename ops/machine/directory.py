@@ -65,7 +65,6 @@ class MachineSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The gateway's options, other than its address and its S3 and admin ports."""
 
     def s3_url(self, host: str) -> str:
-        """Return the URL of this machine's gateway at one of its addresses."""
         scheme = "https" if self.s3.tls_cert else "http"
         return f"{scheme}://{format_address(host, self.port)}"
 
@@ -161,7 +160,6 @@ class MachineDirectory:
         return descriptor
 
     def is_running(self) -> bool:
-        """Return whether `ostraka up` runs in this directory."""
         try:
             os.close(self.lock())
         except ConfigError:
@@ -269,7 +267,6 @@ class MachineDirectory:
         return self.left_mark.exists()
 
     def mark_left(self) -> None:
-        """Record that this machine has left its cluster."""
         write_durably(self.left_mark, b"")
 
     def write_state(self, state: MachineState) -> None:
@@ -296,7 +293,6 @@ class MachineDirectory:
         self.write_endpoints(list(dict.fromkeys([*urls, *self.endpoints.read_text().split()])))
 
     def cluster_settings(self) -> ClusterSettings:
-        """Return the settings with which this machine's processes reach the cluster."""
         from ops.store.cluster_settings import cluster_settings
 
         settings = cluster_settings(

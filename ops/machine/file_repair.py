@@ -226,7 +226,6 @@ def _verify_cluster_key(key: bytes, state: MachineState) -> None:
 
 
 def _all_endpoints(settings: MachineSettings, state: MachineState) -> list[str]:
-    """Return the URL at which each known machine would run an etcd member."""
     others = [
         msgspec.structs.replace(settings, address=host, cluster_port=port)
         for host, port in map(parse_address, state.others.values())

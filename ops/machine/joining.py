@@ -80,9 +80,7 @@ class JoinDeferred(Exception):
 
 
 JoinCheck = Callable[[JoinRequest], Awaitable[None]]
-"""A function that checks whether a machine may join. It raises TokenRejected or JoinDeferred if
-not.
-"""
+"""A function that raises TokenRejected or JoinDeferred if a machine may not join."""
 
 
 class JoinServer:
@@ -200,9 +198,7 @@ def request_join(token: JoinToken, machine: JoinRequest) -> JoinResponse:
 
 
 def _require_same_time(host: str, ahead_ns: int) -> None:
-    """Raise JoinDeferred while the clocks differ so much that signatures or certificates would be
-    rejected.
-    """
+    """Raise JoinDeferred if the clocks differ enough to invalidate signatures or certificates."""
     minutes = round(abs(ahead_ns) / 60e9)
     if minutes >= _CLOCK_SKEW_MINUTES_MAX:
         raise JoinDeferred(

@@ -82,7 +82,7 @@ def parse_peers(settings: MachineSettings, peers: Sequence[str]) -> list[str]:
 
 
 def find_foreign_address(settings: MachineSettings) -> str:
-    """Return a configured listening address that this machine does not have, or "" if none."""
+    """Return a configured listening address that this machine lacks, or "" if there is none."""
     for host in (etcd_host(settings), settings.bind):
         try:
             with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
@@ -114,9 +114,7 @@ def require_not_cloned(directory: MachineDirectory, known: MachineSettings) -> N
 
 
 def require_quorum(directory: MachineDirectory, known: MachineSettings) -> None:
-    """Raise OperationFailed unless enough etcd members accept connections to commit this machine's
-    new address.
-    """
+    """Raise OperationFailed unless a quorum of etcd members accepts connections."""
     endpoints = directory.endpoints.read_text().split()
     own = {
         _with_address(known, address).etcd_url()

@@ -174,7 +174,6 @@ class SettingChanges(NamedTuple):
 
 
 def given_s3_options(context: typer.Context, options: S3Options) -> GivenS3Options:
-    """Determine which S3 options come from the command line or the environment."""
     sources = {field.name: context.get_parameter_source(field.name) for field in fields(options)}
     names = tuple(
         name

@@ -72,8 +72,6 @@ def require_stopped(machines: Mapping[str, str], advice: str) -> None:
 
 
 async def _find_running(machines: Mapping[str, str]) -> list[str]:
-    """Return the names of the machines that accept connections on any cluster port."""
-
     async def is_running(address: str) -> bool:
         host, first = parse_address(address)
         ports = range(first, first + len(PORTS))

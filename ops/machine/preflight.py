@@ -46,10 +46,7 @@ def check_new_machine(start: StartPlan) -> None:
 
 
 def check_restart(start: StartPlan, known: MachineSettings) -> None:
-    """Validate the address and quota of an existing machine.
-
-    Raises ConfigError or OperationFailed.
-    """
+    """Validate an existing machine's address and quota. Raises ConfigError, OperationFailed."""
     directory, options, settings = start.directory, start.options, start.settings
     if settings.etcd_quota < known.etcd_quota:
         _require_data_fits(directory, settings.etcd_quota)
@@ -84,7 +81,6 @@ def _foreign_address_error(address: str) -> ConfigError:
 
 
 def _require_valid_name(name: str) -> None:
-    """Raise ConfigError unless the name is valid for a machine and its etcd member."""
     if not _NAME.fullmatch(name):
         raise ConfigError(
             f"--name must be at most 63 letters, digits, dots and hyphens, not {name!r}"

@@ -90,10 +90,7 @@ def _restore_backup(
 
 
 def continue_alone(directory: MachineDirectory, settings: MachineSettings, report: Report) -> None:
-    """Make this machine's etcd member the cluster's only one, and lock the other machines out.
-
-    This is safe to repeat.
-    """
+    """Make the local etcd member the only one, and lock other machines out. Safe to repeat."""
     state = directory.state()
     if state.etcd is None or not directory.has_etcd_data():
         raise OperationFailed(

@@ -164,7 +164,6 @@ def _require_readable(s3: S3Options, user: pwd.struct_passwd) -> None:
 
 
 def _chown_root_files(directory: str, user: int, group: int) -> None:
-    """Give root's files under `directory` to the service's user."""
     for path, subdirectories, files in os.walk(directory):
         if "lost+found" in subdirectories:
             subdirectories.remove("lost+found")

@@ -38,7 +38,6 @@ class AdminApiPort(AdminPort):
         self.gate.backend = backend
 
     async def stop(self) -> None:
-        """Finish the open requests, then flush and close the audit log."""
         await super().stop()
         if self._audit_log is not None:
             await self._audit_log.lines.close()

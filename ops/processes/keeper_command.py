@@ -127,7 +127,6 @@ class ClusterJobs:
         self.history = HistoryCompaction(clients.metastore, clients.clock)
 
     def keeper(self) -> Keeper:
-        """Return a runner for all the jobs."""
         led = [self._require_leadership(job) for job in self.duties.jobs()]
         # Every keeper compacts. A full etcd grants no leases, so a restarted keeper could not
         # become the leader just when compaction is needed.

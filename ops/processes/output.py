@@ -41,7 +41,6 @@ _formatter = _Formatter("%(asctime)s %(levelname)s %(name)s %(message)s")
 
 
 def configure_logging(options: LogOptions, role: str) -> None:
-    """Send the log of this process and of its future children to standard error."""
     _formatter.options = options
     handler = logging.StreamHandler()
     handler.setFormatter(_formatter)
@@ -84,7 +83,6 @@ def print_error(message: str, error: BaseException | None = None) -> None:
 
 
 def print_crash(error: BaseException) -> None:
-    """Print the traceback of the uncaught exception that is ending this process."""
     if is_json_log():
         print_error("uncaught exception", error)
     else:

@@ -136,7 +136,6 @@ def run_store(config: ServeConfig, given_credentials: Credentials | None) -> int
 
 
 def print_website_url(config: GatewayConfig, ports: ListeningPorts) -> None:
-    """Print the URL of the website port, if there is one."""
     if ports.websites:
         print_status(f"websites {config.own_url(ports.websites[0].getsockname()[1])}")
 

@@ -182,7 +182,6 @@ class Supervisor:
         return name in self._states and self._states[name].process is not None
 
     def send_signal(self, name: str, number: int) -> None:
-        """Send a signal to the named child, if it is running."""
         self._states[name].send_signal(number)
 
     def check_children(self) -> None:
@@ -223,7 +222,6 @@ class Supervisor:
             self._handle_sighup()
 
     def stop(self) -> None:
-        """Stop all children, one `stop_group` after another."""
         self.is_stopping = True
         states = self._states.values()
         for group in sorted({state.child.stop_group for state in states}):

@@ -42,7 +42,6 @@ class Leadership:
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Start renewing the leadership lease in the background."""
         self._task = start_supervised(self._keep_alive, self._clock, "renewing the leadership")
 
     async def close(self) -> None:

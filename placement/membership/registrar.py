@@ -83,7 +83,6 @@ class Registrar:
         self._task.add_done_callback(self._on_task_done)
 
     def update(self, drives: Sequence[DriveRecord]) -> None:
-        """Set the drive records to publish."""
         wanted = {DriveId(record.drive): record for record in drives}
         if wanted != self._wanted:
             self._wanted = wanted

@@ -111,7 +111,6 @@ class QueuedWrite:
 
 
 def take_reads(waiting: deque[QueuedRead]) -> list[QueuedRead]:
-    """Remove and return as many reads from the front of the queue as fit into one transaction."""
     taken: list[QueuedRead] = []
     count = 0
     while waiting and (not taken or count + len(waiting[0].requests) <= OPERATIONS_MAX):
@@ -244,9 +243,7 @@ class Coalescer(Generic[Item]):
         self._launched_at = 0.0
         self._closed = False
         self.batches = 0
-        """The number of batches sent."""
         self.members = 0
-        """The total number of requests in all batches sent."""
         self.seconds = 0.0
         """The total round-trip time of all batches."""
 
@@ -273,7 +270,6 @@ class Coalescer(Generic[Item]):
             _fail(self._waiting.popleft(), MetastoreUnavailable("closed"))
 
     def _schedule_after_delay(self) -> None:
-        """Send the queued requests after the batch delay, if there is one."""
         if self._delay is None:
             self._schedule()
         else:

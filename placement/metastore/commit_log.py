@@ -83,7 +83,6 @@ _decoder = msgspec.msgpack.Decoder(LogRecord)
 
 
 def encode_record(record: LogRecord) -> bytes:
-    """Serialize a log record as a version byte followed by MessagePack."""
     return _VERSION + _encoder.encode(record)
 
 

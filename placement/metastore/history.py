@@ -174,7 +174,6 @@ class Watches:
                     watch.position = revision + 1
 
     def fail(self, error: MetastoreUnavailable) -> None:
-        """Make all current and future watches raise `error`."""
         self._error = error
         for watch in self._watches:
             watch.wake()
@@ -232,7 +231,6 @@ class Watches:
 
 
 def event_of(change: Change, revision: int, *, previous: bool = False) -> Event:
-    """Convert a change to a watch event, including the old value if `previous` is set."""
     before = change.before if previous else None
     if change.after is not None:
         return Event(change.after, deleted=False, previous=before)

@@ -251,9 +251,7 @@ class Metastore(Protocol):
         """
         ...
 
-    async def close(self) -> None:
-        """Close all connections. Pending calls fail."""
-        ...
+    async def close(self) -> None: ...
 
 
 @runtime_checkable
@@ -277,7 +275,6 @@ def prefix_end(prefix: bytes) -> bytes:
 
 
 def absent(key: bytes) -> Compare:
-    """Return a comparison that holds if the key does not exist."""
     return Compare(key, Target.MOD_REVISION, Relation.EQUAL, 0)
 
 
@@ -287,12 +284,10 @@ def unchanged(key: bytes, mod_revision: int) -> Compare:
 
 
 def exists(key: bytes) -> Compare:
-    """Return a comparison that holds if the key exists."""
     return Compare(key, Target.MOD_REVISION, Relation.GREATER, 0)
 
 
 def none_under(prefix: bytes) -> Compare:
-    """Return a comparison that holds if no key starts with `prefix`."""
     return Compare(prefix, Target.VERSION, Relation.EQUAL, 0, prefix_end(prefix))
 
 

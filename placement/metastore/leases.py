@@ -29,14 +29,12 @@ class Leases:
         return len(self._deadlines)
 
     def new_id(self) -> int:
-        """Return a random positive id that no live lease has."""
         while True:
             lease = int.from_bytes(self._randomness.token(8)) >> 1
             if lease and lease not in self._deadlines:
                 return lease
 
     def add(self, lease: int, ttl_seconds: int) -> None:
-        """Register a lease that expires `ttl_seconds` from now."""
         self._deadlines[lease] = (ttl_seconds, self._clock.monotonic() + ttl_seconds)
 
     def replace(self, leases: Iterable[tuple[int, int]]) -> None:
@@ -54,7 +52,6 @@ class Leases:
         return ttl_seconds
 
     def remove(self, lease: int) -> bool:
-        """Remove a lease and return whether it existed."""
         return self._deadlines.pop(lease, None) is not None
 
     def expired_ids(self) -> list[int]:

@@ -118,10 +118,7 @@ class HistoryAgreement:
     rejected: tuple[MetadataCopy, ...] = ()
 
     def next_lineage(self, run_id: bytes, start: HistoryPosition, *, merges: bool) -> Lineage:
-        """Return the list of runs extended by a new run.
-
-        With `merges`, the new run records that it takes over the rejected drives.
-        """
+        """Return the runs plus a new one. With `merges`, it takes over the rejected drives."""
         parent = max(self.accepted, key=lambda copy: copy.age).runs if self.accepted else ()
         others = [copy.runs[-1] for copy in self.rejected if merges and copy.runs]
         number = 1 + max((run.number for run in (*parent[-1:], *others)), default=0)

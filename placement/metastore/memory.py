@@ -109,7 +109,6 @@ class MemoryMetastore:
         return tuple(self._space.get(key) for key in keys)
 
     def get_guarded_now(self, key: bytes, guard: bytes) -> GuardedValue:
-        """Synchronously read a key and a guard key from one snapshot."""
         self._check_open()
         guard_entry, entry = self._space.get(guard), self._space.get(key)
         if guard_entry is None:
@@ -119,7 +118,6 @@ class MemoryMetastore:
         return guard_entry.mod_revision, entry.value, entry.mod_revision
 
     def scan_guarded_now(self, key: bytes, end: bytes, limit: int, guard: bytes) -> GuardedScan:
-        """Synchronously read up to `limit` keys of a range and a guard key from one snapshot."""
         self._check_open()
         guard_entry = self._space.get(guard)
         if guard_entry is None:
@@ -188,7 +186,6 @@ class MemoryMetastore:
         """Do nothing, because an in-memory store cannot lose keys."""
 
     async def close(self) -> None:
-        """Fail all watches and stop expiring leases."""
         if not self._closed:
             self._closed = True
             self._watches.fail(MetastoreUnavailable("closed"))

@@ -63,13 +63,9 @@ class KeySpace(Protocol):
         """Delete a key, which must exist."""
         ...
 
-    def lease_exists(self, lease: int) -> bool:
-        """Return whether a lease is live, so that keys can be attached to it."""
-        ...
+    def lease_exists(self, lease: int) -> bool: ...
 
-    def lease_keys(self, lease: int) -> Sequence[bytes]:
-        """Return the keys attached to a lease, in order."""
-        ...
+    def lease_keys(self, lease: int) -> Sequence[bytes]: ...
 
 
 # --- limits ---
@@ -468,7 +464,6 @@ def read_present(space: KeySpace, request: Range, revision: int) -> RangeResult:
 
 
 def without_value(kv: KeyValue) -> KeyValue:
-    """Return a copy of an entry with an empty value, as a `keys_only` read returns it."""
     return KeyValue(kv.key, b"", kv.create_revision, kv.mod_revision, kv.version, kv.lease)
 
 

@@ -86,7 +86,6 @@ _decode_txn = msgspec.msgpack.Decoder(_TxnMessage).decode
 
 
 def encode_values(*values: object) -> bytes:
-    """Encode values as a versioned MessagePack array."""
     return _encode((FORMAT_VERSION, *values))
 
 
@@ -132,7 +131,6 @@ def decode_txn_result(data: Buffer) -> TxnResult:
 
 
 def pack_txn_result(result: TxnResult) -> tuple[bool, int, list[object]]:
-    """Convert a transaction's result to values that MessagePack can encode."""
     return (result.succeeded, result.revision, [_pack_result(one) for one in result.results])
 
 
@@ -147,7 +145,6 @@ def _pack_result(result: Result) -> object:
 
 
 def unpack_txn_result(succeeded: bool, revision: int, results: list[Any]) -> TxnResult:
-    """Rebuild a transaction's result from the values that `pack_txn_result` produces."""
     return TxnResult(
         succeeded,
         revision,
@@ -224,7 +221,6 @@ def _unpack_range_result(revision: int, kvs: list[Any], more: bool, count: int) 
 
 
 def to_remote_error(error: Exception) -> RemoteError:
-    """Convert a metastore exception to an RPC error for the caller."""
     match error:
         case Compacted():
             return RemoteError(MetastoreErrorCode.COMPACTED, str(error.revision))
@@ -245,7 +241,6 @@ def to_remote_error(error: Exception) -> RemoteError:
 
 
 def from_remote_error(failure: RemoteError) -> Exception:
-    """Convert an RPC error back to the metastore exception that the server raised."""
     kinds: dict[int, type[PlacementError]] = {
         MetastoreErrorCode.TOO_LARGE: RequestTooLarge,
         MetastoreErrorCode.DUPLICATE_KEY: DuplicateKey,

@@ -215,7 +215,6 @@ class RpcClient:
                 self._send_cancel(request_id)
 
     async def close(self) -> None:
-        """Close the connection. Pending calls fail with ResponseLost."""
         self._closed = True
         if self._reconnecting is not None:
             self._reconnecting.cancel()

@@ -53,9 +53,8 @@ class FramedProtocol(asyncio.BufferedProtocol):
         congested: Callable[[bool], None] | None = None,
         admit: Callable[[], bool] | None = None,
     ) -> None:
-        """Create the protocol. `admit` decides whether to keep a connection.
-
-        If the TLS handshake fails, no callback runs.
+        """Create the protocol. `admit` accepts or drops a connection. Failed TLS runs no
+        callback.
         """
         self._handshake = handshake
         self._receive = receive
@@ -217,7 +216,6 @@ class FramedProtocol(asyncio.BufferedProtocol):
             self._transport.resume_reading()
 
     def close(self) -> None:
-        """Send the queued frames, then close the connection."""
         self.flush()
         if self._transport is not None:
             self._transport.close()

@@ -98,7 +98,6 @@ class Hello(NamedTuple):
 
 
 def encode_hello(name: str, features: int = 0, nonce: bytes = b"") -> tuple[bytes, bytes]:
-    """Return the header and payload of a hello, the first frame of a connection."""
     return _HELLO.pack(_MAGIC, VERSION_MIN, VERSION_MAX, features) + nonce, name.encode()[:255]
 
 

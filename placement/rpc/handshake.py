@@ -127,7 +127,6 @@ class TcpEndpoint:
 
 
 def format_address(host: str, port: int) -> str:
-    """Format an address as HOST:PORT, with an IPv6 host in brackets."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 

@@ -112,7 +112,6 @@ class Request:
             self.connection.send(FrameKind.PUSH, self._id, self.verb, header, payload)
 
     def end(self) -> None:
-        """Finish a streamed response."""
         self._finish(FrameKind.END, b"", ())
 
     def cancel(self) -> None:
@@ -193,7 +192,6 @@ class Connection:
 
     @property
     def open_requests(self) -> int:
-        """The number of requests that have not been answered yet."""
         return len(self._requests)
 
     @property
@@ -239,13 +237,11 @@ class Connection:
             self._update_flow_control()
 
     def track_task(self, task: "asyncio.Task[None]") -> None:
-        """Hold a reference to a task until it finishes."""
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
     @property
     def tasks(self) -> tuple["asyncio.Task[None]", ...]:
-        """The handler tasks that are still running."""
         return tuple(self._tasks)
 
     def _on_open(self, hello: Hello) -> None:
@@ -295,7 +291,6 @@ class Connection:
         self._update_flow_control()
 
     def _update_flow_control(self) -> None:
-        """Pause reading if the peer is congested or has too many requests, otherwise resume."""
         should_read = (
             not self._congested
             and len(self._requests) < REQUESTS_MAX

@@ -10,13 +10,9 @@ from typing import Protocol
 class Clock(Protocol):
     """A source of wall-clock time for timestamps, and of monotonic time for ages and deadlines."""
 
-    def now_ns(self) -> int:
-        """Return the wall-clock time in nanoseconds since the Unix epoch."""
-        ...
+    def now_ns(self) -> int: ...
 
-    def now_ms(self) -> int:
-        """Return the wall-clock time in milliseconds since the Unix epoch."""
-        ...
+    def now_ms(self) -> int: ...
 
     def monotonic(self) -> float:
         """Return the time in seconds on a clock that never goes backward."""
@@ -32,9 +28,7 @@ class Randomness(Protocol):
         """Return `size_bytes` cryptographically secure random bytes."""
         ...
 
-    def uniform(self) -> float:
-        """Return a uniformly distributed number in [0, 1)."""
-        ...
+    def uniform(self) -> float: ...
 
 
 class SystemClock:

@@ -7,8 +7,7 @@ LIMIT_MAX = 1 << 20
 
 
 def raise_descriptor_limit() -> int:
-    """Raise the soft limit on file descriptors as far as allowed, and return the new limit. Shells
-    and service managers often start processes with only 1,024."""
+    """Raise the soft limit on file descriptors as far as allowed, and return the new limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     allowed = LIMIT_MAX if hard == resource.RLIM_INFINITY else min(hard, LIMIT_MAX)
     if soft == resource.RLIM_INFINITY or soft >= allowed:

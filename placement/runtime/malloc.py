@@ -70,7 +70,6 @@ class HeapTrimmer:
         return cls(lambda: int(mallinfo().keepcost), trim)
 
     def watch(self) -> None:
-        """Start sampling the heap periodically on the running event loop."""
         loop = asyncio.get_running_loop()
         loop.call_later(SAMPLE_INTERVAL_SECONDS, partial(self._on_timer, loop))
 

@@ -68,7 +68,6 @@ class WriteTicket:
 
 
 def make_awaitable_ticket(count: int) -> tuple[WriteTicket, asyncio.Future[list[Outcome]]]:
-    """Return a ticket for `count` records, and a future that resolves to their outcomes."""
     settled: asyncio.Future[list[Outcome]] = asyncio.get_running_loop().create_future()
     ticket = WriteTicket(count, lambda o: None if settled.done() else settled.set_result(o))
     return ticket, settled
@@ -82,9 +81,7 @@ class CommitTarget(Protocol):
     log: SegmentLog
     probe: DriveProbe
 
-    def apply(self, records: "list[PendingRecord]", seconds: float) -> None:
-        """Enter flushed records into the index and settle their tickets."""
-        ...
+    def apply(self, records: "list[PendingRecord]", seconds: float) -> None: ...
 
 
 class PendingRecord(msgspec.Struct, gc=False, eq=False):
@@ -160,7 +157,6 @@ class Committer:
             self._delay.schedule(self._callers)
 
     async def close(self) -> None:
-        """Commit all queued records, then stop the committer."""
         self._closing = True
         self._send_batch()
         await self._task
@@ -309,7 +305,6 @@ def _append(drive: CommitTarget, records: list[PendingRecord], size: int) -> boo
 
 
 def _encode_records(drive: CommitTarget, records: list[PendingRecord]) -> list[Buffer]:
-    """Assign each record its segment and offset, and return the buffers to append."""
     active = drive.log.active
     assert active is not None
     segment, offset = active.id, active.position

@@ -94,13 +94,11 @@ class DriveHealth:
         return DriveCondition.FULL if self.is_full else DriveCondition.UP
 
     def mark_full(self, reason: str) -> None:
-        """Stop accepting new shards on a writable drive."""
         if self.is_writable:
             self.state, self.reason = _FULL, reason
             log.warning("drive %s is full: %s", self._root, reason)
 
     def mark_writable(self) -> None:
-        """Accept new shards again on a full drive."""
         if self.is_full:
             self.state, self.reason = _WRITABLE, ""
 

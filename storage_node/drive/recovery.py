@@ -331,7 +331,6 @@ def _read_file(drive: Drive, shard: ShardId, *, is_suspected: bool) -> bytes | N
 
 
 def _count_dead(index: ShardIndex, stats: dict[int, SegmentStats]) -> dict[int, SegmentStats]:
-    """Compute each segment's dead bytes, which are those that no index entry refers to."""
     live = dict.fromkeys(stats, 0)
     after = b""
     while rows := index.list_after(after, _BATCH_COUNT):

@@ -32,7 +32,6 @@ class SegmentUsage:
         """The size and newest target segment of the tombstones that compaction copied."""
 
     def update(self, segment: int, scanned: int = 0, dead: int = 0) -> None:
-        """Advance a segment's indexed offset to `scanned`, and add `dead` to its dead bytes."""
         old_scanned, old_dead = self.stats.get(segment, _EMPTY)
         self.stats[segment] = SegmentStats(max(old_scanned, scanned), old_dead + dead)
         self.changed.add(segment)
@@ -62,7 +61,6 @@ class SegmentUsage:
         return dead if covered is None or revision < covered else dead - log_bytes
 
     def acknowledged_end(self, segment: int) -> int:
-        """Return the offset at which a segment's acknowledged records end."""
         return max(self.stats.get(segment, _EMPTY).scanned, SEGMENT_HEADER_SIZE_BYTES)
 
     def condemn(self, segment: int) -> None:
@@ -80,12 +78,10 @@ class SegmentUsage:
         self._dropped.append(segment)
 
     def take_changes(self) -> tuple[dict[int, SegmentStats], list[int]]:
-        """Return and clear the changed statistics and dropped segments, for a write-back."""
         changes = {s: self.stats[s] for s in self.changed if s in self.stats}, self._dropped
         self.changed, self._dropped = set(), []
         return changes
 
     def restore_changes(self, stats: dict[int, SegmentStats], dropped: list[int]) -> None:
-        """Undo `take_changes` after a failed write-back."""
         self.changed.update(stats)
         self._dropped = dropped + self._dropped

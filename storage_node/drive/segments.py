@@ -40,7 +40,6 @@ def segment_path(root: str, segment: int) -> str:
 
 
 def list_segments(files: FileLayer, directory: str) -> list[int]:
-    """Return the ids of the segments in a directory, in ascending order."""
     ids = []
     for name in files.listdir(directory):
         stem = name.removesuffix(_SUFFIX)
@@ -109,7 +108,6 @@ class SegmentLog:
         self.on_sealed: Callable[[int, int], None] = lambda segment, end: None
 
     def has_room(self, size_bytes: int) -> bool:
-        """Return whether `size_bytes` can be appended without waiting."""
         active = self.active
         if active is None:
             return False

@@ -254,7 +254,6 @@ class ShardStager:
     async def _append_file_records(
         self, items: list[_PendingCommit], outcomes: list[Outcome]
     ) -> list[_PendingCommit]:
-        """Append a FILE record for each shard, and return the shards that succeeded."""
         if not items:
             return []
         ticket, done = make_awaitable_ticket(len(items))
@@ -360,7 +359,6 @@ def _has_failed(drive: Drive) -> bool:
 def _without_failed(
     items: list[_PendingCommit], errors: Sequence[OSError | None], outcomes: list[Outcome]
 ) -> list[_PendingCommit]:
-    """Fail the drives whose flush failed, and return the shards on the other drives."""
     passed = []
     for item, error in zip(items, errors, strict=True):
         if error is None:

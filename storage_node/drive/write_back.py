@@ -68,7 +68,6 @@ class IndexWriter:
 
     @property
     def is_over_limit(self) -> bool:
-        """Return whether too many index changes are held in memory."""
         return self._index.unwritten_count > UNWRITTEN_COUNT_MAX
 
     def check_due(self) -> bool:

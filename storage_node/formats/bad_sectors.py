@@ -49,9 +49,7 @@ def probe_drive(files: FileLayer, root: str) -> None:
 
 
 def read_unless_bad_sector(files: FileLayer, root: str, read: Callable[[], T]) -> T | None:
-    """Return the result of `read`, or None if it hits a bad sector twice on an otherwise working
-    drive. Raises OSError.
-    """
+    """Call `read`, or return None if it fails twice on a working drive. Raises OSError."""
     for _ in range(2):
         try:
             return read()

@@ -10,7 +10,6 @@ _NAME = "checksum"
 
 
 def with_checksum(fields: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a copy of `fields` with their checksum as the last field."""
     covered = {name: value for name, value in fields.items() if name != _NAME}
     return covered | {_NAME: _checksum_of(covered)}
 

@@ -63,7 +63,6 @@ class DriveIdentity:
     is_restored: bool = field(default=False, compare=False)
 
     def encode(self) -> bytes:
-        """Encode the identity as human-readable JSON with a checksum."""
         fields: dict[str, Any] = {
             "format_version": FORMAT_VERSION,
             "min_reader_version": FORMAT_VERSION,
@@ -106,7 +105,6 @@ def decode_identity(data: bytes, path: str) -> DriveIdentity:
 
 
 def read_identity(files: FileLayer, path: str) -> DriveIdentity | None:
-    """Return the identity of the drive at `path`, or None if its identity file is missing."""
     try:
         data = read_small_file(files, f"{path}/{IDENTITY_NAME}", IDENTITY_SIZE_BYTES_MAX)
     except (FileNotFoundError, NotADirectoryError):
@@ -147,10 +145,7 @@ def rewrite_identity(files: FileLayer, path: str, identity: DriveIdentity) -> Dr
 def record_incarnation(
     files: FileLayer, path: str, identity: DriveIdentity, incarnation: int
 ) -> DriveIdentity:
-    """Store a newer metadata generation (`incarnation`) in the drive's identity file.
-
-    A store with older metadata then rejects the drive.
-    """
+    """Record a newer metadata generation on the drive, so that older metadata rejects it."""
     return rewrite_identity(files, path, replace(identity, incarnation=incarnation))
 
 

@@ -32,7 +32,6 @@ def quarantine_path(root: str, shard: ShardId) -> str:
 
 
 def parse_file_name(name: str) -> ShardId | None:
-    """Return the shard that a file name denotes, or None for any other name."""
     blob, _, index = name.partition(".")
     try:
         shard = ShardId(BlobId(bytes.fromhex(blob)), int(index))
@@ -42,7 +41,6 @@ def parse_file_name(name: str) -> ShardId | None:
 
 
 def make_directories(files: FileLayer, root: str) -> None:
-    """Create a drive's missing top-level directories, durably."""
     present = set(files.listdir(root))
     for name in (SEGMENTS, FILES, TMP, QUARANTINE):
         if name not in present:
@@ -79,6 +77,5 @@ def flush_shard_directory(files: FileLayer, directory: str) -> None:
 
 
 def empty_tmp(files: FileLayer, root: str) -> None:
-    """Delete the temporary files that an earlier process left on the drive."""
     for name in files.listdir(f"{root}/{TMP}"):
         files.unlink(f"{root}/{TMP}/{name}")

@@ -6,10 +6,7 @@ _BEFORE, _TERM = 6, 12
 
 
 class LogKey(NamedTuple):
-    """The key of a metadata log record: its revision range and term.
-
-    `is_first` is set on the empty record that starts a term.
-    """
+    """A metadata log record's revisions and term. `is_first` marks a term's empty first record."""
 
     before: int
     term: int

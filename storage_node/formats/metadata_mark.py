@@ -90,7 +90,6 @@ def read_newest_mark(
 
 
 def usable_drives_by_path(reports: Iterable[DriveReport]) -> dict[str, DriveId]:
-    """Return the ids of the drives that are neither failed nor missing."""
     return {report.path: report.drive for report in reports if report.condition not in LOST}
 
 
@@ -134,7 +133,6 @@ class MetadataMarkWriter:
             thread.start()
 
     def finish(self, mark: MetadataMark, drives: Mapping[str, DriveId]) -> None:
-        """Write and flush the final mark during a clean shutdown."""
         end = time.monotonic() + STOP_TIMEOUT_SECONDS
         self._join(end)
         self.write(mark, drives, last=True)

@@ -76,9 +76,7 @@ class RecordKind(IntEnum):
 
 
 class ScannedRecord(NamedTuple):
-    """A record found by scanning a segment. `intact` is false if the header is valid but the
-    payload fails its checksum.
-    """
+    """A record found in a segment. `intact` is false if only its payload fails the checksum."""
 
     kind: RecordKind
     key: bytes
@@ -129,7 +127,6 @@ def envelope_of_record(data: Buffer, segment: int, offset: int, key: bytes) -> b
 
 
 def record_size_bytes(envelope_length: int, payload_length: int) -> int:
-    """Return a record's size in its segment, including header and padding."""
     size = HEADER_SIZE_BYTES + envelope_length + payload_length
     return size + -size % ALIGNMENT
 
@@ -168,7 +165,6 @@ def encode_segment_header(drive: DriveId, segment: int) -> bytes:
 
 
 def decode_segment_header(data: bytes) -> tuple[DriveId, int] | None:
-    """Return the drive id and segment id from a segment header, or None if it is damaged."""
     if len(data) < SEGMENT_HEADER_SIZE_BYTES:
         return None
     magic, version, drive, segment, checksum = _SEGMENT_HEADER.unpack(

@@ -54,7 +54,6 @@ _INDICES = tuple(bytes([index]) for index in range(128))
 
 
 def encode_envelope(envelope: ShardEnvelope) -> bytes:
-    """Encode an envelope as a version byte followed by MessagePack."""
     return _VERSION_BYTE + _encoder.encode(envelope)
 
 
@@ -84,7 +83,6 @@ def decode_envelope(data: Buffer) -> ShardEnvelope:
 
 
 def shard_size_bytes(size_bytes: int, k: int, stripe_size_bytes: int) -> int:
-    """Return the size of each shard of a blob, including checksums."""
     whole, rest = divmod(size_bytes, stripe_size_bytes)
     size = whole * (CHECKSUM_SIZE_BYTES + -(-stripe_size_bytes // k))
     if rest:
@@ -175,6 +173,5 @@ def decode_footer(tail: bytes, file_size_bytes: int) -> ShardFooter | None:
 
 
 def tail_length(fixed: bytes) -> int:
-    """Return the combined size of envelope and footer, given the fixed-size footer."""
     length: int = _FOOTER.unpack(fixed[-FOOTER_SIZE_BYTES:])[2] if len(fixed) >= _FOOTER.size else 0
     return min(length, ENVELOPE_SIZE_BYTES_MAX) + FOOTER_SIZE_BYTES

@@ -44,7 +44,6 @@ IndexRows = list[tuple[bytes, bytes]]
 
 
 def encode_key_ranges(blobs: Collection[bytes]) -> bytes:
-    """Return the lowest and highest possible key of each blob, sorted and concatenated."""
     return b"".join([blob + b"\x00" + blob + b"\xff" for blob in sorted(blobs)])
 
 

@@ -84,7 +84,6 @@ class IndexDamaged(Exception):
 
 
 def _translate_error(error: Exception, path: str) -> IndexFull | IndexDamaged:
-    """Convert an SQLite error on the index at `path` to IndexFull or IndexDamaged."""
     if is_out_of_space(error, path):
         return IndexFull(errno.ENOSPC, str(error))
     return IndexDamaged(str(error))
@@ -107,7 +106,6 @@ class IndexEntry(NamedTuple):
 
     @property
     def is_plausible(self) -> bool:
-        """Return whether the entry's lengths are within the format's limits."""
         if self.envelope_length > ENVELOPE_SIZE_BYTES_MAX:
             return False
         return self.length <= (
@@ -217,7 +215,6 @@ class ShardIndex:
         self.is_counted = True
 
     def reload(self) -> None:
-        """Reload the shard count and damage marks after a rebuild has written to the file."""
         self._stored = self.written_count
         try:
             rows = self._reader.execute("SELECT key FROM damaged LIMIT ?", (DAMAGED_COUNT_MAX,))
@@ -317,7 +314,6 @@ class ShardIndex:
     # -- Changes --
 
     def put(self, key: bytes, entry: bytes) -> None:
-        """Add or replace a shard's entry, and clear its damage mark."""
         self._recent[key] = entry
         self._recent_change += 1
         if key in self.damaged:
@@ -331,7 +327,6 @@ class ShardIndex:
         self._recent_change -= 1
 
     def mark(self, key: bytes) -> None:
-        """Mark a shard as damaged, so that it will be rebuilt."""
         if len(self.damaged) < DAMAGED_COUNT_MAX and key not in self.damaged:
             self.damaged[key] = None
             self._marks[key] = True
@@ -341,10 +336,7 @@ class ShardIndex:
             self._marks[key] = False
 
     def begin_write_back(self) -> tuple[dict[bytes, bytes], dict[bytes, bool]]:
-        """Return the changed entries and damage marks to store.
-
-        Lookups still see these changes until `end_write_back`.
-        """
+        """Return the changes to store. Lookups still see them until `end_write_back`."""
         assert not self._flushing, "a write-back is already running"
         self._flushing, self._recent = self._recent, {}
         self._flushing_change, self._recent_change = self._recent_change, 0
@@ -423,7 +415,6 @@ class ShardIndex:
         self._flushing, self._flushing_change = {}, 0
 
     def end_write_back(self) -> None:
-        """Drop the in-memory changes that the finished write-back has stored."""
         self._flushing = {}
         self._stored += self._stored_change
         self._stored_change = self._flushing_change = 0
@@ -470,7 +461,6 @@ class ShardIndex:
             self.abandon()
 
     def abandon(self) -> None:
-        """Close the index without a checkpoint, ignoring errors."""
         for connection in (self._reader, self._writer):
             try:
                 connection.close()

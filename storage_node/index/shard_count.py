@@ -70,7 +70,6 @@ class ShardCounter:
         return not size
 
     def _count_page(self) -> bool:
-        """Count the next page of rows, and return whether it was the last."""
         try:
             count, last = self._connection.execute(
                 "SELECT count(*), max(key) FROM"

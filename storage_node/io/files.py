@@ -63,8 +63,8 @@ class FileLayer(Protocol):
         ...
 
     def pread_cached(self, fd: int, length: int, offset: int) -> Buffer | None:
-        """Read exactly `length` bytes from the page cache. Return None if that needs disk I/O or
-        the file is too short.
+        """Read exactly `length` cached bytes, or return None if uncached or the file is too
+        short.
         """
         ...
 
@@ -239,7 +239,6 @@ def exists(files: FileLayer, path: str) -> bool:
 
 
 def read_small_file(files: FileLayer, path: str, size_bytes_max: int) -> bytes:
-    """Return the contents of a file, truncated to `size_bytes_max`."""
     fd = files.open(path, os.O_RDONLY)
     try:
         return files.pread(fd, size_bytes_max, 0)

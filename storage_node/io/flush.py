@@ -25,10 +25,7 @@ class FlushTimeout(TimeoutError):
 
 
 class FlushGroup:
-    """A set of file flushes that were started together.
-
-    When `done` resolves, `errors` has one entry per file.
-    """
+    """File flushes started together. When `done` resolves, `errors` has one entry per file."""
 
     __slots__ = ("_began", "_loop", "_pending", "done", "errors", "seconds")
 

@@ -35,7 +35,6 @@ class DiskTimeouts:
     def limit_seconds(
         self, count: int, ended: int, half_ended_seconds: float, size_bytes: int
     ) -> float:
-        """Return the timeout for a group of `count` flushes of which `ended` have finished."""
         if ended == 0:
             limit = self.all_seconds
         elif 2 * ended < count:

@@ -77,7 +77,6 @@ class ShardFile:
         self._direct = False
 
     def _write_buffered(self, rest: memoryview, offset: int) -> None:
-        """Write all of `rest`, continuing after short writes."""
         while rest:
             count = os.pwrite(self._descriptor, rest, offset)
             if count == 0:

@@ -45,10 +45,7 @@ def read_lineage(files: FileLayer, root: str, cluster_id: bytes) -> Lineage:
 def read_last_records(
     files: FileLayer, root: str, secret: bytes, revision: int = LATEST
 ) -> list[LogRecord]:
-    """Return a drive's newest metadata log records, going back no further than `revision`.
-
-    Raises OSError.
-    """
+    """Return a drive's newest log records, back to `revision` at most. Raises OSError."""
     try:
         return read_tail(files, root, secret, 0, revision, windows_max=TAIL_WINDOWS_MAX)
     except (FileNotFoundError, NotADirectoryError):  # the drive was never opened
@@ -58,10 +55,7 @@ def read_last_records(
 def describe_drive(
     files: FileLayer, root: str, slot: int, cluster_id: bytes, records: Sequence[LogRecord]
 ) -> MetadataCopy | None:
-    """Summarize which metadata history a drive holds, given its last log `records`.
-
-    Returns None if the drive has neither log records nor a metadata mark.
-    """
+    """Summarize a drive's metadata history from its last log `records`, or return None if empty."""
     mark = read_newest_mark(files, [root], cluster_id)
     marked = BEGINNING if mark is None else HistoryPosition(mark.incarnation, mark.revision)
     runs = read_lineage(files, root, cluster_id)
@@ -118,10 +112,8 @@ class LineageAdmission:
         """The last log revision that each drive has flushed during this run, by slot."""
 
     def check(self, root: str, slot: int) -> None:
-        """Raise ForeignContent if the drive's history has diverged or it lost records during this
-        run.
-
-        Raises OSError.
+        """Raise ForeignContent if the drive diverged or lost records in this run. Raises
+        OSError.
         """
         runs = read_lineage(self._files, root, self._cluster_id)
         flushed = self.flushed.get(slot)

@@ -88,7 +88,6 @@ class _SegmentWindow(NamedTuple):
 
 
 def derive_log_secret(cluster_key: bytes) -> bytes:
-    """Derive the key that authenticates log pieces from the cluster key."""
     return hmac.digest(cluster_key, _SECRET_LABEL, hashlib.sha256)
 
 
@@ -424,7 +423,6 @@ def _read_windows_backward(
 
 
 def _find_records(window: _SegmentWindow, prefix: bytes) -> Iterator[tuple[int, ScannedRecord]]:
-    """Yield (position, record) for the intact records in the window that start with `prefix`."""
     at = window.data.find(prefix)
     while 0 <= at < window.length:
         if (window.start + at) % ALIGNMENT == 0:

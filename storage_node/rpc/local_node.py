@@ -113,8 +113,7 @@ class _LocalDrive:
         return None if fd < 0 else span.read(lambda length, at: files.pread_cached(fd, length, at))
 
     def find(self, shard: ShardId, offset: int, length: int) -> ShardSpan | None:
-        """Return the file span for a byte range of a shard, or None if the index does not have the
-        shard.
+        """Return the file span for a byte range of a shard, or None if it is not indexed.
 
         Raises sqlite3.Error and ShardMismatch.
         """
@@ -162,8 +161,7 @@ class _LocalDrive:
             files.close(fd)
 
     def read_at_cached_location(self, shard: ShardId, length: int) -> Buffer | None:
-        """Read the start of a shard from the location that `find` cached, if the data is in the
-        page cache.
+        """Read the start of a shard from the page cache, at the location that `find` cached.
 
         Segments are compacted and their ids can be reused, so this checks the record header, which
         names the shard. If the shard was damaged and rewritten elsewhere, call `forget` first.
@@ -197,7 +195,6 @@ class _LocalDrive:
         return fd
 
     def forget(self, shard: ShardId) -> None:
-        """Drop a shard's cached location, so that the next read consults the index."""
         self._locations.pop(shard_key(shard.blob, shard.index), None)
 
     def _remember(self, key: bytes, span: ShardSpan, entry: IndexEntry) -> None:
@@ -247,9 +244,7 @@ class LocalNodeClient(NodeClient):
         """Statistics of the reads that bypassed the node, by drive."""
 
     def get_now(self, reads: Sequence[GetShard]) -> tuple[Buffer | None, ...]:
-        """Read from the page cache without blocking. A result of None means that the caller must
-        use `get`. Never raises.
-        """
+        """Read shards from the page cache. Never blocks or raises. For None results, call `get`."""
         return tuple([self._read_now(read) for read in reads])
 
     def forget(self, drive: DriveId, shard: ShardId) -> None:

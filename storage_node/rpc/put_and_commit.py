@@ -121,7 +121,6 @@ class PutAndCommitClient:
 
 
 def _deliver_responses(waiting: list[_PendingWrite], call: "asyncio.Future[Reply]") -> None:
-    """Resolve each pending write's future from the response to their shared RPC."""
     try:
         responses = _read_responses(call.result().header)
         for write, response in zip(waiting, responses, strict=True):

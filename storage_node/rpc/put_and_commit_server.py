@@ -82,7 +82,6 @@ class _WritePromise:
         self._batch.add(self._number, PutAndCommitResponse(b"", None, details))
 
     def reply_not_stored(self) -> None:
-        """Report that the transaction was dropped because some shard was not stored."""
         self._reply(None)
 
     def _reply(self, result: tuple[bool, int, list[Any]] | None) -> None:

@@ -58,8 +58,6 @@ def serve_node(node: Node) -> Mapping[int, Handler]:
 
 
 def _with_error_frames(handle: Callable[[Request], Awaitable[None]]) -> Handler:
-    """Wrap a handler so that the node's exceptions become RPC error frames."""
-
     @wraps(handle)
     async def handler(request: Request) -> None:
         try:

@@ -129,7 +129,6 @@ _ALL_STORED = tuple(_VERSION_BYTE + bytes([Outcome.STORED.value]) * count for co
 
 
 def encode(message: Any) -> bytes:
-    """Encode a message as a version byte followed by MessagePack."""
     return _VERSION_BYTE + _encoder.encode(message)
 
 
@@ -157,7 +156,6 @@ def require_batch_size(messages: list[T]) -> list[T]:
 
 
 def encode_outcomes(outcomes: "list[Outcome] | tuple[Outcome, ...]") -> bytes:
-    """Encode outcomes as a version byte followed by one byte each."""
     count = len(outcomes)
     if count < len(_ALL_STORED) and outcomes.count(_STORED) == count:
         return _ALL_STORED[count]

@@ -36,10 +36,7 @@ class MemberComparison(NamedTuple):
 
 
 def decide_by_majority(hashes: Mapping[int, KeyValueHash], voter_count: int) -> MemberComparison:
-    """Split etcd members into the majority and the outliers by their data hashes.
-
-    `hashes` has an entry for each voting member that responded.
-    """
+    """Split etcd members into majority and outliers, given the responding voters' hashes."""
     common, count = next(iter(Counter(hashes.values()).most_common(1)), (None, 0))
     if common is None or count <= voter_count // 2:
         scopes = [(one.revision, one.compact_revision) for one in set(hashes.values())]
@@ -64,10 +61,7 @@ def voting_members(members: Sequence[MemberStatus]) -> list[MemberStatus]:
 async def compare_members(
     maintenance: Maintenance, members: Sequence[MemberStatus]
 ) -> MemberComparison:
-    """Compare the data hashes of all voting etcd members at one revision.
-
-    `members` is a recent status of all members.
-    """
+    """Compare the voting etcd members' data hashes at one revision, given their recent status."""
     voter_count = len(voting_members(members))
     before = _revisions(members)
     if len(before) <= voter_count // 2:

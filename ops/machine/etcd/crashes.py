@@ -59,10 +59,7 @@ def fatal_reason(line: str) -> str:
 
 
 def record_exit(previous: CrashRecord, reason: str) -> CrashRecord:
-    """Return the crash record updated for an exit of etcd.
-
-    `reason` is etcd's first fatal error, or "" if there was none.
-    """
+    """Return the crash record after an exit. `reason` is etcd's first fatal error, or ""."""
     short = reason[:_REASON_CHARACTERS_MAX]
     if _MISMATCH in reason:
         return CrashRecord(ExitCause.MISMATCH, short, previous.count)

@@ -49,10 +49,7 @@ class _Version(msgspec.Struct, frozen=True):
 def start_relays(
     directory: MachineDirectory, settings: MachineSettings, stop: threading.Event
 ) -> None:
-    """Start one thread per etcd peer that relays its Raft messages to the local member.
-
-    After `stop` is set, the threads open no new streams.
-    """
+    """Start a thread per peer to relay its Raft messages. No stream opens after `stop` is set."""
     if directory.state().etcd is None:
         return
     for url in directory.endpoints.read_text().split():
@@ -142,7 +139,6 @@ def _get(connection: HTTPSConnection, path: str, headers: dict[str, str]) -> HTT
 
 
 def _read_messages(stream: HTTPResponse) -> Iterator[bytes]:
-    """Yield the length-prefixed messages of a stream until it ends."""
     while len(prefix := stream.read(_LENGTH_SIZE_BYTES)) == _LENGTH_SIZE_BYTES:
         size_bytes = int.from_bytes(prefix)
         message = stream.read(size_bytes)

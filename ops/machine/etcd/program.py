@@ -161,9 +161,7 @@ def _how_to_install(version: str = _RECOMMENDED) -> str:
 
 
 def install_steps(version: str) -> str:
-    """Return shell commands that download a release, verify its checksum and install etcd and
-    etcdctl.
-    """
+    """Return shell commands that download, verify and install a release of etcd and etcdctl."""
     machine = {"x86_64": "amd64", "aarch64": "arm64"}.get(platform.machine(), platform.machine())
     release, url = f"etcd-v{version}-linux-{machine}", f"{RELEASES_URL}/v{version}"
     target = "/usr/local/bin" if os.geteuid() == 0 else "~/.local/bin"

@@ -63,9 +63,8 @@ class MemberRepair:
         return self._closure is not None
 
     async def check(self, members: Sequence[MemberStatus]) -> None:
-        """Take the next step in verifying or replacing etcd members.
-
-        Raises OperationFailed if the operator must be told of a problem.
+        """Verify or replace etcd members, one step at a time. Raises OperationFailed with
+        advice.
         """
         peer_url, name = self._settings.etcd_url("etcd peers"), self._settings.name
         own = next((m for m in members if m.name == name), None) or next(

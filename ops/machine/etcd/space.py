@@ -71,10 +71,7 @@ class SpaceMaintenance:
         self._previous_revision = 0
 
     async def check(self, members: Sequence[MemberStatus]) -> None:
-        """Take the next step to free space in etcd.
-
-        Raises OperationFailed if the operator must be told of a problem.
-        """
+        """Take the next step to free space in etcd. Raises OperationFailed with advice."""
         own = next((m for m in members if m.name == self._name and m.leader), None)
         previous, self._previous_revision = self._previous_revision, own.revision if own else 0
         # A new leader skips one turn: its predecessor's last request may still be on its way.

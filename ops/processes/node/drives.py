@@ -83,9 +83,7 @@ class DriveReplacer:
 
 
 async def read_cluster_id(paths: Sequence[str]) -> bytes:
-    """Return the id of the cluster that most of the drives belong to, or b"" if all are new or
-    unreadable.
-    """
+    """Return the cluster id on most of the drives, or b"" if all are new or unreadable."""
     probes = await asyncio.to_thread(probe_drives, paths)
     votes = Counter(probe.identity.cluster_id for probe in probes.values() if probe.identity)
     return votes.most_common(1)[0][0] if votes else b""

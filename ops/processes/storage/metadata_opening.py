@@ -336,10 +336,7 @@ async def _restore_from_log(
     drives: Sequence[tuple[str, DriveIdentity]],
     drives_mark: MetadataMark | None,
 ) -> bool:
-    """Restore the metadata from the drives' log alone, and return whether that worked.
-
-    This is for a store that has no metadata snapshot yet.
-    """
+    """Restore metadata that has no snapshot yet from the drives' log. Return whether it worked."""
     incarnation = max((identity.incarnation for _, identity in drives), default=1)
     draft = MetadataDraft(path, settings.cluster_id)
     if await _replay_log(settings, draft, LogPosition(0, TermId(incarnation, 0)), drives_mark):

@@ -190,7 +190,6 @@ async def recover_recent_objects(settings: ProcessSettings) -> None:
 
 
 def read_drives_log(settings: ProcessSettings, since: LogPosition) -> LogTail:
-    """Read the metadata log from the drives, starting at `since`."""
     paths = [drive.path for drive in settings.drives]
     here = [path for path, _ in read_drive_identities(settings)]
     found = read_log(RealFiles(), paths, here, derive_log_secret(settings.cluster_key), since)

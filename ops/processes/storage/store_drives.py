@@ -37,7 +37,6 @@ class ServeMapStore(MapStore):
     """Updates the cluster map of `ostraka serve` when its drives change."""
 
     async def record_replacement(self, slot: Slot, old: DriveId, new: DriveId) -> None:
-        """Record in the map that a new drive has replaced the drive in `slot`."""
         cluster_map, _ = await self.current()
         if cluster_map is None:
             return
@@ -82,7 +81,6 @@ def exclude_removed_drives(
 
 
 def drive_sizes(node: Node) -> dict[DriveId, DriveSize]:
-    """Return the sizes of the node's drives, as last measured."""
     return {r.drive: DriveSize(r.capacity_bytes, r.device) for r in node.reports()}
 
 
@@ -139,8 +137,6 @@ class StoreDrives:
             await self._clock.sleep(1.0)
 
     def handler(self) -> Callable[[Request], Awaitable[None]]:
-        """Return the handler of `StorageVerb.RELOAD_DRIVES`."""
-
         async def handle(request: Request) -> None:
             async with self._lock:
                 reason = await self._apply_drive_list()

@@ -65,7 +65,6 @@ class UnaryGrpcClient:
         return await connection.call(block, message, timeout_seconds)
 
     async def close(self) -> None:
-        """Close the connection. Pending calls fail."""
         if self._connection is not None:
             await self._connection.close()
 
@@ -228,7 +227,6 @@ class _Connection(asyncio.Protocol):
             )
 
     def _send_more(self) -> None:
-        """Send as much queued request data as the flow control windows allow."""
         while self._unsent and self._window > 0:
             call = self._unsent[0]
             remaining = call.unsent
@@ -257,7 +255,6 @@ class _Connection(asyncio.Protocol):
     # --- receiving ---
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Send the HTTP/2 preface and settings."""
         self._transport = cast("asyncio.Transport", transport)
         self._write(
             frames.PREFACE

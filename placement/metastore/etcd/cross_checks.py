@@ -44,9 +44,9 @@ async def read_intact(
 async def read_by_majority(
     members: EtcdConnections, keys: Sequence[bytes]
 ) -> tuple[bytes | None, ...]:
-    """Return the values on which most of the responding members agree.
+    """Return the values on which most of the responding etcd members agree.
 
-    Raises MetastoreUnavailable if there is no majority, which a concurrent write can also cause.
+    Raises MetastoreUnavailable if they disagree, which a concurrent write can also cause.
     """
     votes: Counter[tuple[bytes | None, ...]] = Counter()
     request = _encode([Range(key) for key in keys])

@@ -53,7 +53,6 @@ class CallFailed(Exception):
 
 
 def status_code(number: int) -> grpc.StatusCode:
-    """Return the gRPC status for a numeric code, or UNKNOWN."""
     return _STATUSES.get(number, grpc.StatusCode.UNKNOWN)
 
 

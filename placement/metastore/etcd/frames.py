@@ -179,7 +179,6 @@ class HeaderReader:
 
 
 def encode_message(message: bytes) -> bytes:
-    """Add gRPC's prefix to a message: the "uncompressed" flag and the length."""
     return b"\x00" + len(message).to_bytes(4) + message
 
 

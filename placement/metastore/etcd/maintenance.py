@@ -66,12 +66,9 @@ class MemberStatus:
     learner: bool = False
     reachable: bool = False
     error: str = ""
-    """Why there is no status, or "". It is also set for a reachable member that denies
-    permission.
-    """
+    """Why the status is missing, or "". A reachable member that denies permission has one too."""
     version: str = ""
     leader: bool = False
-    """Whether this member is the leader."""
     has_leader: bool = False
     """Whether this member knows a leader, which means that it is part of a quorum."""
     revision: int = 0

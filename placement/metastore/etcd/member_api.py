@@ -41,7 +41,6 @@ class MemberApi:
         return _convert_members(response.members)
 
     async def set_peer_url(self, member_id: int, peer_url: str) -> None:
-        """Change the URL at which the other members reach a member."""
         request = pb.MemberUpdateRequest(ID=member_id, peerURLs=[peer_url])
         await self._members.write(UnaryMethod.MEMBER_UPDATE, request.SerializeToString())
 
@@ -51,7 +50,6 @@ class MemberApi:
         await self._members.write(UnaryMethod.MEMBER_PROMOTE, request.SerializeToString())
 
     async def remove(self, member_id: int) -> None:
-        """Remove a member from the cluster permanently."""
         request = pb.MemberRemoveRequest(ID=member_id)
         await self._members.write(UnaryMethod.MEMBER_REMOVE, request.SerializeToString())
 

@@ -110,7 +110,6 @@ class StreamChannel:
         self._former: Any = None
 
     def stream(self, call: StreamMethod) -> Callable[..., Any]:
-        """Return a callable that opens a stream for this method."""
         if self._credentials is not None:
             newest = self._credentials.get()
             if newest is not self._used:
@@ -177,7 +176,6 @@ class EtcdConnections:
 
     @property
     def preferred(self) -> MemberConnection:
-        """The member that requests are sent to first."""
         return self._members[self._preferred]
 
     @property
@@ -253,7 +251,6 @@ class EtcdConnections:
         return (*_LEADER, ("token", self._token or ""))
 
     def forget_token(self, metadata: Metadata) -> None:
-        """Discard the authentication token in `metadata`, which etcd has rejected."""
         if ("token", self._token) in metadata:
             self._token = None
 
@@ -276,7 +273,6 @@ class EtcdConnections:
         return [member.address for member, silent in zip(members, results, strict=True) if silent]
 
     async def close(self) -> None:
-        """Close all connections. Pending calls fail."""
         self._closed = True
         for member in self._members:
             await _close(member)
@@ -288,7 +284,6 @@ class EtcdConnections:
         )
 
     def _replace(self, addresses: Sequence[str]) -> None:
-        """Replace the member list, keeping the connections to members that remain."""
         former = {member.address: member for member in self._members}
         if list(addresses) == list(former):
             return

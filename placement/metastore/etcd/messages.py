@@ -53,7 +53,6 @@ _EQUAL = Relation.EQUAL
 
 
 def encode_key(key: bytes) -> bytes:
-    """Encode a RangeRequest for one key."""
     return _field(_KEY, key)
 
 
@@ -78,7 +77,6 @@ def at_revision(message: bytes, revision: int) -> bytes:
 
 
 def encode_reads(ranges: Iterable[bytes]) -> bytes:
-    """Combine encoded RangeRequests into one flat TxnRequest."""
     return b"".join([_field(_SUCCESS, _field(_RANGE, one)) for one in ranges])
 
 

@@ -30,7 +30,6 @@ class SpaceAlarm:
         self._checked_at = 0.0
 
     def activate(self) -> None:
-        """Record that etcd has reported being out of space."""
         if not self.active:
             _log.error(
                 "etcd is out of space and rejects writes. Compact its history, defragment its "

@@ -58,7 +58,6 @@ class EtcdOptions:
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """The `host:port` of each member."""
         return tuple(_split(url)[1] for url in self.endpoints)
 
     def newest_addresses(self) -> tuple[str, ...]:

@@ -76,10 +76,7 @@ class WriteLimit:
         self._checking: asyncio.Future[None] | None = None
 
     def admit(self, txn: Txn) -> None:
-        """Raise MetastoreFull if the transaction adds data while etcd is at its write limit.
-
-        This never blocks.
-        """
+        """Raise MetastoreFull if the transaction adds data at etcd's write limit. Never blocks."""
         if (
             self._prefixes
             and self._checking is None

@@ -20,9 +20,7 @@ BatchWork = Callable[[int], tuple[object, list[Change]]]
 
 
 class QueuedTxn(NamedTuple):
-    """A queued transaction or other write, with the promise for its result. `is_background` means
-    that no client waits for it.
-    """
+    """A queued write and the promise for its result. No client waits for an `is_background` one."""
 
     work: Txn | BatchWork
     promise: Any
@@ -85,7 +83,6 @@ class TxnQueue:
         return clients[:BATCH_MAX] + background[:allowed]
 
     def put_back(self, txns: list[QueuedTxn]) -> None:
-        """Return transactions to the front of the queue."""
         self.waiting[:0] = txns
 
     def drop_abandoned(self, txns: list[QueuedTxn]) -> list[QueuedTxn]:

@@ -28,10 +28,7 @@ class Checkpointer:
         loop: asyncio.AbstractEventLoop,
         done: Callable[[BaseException | None, bool], None],
     ) -> None:
-        """Create a checkpointer that reports each checkpoint to `done`.
-
-        `done` receives the error, if any, and whether the checkpoint blocked commits.
-        """
+        """Report each checkpoint's error, if any, and whether it blocked commits, to `done`."""
         self._path = path
         self._thread = DiskThread(loop)
         self._done = done

@@ -113,7 +113,6 @@ class GroupCommit:
 
     @property
     def revision(self) -> int:
-        """Return the newest durable revision."""
         return self._state.watches.revision
 
     @property

@@ -73,7 +73,6 @@ class DiskThread:
         self._jobs.put((job, done))
 
     def close(self) -> None:
-        """Wait for the queued jobs and stop the thread."""
         self.closed = True
         self._jobs.put(None)
         self._thread.join()
@@ -87,7 +86,6 @@ class DiskThread:
 
 
 def capture_error(job: Callable[[], object]) -> BaseException | None:
-    """Run `job` and return its exception, or None if it succeeds."""
     try:
         job()
     except BaseException as error:
@@ -163,7 +161,6 @@ def take_lock(path: str) -> int:
 
 
 def sync_directory(path: str) -> None:
-    """Flush the directory that contains `path`, so that the file's name is durable."""
     descriptor = os.open(os.path.dirname(os.path.abspath(path)), os.O_RDONLY | os.O_DIRECTORY)
     try:
         os.fsync(descriptor)

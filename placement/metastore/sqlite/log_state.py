@@ -309,7 +309,6 @@ class LogState:
             yield msgspec.structs.replace(record, copies=max(copies, 1), is_short=not copies)
 
     def count_covered(self, revision: int) -> int:
-        """Return the number of backlog records that end at or before `revision`."""
         (count,) = self._connection.execute(_COUNT_COVERED, (revision,)).fetchone()
         return int(count)
 
@@ -337,7 +336,6 @@ class LogState:
         return LogRecord(*self.place, revision, revision, copies, follows=self._follows)
 
     def clear_backlog(self) -> None:
-        """Delete the backlog within the open transaction, once the drives have it."""
         self._connection.execute("DELETE FROM unlogged")
 
 

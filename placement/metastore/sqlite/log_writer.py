@@ -69,10 +69,7 @@ class DriveLogWriter:
         return 1 if log is None else max(1, min(log.copies, log.drives))
 
     def attach(self, log: CommitLog, term: TermId, revision: int) -> None:
-        """Start using `log`, and record in the file that `term` begins at `revision`.
-
-        Raises MetastoreUnavailable.
-        """
+        """Start using `log`, in a new `term` at `revision`. Raises MetastoreUnavailable."""
         connection = self._database.connection
         try:
             self._state.begin()
@@ -95,7 +92,6 @@ class DriveLogWriter:
         self.mode = LogMode.BEHIND
 
     def back_off(self) -> None:
-        """Treat the drives as unavailable for `RETRY_SECONDS`."""
         self._retry_at = self._now() + RETRY_SECONDS
 
     def send_backlog(

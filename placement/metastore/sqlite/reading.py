@@ -78,7 +78,6 @@ class CommittedReader:
             before.close()
 
     def get_many(self, keys: Sequence[bytes]) -> tuple[KeyValue | None, ...]:
-        """Read several keys from one snapshot, with a single statement."""
         count = len(keys)
         if count > OPERATIONS_MAX:
             raise RequestTooLarge(f"{count} keys exceed the limit of {OPERATIONS_MAX}")

@@ -36,7 +36,6 @@ class SpaceReserve:
 
     @property
     def is_held(self) -> bool:
-        """Return whether the reserve file exists at its full size."""
         try:
             return os.stat(self._path).st_size >= RESERVE_SIZE_BYTES
         except OSError:
@@ -52,9 +51,7 @@ class SpaceReserve:
         return self._try_allocate(PLENTY_SIZE_BYTES) is None
 
     def is_used_up(self) -> bool:
-        """Return whether even a small file cannot be allocated. This detects exhausted quotas,
-        which free space does not show.
-        """
+        """Return whether allocating a small file fails, which also detects an exhausted quota."""
         error = self._try_allocate(SCARCE_SIZE_BYTES)
         return error is not None and error.errno in NO_SPACE_ERRNOS
 
@@ -99,9 +96,7 @@ def may_free_space(txn: Txn) -> bool:
 
 
 class SpaceMonitor:
-    """Tracks whether the metadata disk is so full that only deletes are accepted. Use it only on
-    the owner's event loop.
-    """
+    """Tracks whether the metadata disk is full and takes only deletes. Not thread-safe."""
 
     def __init__(self, reserve: SpaceReserve, make_reserve: Callable[[], None]) -> None:
         """Measure the disk. `make_reserve` is called when space is free again. Raises OSError."""

@@ -68,7 +68,6 @@ def checksum_of(kv: KeyValue) -> bytes:
 
 
 def encode_row(kv: KeyValue) -> Row:
-    """Return the parameters of `PUT_ROW` for a key, including its checksum."""
     key, value, created, modified, version, lease = msgspec.structs.astuple(kv)
     checksum = digest(key + value, created + modified + version - lease)
     return key, value, created, modified, version, lease, checksum
@@ -146,7 +145,6 @@ class RowSums:
 
 
 def add_change(sums: Sums, change: Change) -> None:
-    """Update `sums` for a row that was added, replaced or deleted."""
     key, before, after = change
     step = 0 if after is None else _checksum_to_int(checksum_of(after))
     if before is not None:

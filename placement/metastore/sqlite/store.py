@@ -68,11 +68,9 @@ class SqliteOwner(GroupCommit):
         return self._reader.get_many(keys)
 
     def get_guarded_now(self, key: bytes, guard: bytes) -> GuardedValue:
-        """Read a key together with the revision of the key `guard`, synchronously."""
         return self._reader.get_guarded(key, guard)
 
     def scan_guarded_now(self, key: bytes, end: bytes, limit: int, guard: bytes) -> GuardedScan:
-        """Read a key range together with the revision of the key `guard`, synchronously."""
         return self._reader.scan_guarded(key, end, limit, guard)
 
     async def range(self, request: Range) -> RangeResult:
@@ -123,10 +121,7 @@ class SqliteOwner(GroupCommit):
         return self._database.log_state.has_log
 
     def unconfirmed_blobs(self) -> set[bytes]:
-        """Return the blobs that were written just before a crash, whose shards may be incomplete.
-
-        Call this before `use_log`.
-        """
+        """Return the blobs whose shards a crash may have left incomplete. Call before `use_log`."""
         return {blob for record in self._database.log_state.read_backlog() for blob in record.needs}
 
     @property
@@ -197,8 +192,8 @@ class SqliteOwner(GroupCommit):
         self._database.close()
 
     def stop_if_damaged(self) -> None:
-        """Stop the store if a reader marked its file as damaged or the file is missing. The next
-        start rebuilds the file.
+        """Stop the store if its file is missing or marked as damaged. The next start rebuilds
+        it.
         """
         if self._stop_reason is None and (
             has_damage_marker(self._database.path) or not self._reader.is_current_file

@@ -127,7 +127,6 @@ class StoreHeader(NamedTuple):
 
 
 def create_tables(connection: sqlite3.Connection, cluster_id: bytes) -> None:
-    """Create the tables of a new metadata file in one transaction."""
     connection.executescript(f"BEGIN IMMEDIATE; {_SCHEMA}")
     if connection.execute("SELECT 1 FROM meta").fetchone() is None:
         connection.execute("INSERT INTO meta VALUES (0, 0, 0, 0, x'', x'', x'')")
@@ -185,7 +184,6 @@ def _read_current_header(connection: sqlite3.Connection) -> StoreHeader:
 
 
 def write_header(connection: sqlite3.Connection, header: StoreHeader) -> None:
-    """Update the header row within the open transaction."""
     connection.execute(
         "UPDATE meta SET format_version = ?, min_reader_version = ?, revision = ?, cluster_id = ?,"
         " sums = ?, checksum = ?",
@@ -239,7 +237,6 @@ class SqliteReader:
     def scan(
         self, key: bytes, range_end: bytes | None, limit: int, *, keys_only: bool = False
     ) -> list[KeyValue]:
-        """Return the keys of a range in order. A `limit` of 0 means no limit."""
         where, bounds = _where(key, range_end)
         rows = self._execute(
             f"SELECT {COLUMNS} FROM kv WHERE {where} ORDER BY key LIMIT ?",  # noqa: S608
@@ -299,7 +296,6 @@ class SqliteSpace:
         self.rows_written = 0
 
     def prefetch(self, keys: Iterable[bytes]) -> None:
-        """Load uncached keys into the cache, in sorted batches."""
         cache = self._cache
         missing = sorted({key for key in keys if key not in cache})
         for start in range(0, len(missing), OPERATIONS_MAX):
@@ -341,7 +337,6 @@ class SqliteSpace:
         return lease in self._leases
 
     def lease_keys(self, lease: int) -> list[bytes]:
-        """Return the keys attached to a lease, in order."""
         self.flush()
         rows = self._connection.execute(
             "SELECT key FROM kv WHERE lease = ? AND lease != 0 ORDER BY key", (lease,)
@@ -373,7 +368,6 @@ class SqliteSpace:
             self.forget()
 
     def forget(self) -> None:
-        """Discard the cache and all buffered writes."""
         self._cache.clear()
         self._dirty.clear()
         self._cached_size_bytes = 0

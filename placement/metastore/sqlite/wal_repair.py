@@ -40,9 +40,7 @@ log = logging.getLogger("ostraka.metadata")
 
 
 class WalRepairResult(NamedTuple):
-    """The result of repairing a WAL. `has_lost_commits` means that durable commits follow a frame
-    that is beyond repair.
-    """
+    """The result of a WAL repair. `has_lost_commits` means durable commits were beyond repair."""
 
     repaired_bits: int = 0
     has_lost_commits: bool = False
@@ -163,9 +161,7 @@ class _DamagedFrame(NamedTuple):
 
 
 class _Patch(NamedTuple):
-    """Bytes to write at an offset of the WAL. The patch is valid only if a commit at or after
-    `required_commit_offset` survives.
-    """
+    """A fix for the WAL, valid only if a commit at or after `required_commit_offset` survives."""
 
     offset: int
     data: bytes
