@@ -8,15 +8,14 @@ from placement.runtime.clock import SystemRandomness
 from storage_node.formats.identity import IDENTITY_NAME, DriveIdentity, create_identity
 from storage_node.io.files import RealFiles
 
+CLUSTER_ID = b"c" * 16
+KEY = bytes(32)
+
 
 def format_drive(directory, cluster_id, slot, **fields):
     directory.mkdir(exist_ok=True)
     identity = DriveIdentity(cluster_id, DriveId(bytes([slot]) * 16), Slot(slot), 1, False)
     (directory / IDENTITY_NAME).write_bytes(replace(identity, **fields).encode())
-
-
-CLUSTER_ID = b"c" * 16
-KEY = bytes(32)
 
 
 def drive_in(directory: Path) -> DriveId:
