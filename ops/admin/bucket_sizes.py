@@ -45,9 +45,11 @@ class BucketFlags:
 
 @dataclass(frozen=True, slots=True)
 class BucketSizes:
-    """The sizes of some buckets, and the settings (`looks`) of the buckets that were named.
+    """The sizes of some buckets. `looks` has the settings of the buckets that were requested by
+    name.
 
-    If `all_followed`, the keeper tracks every bucket, so a missing one was created a moment ago.
+    If `all_followed`, the keeper tracks every bucket, so a bucket without a size was only just
+    created.
     """
 
     buckets: tuple[BucketSize, ...]

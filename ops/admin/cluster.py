@@ -30,8 +30,7 @@ async def init(
     partition_count: int = PARTITIONS_DEFAULT,
     discard_data: bool = False,
 ) -> ClusterMap:
-    """Wait for at least `drives` drives to register, then create the first map and the root
-    account.
+    """Wait for `drives` drives to register, then create the first cluster map and the root account.
 
     Drives that hold shards belong to a cluster whose map was lost, and are accepted only with
     `discard_data`. Raises OperationFailed and MapChangeError.

@@ -13,7 +13,9 @@ from ops.health.system_rules import CLOCK_SKEW_SECONDS_MAX
 from placement.metastore.etcd.versions import RECOMMENDED_VERSIONS, worst_known_bug
 
 CLOCK_SECONDS_MAX: Final = 1.0
-"""S3 tolerates 15 minutes of clock skew, but leases and ages are affected much earlier."""
+"""The clock skew at which doctor warns. S3 tolerates 15 minutes, but leases and ages suffer much
+earlier.
+"""
 FREE_SHARE_MIN: Final = 0.1
 DRIVE_FLUSH_SECONDS_MAX: Final = 0.1
 COMMIT_SECONDS_MAX: Final = 0.05
@@ -35,7 +37,7 @@ class Finding(msgspec.Struct, frozen=True):
 
 
 class DoctorReport(msgspec.Struct, frozen=True):
-    """The doctor's findings, and the Unix time of the machine that made them."""
+    """The doctor's findings, and the Unix time on the machine that ran the checks."""
 
     findings: list[Finding]
     now_seconds: float
@@ -71,7 +73,6 @@ class DoctorInputs(msgspec.Struct, frozen=True, kw_only=True):
     disks: tuple[Disk, ...] = ()
     descriptors_max: int = 1 << 20
     is_open_without_tls: bool = False
-    """Whether clients on other machines are served without TLS."""
 
 
 CHECKS: Final = (

@@ -65,6 +65,6 @@ def no_such_bucket(name: str) -> AdminError:
 
 
 def invalid_cursor() -> AdminError:
-    """Return the error for an `after` parameter that no page has returned."""
+    """Return the error for an invalid pagination cursor in the `after` parameter."""
     message = "`after` is not valid. Pass the value that the previous page returned."
     return AdminError(400, "InvalidInput", message, "invalid_cursor")

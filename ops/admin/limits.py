@@ -53,8 +53,8 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class BucketUsage:
-    """A bucket's usage. `noncurrent` excludes delete markers, and `parts` are those of unfinished
-    uploads.
+    """A bucket's usage. `noncurrent` excludes delete markers, and `parts` counts unfinished
+    uploads' parts.
 
     `source` is "followed" (tracked by the keeper), "counted" (just now) or "at least" (the count
     timed out).
@@ -118,13 +118,11 @@ class SettingsView:
     default_encryption: str
     bucket_metrics: int
     orphan_retention_hours: float | None = None
-    """Earlier releases do not report this setting."""
+    """How long orphaned shards are kept, or None if an earlier release sent the response."""
 
 
 class QuotaService:
-    """Reads bucket usage, and reads and changes quotas and settings. All methods raise
-    AdminError.
-    """
+    """Reports bucket usage, and manages quotas and settings. All methods raise AdminError."""
 
     def __init__(self, metadata: Metadata, clock: Clock) -> None:
         self._metadata = metadata

@@ -29,7 +29,7 @@ from storage_node.interface import READABLE, DriveReport, NodeInterface, ShardHo
 OBJECTS_PER_PAGE = 5_000
 LOST_PER_PAGE = 500
 PAGE_SECONDS = 5.0
-"""A page ends after the batch that reaches one of these three limits."""
+"""The limits of one page of results. A page ends after the batch that reaches any of the three."""
 BATCH_BLOBS = 100
 """The number of blobs in one query, which occupies a node for some milliseconds.
 
@@ -77,9 +77,10 @@ class LostObject:
 
 @dataclass(frozen=True, slots=True)
 class LostPage:
-    """The unreadable versions among `examined` ones. `after` is the next page's cursor, or "".
+    """One page of unreadable object versions, found by checking `examined` versions.
 
-    `silent` lists the registered nodes that did not respond. Their shards were counted as missing.
+    `after` is the next page's cursor, or "". `silent` lists the registered nodes that did not
+    respond, whose shards were counted as missing.
     """
 
     objects: tuple[LostObject, ...]
@@ -90,9 +91,7 @@ class LostPage:
 
 @dataclass(frozen=True, slots=True)
 class ScanPosition:
-    """A position in the scan: a bucket's name, and a record key without its prefix and bucket
-    id.
-    """
+    """A position in the scan: a bucket name, and a record key without its prefix and bucket id."""
 
     bucket: str = ""
     start: bytes = b""
@@ -174,9 +173,7 @@ class LostObjectFinder:
         self._reports = reports
 
     async def page(self, after: str = "", bucket: str = "", prefix: str = "") -> LostPage:
-        """Return a page of the unreadable objects in the store, a bucket or a prefix. Raises
-        AdminError.
-        """
+        """Return a page of unreadable objects, filtered by bucket and prefix. Raises AdminError."""
         position = ScanPosition.parse(after)
         clock = self._clients.clock
         until = clock.monotonic() + PAGE_SECONDS
@@ -200,8 +197,9 @@ class LostObjectFinder:
     async def _batches(
         self, position: ScanPosition, wanted: str, prefix: bytes
     ) -> AsyncIterator[VersionBatch]:
-        """Yield the versions in batches. An empty batch ends each bucket, so that a page can also
-        end among many empty buckets.
+        """Yield the object versions in batches.
+
+        An empty batch follows each bucket, so that a page can also end among many empty buckets.
         """
         async for name, record in self._buckets(position, wanted):
             within = record.bucket_id + prefix
@@ -388,9 +386,7 @@ class _PageChecker:
 async def _query_holders(
     node: NodeInterface, wanted: Sequence[BlobId]
 ) -> Sequence[Sequence[ShardHolder]] | None:
-    """Return the drives on which a node holds each blob's shards, or None if it does not
-    respond.
-    """
+    """Ask a node which drives hold each blob's shards. Return None if it does not respond."""
     try:
         async with asyncio.timeout(NODE_SECONDS):
             return await node.holders(wanted)

@@ -26,15 +26,14 @@ from storage_node.interface import READABLE, DriveReport, NodeInterface, Outcome
 VERIFY_SECONDS = 60.0
 """A node's timeout for reading its shards of one blob. After it they count as missing."""
 PAGE_SECONDS = 5.0
-"""A page ends after the blob that reaches this duration."""
+"""The time limit for one page of results. It is checked after each blob."""
 
 
 @dataclass(frozen=True, slots=True)
 class LocatedShard:
-    """A shard's drive and `health`: whole, damaged, missing, or unreachable if the drive is
-    offline.
+    """The location and health of one shard. `home` is true if the shard is on its preferred drive.
 
-    `home` is true if the shard is on its preferred drive.
+    `health` is "whole", "damaged", "missing", or "unreachable" if the drive is offline.
     """
 
     index: int
@@ -49,9 +48,7 @@ class LocatedShard:
 
 @dataclass(frozen=True, slots=True)
 class LocatedBlob:
-    """A blob's shards. `tolerance` is the number of drives it can lose, negative if it is
-    unreadable.
-    """
+    """A blob's shards. `tolerance` is how many drives it can lose, negative if it is unreadable."""
 
     blob: str
     scheme: str
@@ -62,9 +59,7 @@ class LocatedBlob:
 
 @dataclass(frozen=True, slots=True)
 class ShardsPage:
-    """Some blobs of an object version. `after` is the next page's cursor, or "" on the last
-    page.
-    """
+    """A page of an object version's blobs. `after` is the next page's cursor, or "" at the end."""
 
     version_id: str
     blobs: tuple[LocatedBlob, ...]
@@ -83,9 +78,7 @@ class ShardLocator:
     async def page(
         self, bucket: str, key: str, version_id: str = "", after: str = ""
     ) -> ShardsPage:
-        """Return a page of the blobs of the given version, or of the current one. Raises
-        AdminError.
-        """
+        """Return a page of an object version's blobs (default: current). Raises AdminError."""
         clock = self._clients.clock
         until = clock.monotonic() + PAGE_SECONDS
         try:
@@ -167,7 +160,11 @@ class ShardLocator:
 
 
 def _parse_cursor(after: str, pinned: str) -> int:
-    """Return the blob number in a cursor, after checking that it belongs to the `pinned` commit."""
+    """Return the blob number in a pagination cursor.
+
+    Raises AdminError if the cursor is malformed, or if the object was replaced, so that its commit
+    differs from `pinned`.
+    """
     if not after:
         return 0
     commit, dot, number = after.partition(".")
@@ -193,7 +190,6 @@ class _BlobChecker:
         self._drives = {drive.drive_id: drive for drive in clients.topology.map.drives}
 
     async def locate(self, ref: BlobRef) -> LocatedBlob:
-        """Read and verify every shard of a blob."""
         blob = BlobId(ref.blob)
         order = self._clients.topology.write_order(blob, ref.k + ref.m)
         responses = await asyncio.gather(

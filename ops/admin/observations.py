@@ -1,4 +1,4 @@
-"""Collects the inputs of the health function from etcd, the storage nodes and the keeper's records."""
+"""Collects the health inputs from etcd, the storage nodes and the keeper's records."""
 
 import asyncio
 import hmac
@@ -54,7 +54,7 @@ def summarize_etcd(statuses: Sequence[MemberStatus], *, responds: bool) -> Etcd:
 
 
 def lost_key_file(directory: str, cluster_key: bytes) -> str:
-    """Return the path of a store's key file if it does not hold this key, or else an empty string."""
+    """Return the path of a store's key file if it does not hold this key, or else ""."""
     path = Path(directory, "cluster.key")
     try:
         is_intact = hmac.compare_digest(path.read_bytes(), cluster_key)
@@ -64,7 +64,7 @@ def lost_key_file(directory: str, cluster_key: bytes) -> str:
 
 
 def etcd_space(statuses: Sequence[MemberStatus]) -> MetadataStats | None:
-    """Return the sizes of the largest member, or None if no member reported any."""
+    """Return the database sizes of the largest etcd member, or None if no member reported any."""
     reported = [status for status in statuses if not status.error]
     if not reported:
         return None
@@ -82,10 +82,10 @@ def _is_full(statuses: Sequence[MemberStatus]) -> bool:
 
 
 def last_seen_of(last_seen: LastSeenDrives, *, is_current: bool) -> dict[DriveId, LastSeen]:
-    """Convert the keeper's record of drives.
+    """Return each drive's last known state from the keeper's record.
 
-    Unless the record `is_current`, it may be ten minutes old. A drive that was online when it was written went
-    offline at an unknown time since.
+    Unless `is_current`, the record may be ten minutes old, so the time of a more recent outage is
+    unknown.
     """
     written_ms = max((entry.seen_ms for entry in last_seen.values()), default=0)
     return {
@@ -101,7 +101,7 @@ def last_seen_of(last_seen: LastSeenDrives, *, is_current: bool) -> dict[DriveId
 def empty_directories_of(
     found: Mapping[str, EmptyPath], last_seen: LastSeenDrives
 ) -> dict[DriveId, EmptyDirectory]:
-    """Compare each empty directory's filesystem with the one on which its drive was last seen."""
+    """Describe each empty directory at a lost drive's path, and whether its disk changed."""
     return {
         DriveId(bytes.fromhex(drive)): EmptyDirectory(
             path.is_mount,
@@ -124,7 +124,10 @@ class FailedReads:
         self._failures: deque[tuple[float, int]] = deque(maxlen=_SAMPLES_MAX)
 
     def sample(self, total: int, now: float, *, are_drives_online: bool) -> None:
-        """Record the workers' running total. Failures during an outage of drives end with it, and are ignored."""
+        """Record the workers' running total of failed reads.
+
+        Failures while drives are offline are ignored, because they end when the drives return.
+        """
         if total > self._total and are_drives_online and self._were_drives_online:
             self._failures.append((now, total - self._total))
         self._total, self._were_drives_online = max(total, self._total), are_drives_online
@@ -162,14 +165,14 @@ class NodeSurveyor:
         self._refreshing: asyncio.Task[NodeSurvey] | None = None
 
     def recent_clock_offsets(self) -> Mapping[str, float]:
-        """Return the offsets of the last survey without waiting, and start a new survey if they are old."""
+        """Return the nodes' cached clock offsets, and start a background refresh if stale."""
         is_old = self._clients.clock.monotonic() - self._surveyed_at >= _CLOCKS_MAX_AGE_SECONDS
         if is_old and (self._refreshing is None or self._refreshing.done()):
             self._refreshing = asyncio.create_task(self.survey())
         return self._offsets
 
     async def survey(self) -> NodeSurvey:
-        """Ask all registered nodes at once. Nodes that do not respond are left out."""
+        """Query all registered nodes concurrently, leaving out those that do not respond."""
         assert self._clients.member is not None
         nodes, records = dict(self._clients.live_nodes), dict(self._clients.member.view.nodes)
         responses = await asyncio.gather(*map(self._query, nodes.values()))
@@ -194,7 +197,6 @@ class NodeSurveyor:
         return survey
 
     async def close(self) -> None:
-        """Cancel a survey that runs in the background."""
         if self._refreshing is not None:
             self._refreshing.cancel()
             await asyncio.wait([self._refreshing])

@@ -17,9 +17,11 @@ from placement.metastore.transactions import EVERYTHING_AFTER
 
 PAGE_RECORDS = 500
 PAGES_PER_CHECK = 20
-"""How often free space is checked and progress is reported."""
+"""The number of pages to rewrite between free space checks and progress reports."""
 HEADROOM_BYTES_MIN = 64 << 20
-"""Each rewritten record adds a revision to etcd's history. Clients must keep this much room."""
+"""The space that must stay free in etcd for clients. Each rewritten record adds a revision to its
+history.
+"""
 _QUEUES = (keys.GARBAGE, keys.DAMAGE, keys.EVENTS, keys.REPLICATIONS)
 
 
@@ -79,5 +81,5 @@ async def _rewrite_page(etcd: EtcdMetastore, page: Range) -> tuple[int, bytes | 
 
 
 def _is_long_lived(kv: KeyValue) -> bool:
-    """Return False for leases, queues and progress records, which their owners replace soon anyway."""
+    """Return False for leases, queues and progress records, which are soon rewritten anyway."""
     return is_included(kv.key) and not kv.lease and not kv.key.startswith(_QUEUES)

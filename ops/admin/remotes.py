@@ -51,9 +51,7 @@ class RemoteService:
         account: str = "",
         replace: bool,
     ) -> RemoteView:
-        """Create or replace a remote. `account` is the name or id of the only account that may use
-        it.
-        """
+        """Create or replace a remote, which only `account` (a name or id) may use."""
         try:
             account_id = (
                 (await self._accounts.get_by_name_or_id(account)).account_id
@@ -78,9 +76,7 @@ class RemoteService:
             ) from error
 
     async def _existing_account_id(self, name: str) -> str:
-        """Return an existing remote's account, so that replacing its key does not open it to
-        everyone.
-        """
+        """Return the account that a remote is restricted to, so that a replacement keeps it."""
         known = await self._remotes.read(name)
         return "" if known is None else known.account_id
 

@@ -44,14 +44,14 @@ class RequestTally(msgspec.Struct):
 
 
 class RequestTallies(msgspec.Struct, frozen=True):
-    """The request totals since the watcher's previous call, and each drive's running totals."""
+    """The request totals since a client's previous poll, and each drive's running totals."""
 
     tallies: list[RequestTally] = msgspec.field(name="places")
     drives: tuple[DriveCounts, ...]
 
 
 class RequestTrace:
-    """Reports the requests that have finished since a watcher's previous call."""
+    """Reports the S3 requests that finished since a client, named by `watcher`, last polled."""
 
     def __init__(
         self,

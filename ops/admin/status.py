@@ -68,7 +68,7 @@ class StatusResponse(msgspec.Struct, frozen=True, kw_only=True):
         return msgspec.convert(document, cls, strict=False)
 
     def known_health(self) -> Health:
-        """Return `health`, or what follows from the state if an earlier release has omitted it."""
+        """Return `health`, or derive it from `state` if an earlier release omitted it."""
         if self.health is not UNSET:
             return self.health
         return Health(

@@ -81,7 +81,6 @@ class StorageSchemes:
         return wanted
 
     async def bucket(self, name: str) -> BucketScheme:
-        """Return the scheme of a bucket's new STANDARD objects."""
         try:
             entry = await self._clients.metadata.buckets.read_unchecked(name)
         except NoSuchBucket as error:
@@ -89,9 +88,7 @@ class StorageSchemes:
         return await self._bucket_scheme(entry)
 
     async def set_bucket(self, name: str, scheme: str) -> BucketScheme:
-        """Set the scheme of a bucket's new STANDARD objects. An empty scheme selects the
-        default.
-        """
+        """Set the scheme of a bucket's new STANDARD objects. "" selects the default."""
         named: tuple[int, int] | None = None
         if scheme:
             wanted = await self._parse_and_check(scheme)

@@ -29,7 +29,7 @@ from storage_node.interface import NodeInterface, Outcome, ShardId
 from storage_node.rpc.put_and_commit import PutAndCommitClient
 
 OWNER: Final = Principal("canary", "", "", "", "")
-"""Account ids are digits, so no account's quota applies to this owner."""
+"""The owner of the canary's bucket. Its id is not numeric, so no account's quota applies to it."""
 _BUCKET_ID: Final = BucketId(bytes(8))
 
 
@@ -100,14 +100,14 @@ class CanaryObjects(ObjectStore):
         self._last: StagedWrite | None = None
 
     async def commit(self, staged: StagedWrite, owner_key: bytes, record: bytes) -> StoredBlob:
-        """Remember the blob, then store its shards."""
+        """Store a blob's shards, and remember the blob for `delete_last_blob`."""
         self._last = staged
         return await super().commit(staged, owner_key, record)
 
     def defer_commit(
         self, staged: StagedWrite, owner_key: bytes, record: bytes
     ) -> StoredBlob | None:
-        """Remember the blob, then prepare to send its shards with the transaction."""
+        """Prepare to send a blob's shards with the transaction, and remember the blob."""
         self._last = staged
         return super().defer_commit(staged, owner_key, record)
 

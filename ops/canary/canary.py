@@ -40,11 +40,13 @@ INTERVAL_SECONDS_MAX = 3600.0
 RETRY_SECONDS = 1.0
 """Longest pause after a round that failed, so that a recovery shows quickly."""
 TIMEOUT_SECONDS = 10.0
-"""A request that takes longer has failed."""
+"""The time after which a test request counts as failed."""
 CLEANUP_TIMEOUT_SECONDS = 2.0
 """Longest wait for the deletion of shards, and for the running round when the process stops."""
 LEFTOVER_SECONDS = 60.0
-"""A record unchanged for this long belongs to a killed canary, since no round takes as long."""
+"""The age at which a canary's object counts as abandoned by a killed process. No round takes this
+long.
+"""
 LEFTOVERS_AT_ONCE = 100
 SIZE_BYTES = 1024
 _OPERATIONS: Final = {operation.name: operation for operation in OPERATIONS}
@@ -81,9 +83,7 @@ class Canary:
     """Periodically writes, reads and deletes a hidden object to check that the store works."""
 
     def __init__(self, clients: Clients, encryption: EncryptionSettings = NO_ENCRYPTION) -> None:
-        """Create a stopped canary. Raises OperationFailed if the interval in the environment is
-        invalid.
-        """
+        """Create a stopped canary. Raises OperationFailed if the configured interval is invalid."""
         self._clients = clients
         self._clock = clock = clients.clock
         self._interval_seconds = canary_interval(os.environ)
@@ -114,12 +114,12 @@ class Canary:
         self._next_search = 0.0
 
     def start(self) -> None:
-        """Run rounds in the background until `close`, unless the canary is off."""
+        """Start the periodic write, read and delete in the background, unless the canary is off."""
         if self._interval_seconds:
             self._task = start_supervised(self._run, self._clock, "canary")
 
     async def close(self) -> None:
-        """Stop. A running round gets a moment to finish, so that it leaves nothing behind."""
+        """Stop the canary, briefly waiting for its requests so that no object is left behind."""
         if self._task is not None:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(CLEANUP_TIMEOUT_SECONDS):
@@ -129,7 +129,6 @@ class Canary:
         await self._objects.close()
 
     def result(self) -> CanaryResult:
-        """Return the last outcome of each step."""
         now = self._clock.monotonic()
         finished = dict(self._finished)
         if self._running is not None:
@@ -144,7 +143,7 @@ class Canary:
         return CanaryResult(results.get("write"), results.get("read"), results.get("delete"))
 
     async def run_once(self) -> None:
-        """Run one round for a command, unless the canary is off. Stop after the first timeout."""
+        """Write, read and delete the test object once, if enabled. Stop at the first timeout."""
         if self._interval_seconds:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(TIMEOUT_SECONDS + CLEANUP_TIMEOUT_SECONDS):
@@ -176,7 +175,7 @@ class Canary:
             await self._clock.sleep(pause_seconds)
 
     def _copy_store_state(self) -> None:
-        """Apply the store's settings and garbage backlog, which both affect client requests."""
+        """Copy the store's settings and garbage backlog, which also affect client requests."""
         real = self._clients.metadata
         self._context.metadata.quotas.settings = real.quotas.settings
         self._transactions.backlog = real.transactions.backlog.copy_of_published()

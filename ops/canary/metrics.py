@@ -8,7 +8,7 @@ from ops.canary.result import CanaryResult
 
 
 def canary_families(canary: CanaryResult) -> Iterator[Metric]:
-    """Yield the metrics. They have no series while the canary is off."""
+    """Yield the canary's metrics, which have no series while it is off."""
     success = GaugeMetricFamily(
         "ostraka_canary_success",
         "1 if the last test request of this process's canary succeeded, 0 if it failed or timed out.",

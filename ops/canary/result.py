@@ -21,8 +21,7 @@ class StepResult:
 
 @dataclass(frozen=True, slots=True)
 class CanaryResult:
-    """The last outcome of each canary step. A step is None until it has run, or if the canary is
-    off.
+    """The last outcomes of the canary's write, read and delete. Each is None until it has run.
 
     After a failed write there is no object to read or delete. The read and the delete then only
     show whether the metadata store responds.
@@ -44,5 +43,4 @@ class CanaryResult:
 
     @property
     def failures(self) -> dict[Step, str]:
-        """The error of each step whose last request failed."""
         return {step: result.error for step, result in self.steps.items() if result.error}

@@ -54,7 +54,6 @@ class ClusterOptions:
 
     @classmethod
     def from_environment(cls) -> "ClusterOptions":
-        """Read the options from their environment variables."""
         environment = os.environ
         ca, cert, key, file = (
             Path(environment[name]) if environment.get(name) else None

@@ -263,7 +263,7 @@ def _show_invitations(machine_directory: MachineDirectory, settings: MachineSett
 def _load_machine(
     directory: Path, *, may_have_left: bool = False
 ) -> tuple[MachineDirectory, MachineSettings]:
-    """Return the directory and settings of the machine there, or exit with an error."""
+    """Load the settings that `ostraka up` stored in a directory, or exit with an error."""
     from ops.store.file_owner import act_as_owner
 
     try:

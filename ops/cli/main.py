@@ -158,7 +158,6 @@ def _open_standard_streams() -> None:
 
 
 def main() -> None:
-    """Run the `ostraka` script."""
     _open_standard_streams()
     sys.exit(run(sys.argv[1:]))
 
@@ -201,7 +200,7 @@ def run(argv: Sequence[str]) -> int:
 
 
 def _command_suggestions(argv: Sequence[str]) -> dict[str, str]:
-    """Return full commands to suggest, by the name that a user may type without `admin` or `up`."""
+    """Map names that users may mistype, such as `status`, to the full commands to suggest."""
     if "admin" in argv[:1]:
         return {}
     commands = parser(with_admin=True).commands["admin"].commands

@@ -10,8 +10,7 @@ T = TypeVar("T")
 
 
 def with_option_groups(command: Callable[..., T]) -> Callable[..., T]:
-    """Decorate a typer command so that each dataclass parameter is replaced by one option per
-    field.
+    """Decorate a typer command so that each dataclass parameter becomes one option per field.
 
     These options are listed after the command's own.
     """

@@ -28,7 +28,7 @@ def default_workers() -> int:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GatewayConfig:
-    """The validated options for serving S3 and the admin API. The constructor raises ConfigError."""
+    """The validated options of the S3 and admin ports. The constructor raises ConfigError."""
 
     bind: str = "127.0.0.1"
     port: int = 9000
@@ -95,7 +95,6 @@ def check_ports(ports: Mapping[str, int]) -> None:
 
 
 def require_key_pair(certificate: Path | None, key: Path | None) -> None:
-    """Raise ConfigError if only one of `--tls-cert` and `--tls-key` is given."""
     if (certificate is None) != (key is None):
         raise ConfigError("--tls-cert and --tls-key must be given together")
 

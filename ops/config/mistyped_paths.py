@@ -43,8 +43,7 @@ def expand_ranges(path: str, count_max: int) -> list[str]:
 
 
 def is_typo(typed: str, intended: str) -> bool:
-    """Return whether the names differ only in case, by one missing or extra letter, or by two
-    swapped letters.
+    """Return whether two names differ only in case, by one missing or extra letter, or by a swap.
 
     A difference in digits is not a typo: `store1` and `store2` are two stores.
     """
@@ -66,7 +65,7 @@ def is_typo(typed: str, intended: str) -> bool:
 
 
 def find_similar_directory(path: Path, marker: str) -> Path | None:
-    """For a missing `path`, return a directory with `marker` whose path differs by a typo."""
+    """For a missing `path`, find a directory that has `marker` and differs only by a typo."""
     ancestor = next((parent for parent in path.parents if parent.is_dir()), None)
     if ancestor is None or path.exists():
         return None

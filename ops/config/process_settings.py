@@ -23,11 +23,12 @@ class DriveEntry(msgspec.Struct, frozen=True):
     slot: int
     is_gone: bool = False
     is_withheld: bool = False
-    """The start must not read this drive: it hangs, or belongs to another history. See `ops.store.survey`."""
+    """Whether startup must skip this drive, because it hangs or comes from a different snapshot or
+    clone of the store. See `ops.store.survey`.
+    """
 
 
 def drive_entries(drives: Iterable[DriveSetting]) -> list[DriveEntry]:
-    """Convert a store's drives into the form that is passed to its processes."""
     return [DriveEntry(d.path, d.may_adopt, d.slot, d.is_gone) for d in drives]
 
 
@@ -69,7 +70,9 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
     is_new: bool = False
     drives: list[DriveEntry] = []
     scheme: tuple[int, int] | None = None
-    """`--scheme`, which the storage process applies to a new store and the keeper otherwise."""
+    """The (k, m) of `--scheme`. The storage process applies it to a new store, and the keeper to an
+    existing one.
+    """
     less_redundancy: bool = False
     region: str = ""
     domains: list[str] = []
@@ -109,7 +112,6 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def storage_socket(self) -> str:
-        """The path of the storage process's RPC socket."""
         return self.run + "/storage.sock"
 
     def worker_socket(self, number: int) -> str:

@@ -44,7 +44,7 @@ class ServeConfig:
     directory: Path
     gateway: GatewayConfig
     drives: tuple[DriveSetting, ...] = ()
-    """If empty, an existing store keeps its drives, and a new store gets six directories."""
+    """The drives named by options. If empty, a store keeps its drives, or gets six if new."""
     scheme: Scheme | None = None
     less_redundancy: bool = False
     console_port: int | None = None

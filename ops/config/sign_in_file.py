@@ -22,7 +22,7 @@ from ops.config.gateway import check_base_url
 from ops.config.sign_in_settings import DEFAULT_SCOPES, SignInSettings
 
 _SCOPE: Final = re.compile(r"[!#-\[\]-~]+")
-"""RFC 6749, 3.3: printable ASCII without spaces, quotation marks and backslashes."""
+"""The syntax of a scope (RFC 6749, 3.3): printable ASCII without spaces, quotes and backslashes."""
 
 
 class _SignInFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -29,7 +29,6 @@ COPIES_PER_STEP: Final = 64
 CONCURRENCY: Final = 8
 REASONS_MAX: Final = 20
 ACTIONS: Final = ("delete", "restore", "copy", "move", "empty")
-"""The bulk actions that `BulkJob.action` can name."""
 _INVALID_IN_XML: Final = re.compile("[\0-\x08\x0b\x0c\x0e-\x1f\ufffe\uffff]")
 
 
@@ -61,7 +60,6 @@ class StepResult:
     next_cursor: str = ""
 
     def record_failure(self, key: str, error: ConsoleError) -> None:
-        """Count a key as failed, and keep its error for display."""
         self.failed += 1
         self.first_error = self.first_error or error
         if len(self.reasons) < REASONS_MAX:

@@ -48,10 +48,7 @@ async def copy_object(
 
 
 async def move_object(store: StoreClient, source: ObjectRef, target: ObjectRef) -> None:
-    """Move an object, by renaming it if possible.
-
-    Raises ConsoleError if the target already exists.
-    """
+    """Move an object, by renaming it if possible. Raises ConsoleError if the target exists."""
     is_folder = source.key.endswith("/") or target.key.endswith("/")  # Folders cannot be renamed.
     if source.bucket == target.bucket and not is_folder:
         headers = {"x-amz-rename-source": "/" + quote(source.key), "if-none-match": "*"}

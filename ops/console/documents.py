@@ -38,7 +38,6 @@ class Field(NamedTuple):
 
     @property
     def name(self) -> str:
-        """The name of the field's HTML input."""
         return self.path.replace("/", ".")
 
 

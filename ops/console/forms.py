@@ -16,7 +16,7 @@ from ops.console.store import ConsoleError
 from ops.text.language import translate
 
 NOTE_COOKIE: Final = "ostraka-console-note"
-"""Carries a one-time message to the next page. In a URL, anyone could forge such a message."""
+"""The cookie for a one-time message to the next page. A message in a URL could be forged."""
 FORM_SIZE_BYTES_MAX: Final = 1 << 20
 NOTE_LENGTH_MAX: Final = 600
 
@@ -24,10 +24,7 @@ Form = dict[str, list[str]]
 
 
 async def read_form(request: Request) -> Form:
-    """Parse a URL-encoded request body into lists of values.
-
-    Raises ConsoleError if it is too large.
-    """
+    """Parse a URL-encoded request body. Raises ConsoleError if it is too large."""
     body = b""
     async for chunk in request.stream():
         body += chunk

@@ -240,7 +240,6 @@ def _parse_entry(node: Any) -> ListedObject:
 
 
 def object_from_headers(key: str, headers: dict[str, str]) -> ListedObject:
-    """Build a listing entry from the headers of a HeadObject response."""
     modified = parsedate_to_datetime(headers["last-modified"]).isoformat()
     size_bytes = int(headers.get("content-length", "0"))
     return ListedObject(key, size_bytes, modified, etag=headers.get("etag", ""))

@@ -36,7 +36,6 @@ class FolderView(NamedTuple):
     recursive: bool = False
 
     def replace(self, **changes: str | bool) -> "FolderView":
-        """Return a copy of the view with the given fields changed."""
         return self._replace(**changes)  # type: ignore[arg-type]
 
     def sorted_by(self, order: str) -> "FolderView":

@@ -65,7 +65,7 @@ class SessionCookies:
     """Encrypts and decrypts console cookies. Processes that share a key accept the same cookies."""
 
     def __init__(self, key: bytes, clock: Clock, randomness: Randomness) -> None:
-        """Use `key`, which must be 32 bytes long, to encrypt cookies."""
+        """`key` must be 32 bytes long."""
         self._sealing = SealingKey(key, name="console")
         self._clock = clock
         self._randomness = randomness

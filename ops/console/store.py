@@ -305,7 +305,6 @@ class StoreClient:
 
     @property
     def can_manage_users(self) -> bool:
-        """Whether the session is allowed to list IAM users."""
         return self._session.can_manage_users
 
     @property

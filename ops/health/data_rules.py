@@ -1,4 +1,4 @@
-"""Rules about stored data: whether it is readable, how redundant it is, and what the keeper is doing about it."""
+"""Health rules about stored data: readability, redundancy and repairs."""
 
 import shlex
 from collections.abc import Iterator, Sequence
@@ -13,7 +13,7 @@ from ops.health.tolerance import restart_margin
 from placement.cluster_map import ClusterMap
 
 RESTART_SECONDS_MAX: Final = 600.0
-"""A node that is offline for less than this may just be restarting, which should page nobody."""
+"""The longest outage that is treated as a node restart, which should not page an operator."""
 
 
 def readability_problems(
@@ -42,7 +42,7 @@ def readability_problems(
 def redundancy_problems(
     inputs: HealthInputs, cluster: ClusterMap, drives: Sequence[Drive], tolerance: int, pending: int
 ) -> Iterator[Problem]:
-    """Yield a problem if the store tolerates fewer failures than its schemes promise."""
+    """Yield a problem if the store tolerates fewer failures than it is configured to."""
     promised = cluster.schemes.tolerance
     if promised == 0:
         yield problem(Code.NO_PARITY)
@@ -61,7 +61,7 @@ def redundancy_problems(
 
 
 def keeper_problems(inputs: HealthInputs, cluster: ClusterMap, pending: int) -> Iterator[Problem]:
-    """Yield the state of repairs, and whatever else the keeper reports."""
+    """Yield the problems that the keeper reports, such as pending repairs."""
     keeper = inputs.keeper
     if not keeper.is_running:
         yield problem(Code.NO_KEEPER)
@@ -82,7 +82,7 @@ def keeper_problems(inputs: HealthInputs, cluster: ClusterMap, pending: int) -> 
 
 
 def orphan_problems(inputs: HealthInputs) -> Iterator[Problem]:
-    """Yield what the sweep has done with blobs that no record refers to."""
+    """Yield problems about orphans, which are blobs that no metadata record refers to."""
     keeper, list_orphans = inputs.keeper, admin_command(inputs, "orphans", "list")
     if keeper.halted_orphans:
         yield problem(

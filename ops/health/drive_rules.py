@@ -16,7 +16,7 @@ from storage_node.interface import DriveCondition
 def drive_problems(
     inputs: HealthInputs, cluster: ClusterMap, drives: Sequence[Drive], *, is_readable: bool
 ) -> Iterator[Problem]:
-    """Yield the problems of drives. `is_readable` says whether all objects can be read."""
+    """Yield drive and node problems. `is_readable` is true if all objects can be read."""
     lost = [drive for drive in drives if drive.is_lost and not drive.is_out]
     for drive in lost:
         if not drive.is_on_silent_node:
@@ -32,16 +32,20 @@ def drive_problems(
 
 
 def admin_command(inputs: HealthInputs, *words: str) -> tuple[str, ...]:
-    """Return an `ostraka admin` command. For `serve` it names the store, since a machine may run several."""
+    """Return the argv of an `ostraka admin` command to recommend.
+
+    Under `serve` the command names the store's directory, because a machine may run several stores.
+    """
     metadata = inputs.metadata
     directory = metadata.directory if isinstance(metadata, LocalMetadata) else ""
     return ("ostraka", "admin", *words, *(("--dir", directory) if directory else ()))
 
 
 def _lost_drive(inputs: HealthInputs, drive: Drive, *, may_replace: bool) -> Problem:
-    """Describe a drive that its own node cannot use.
+    """Return the problem for a drive that its own node cannot use.
 
-    No command is recommended while objects are unreadable, because replacing the drive would give them up.
+    No replacement is recommended while objects are unreadable, because that would lose them for
+    good.
     """
     is_local = isinstance(inputs.metadata, LocalMetadata)
     path = drive.report.path.removeprefix("" if is_local else f"{drive.place.node}:")
@@ -73,7 +77,11 @@ def _silent_nodes(inputs: HealthInputs, silent: Sequence[Drive]) -> Iterator[Pro
 def _replacement_of_nodes(
     inputs: HealthInputs, cluster: ClusterMap, lost: Sequence[Drive], silent: Sequence[Drive]
 ) -> Iterator[Problem]:
-    """Recommend `drive out` only if the node has left the cluster and the other drives can hold its shards."""
+    """Yield advice on replacing offline nodes: add a machine, or run `drive out`.
+
+    `drive out` is recommended only if the nodes are no longer registered and the other drives can
+    hold their shards.
+    """
     if any(drive.place.node in inputs.registered_nodes for drive in silent):
         return
     lost_ids = {drive.place.drive_id for drive in lost}

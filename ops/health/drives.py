@@ -11,7 +11,7 @@ from storage_node.interface import LOST, READABLE, WRITABLE, DriveCondition, Dri
 
 @dataclass(frozen=True, slots=True)
 class Drive:
-    """A drive of the cluster map, with its report and the summary that problems show."""
+    """A drive in the cluster map, with its node's report and a summary for problem messages."""
 
     place: MapDrive
     report: DriveReport
@@ -29,24 +29,21 @@ class Drive:
 
     @property
     def is_readable(self) -> bool:
-        """Whether all shards on the drive can be found, which is false while its index is
-        rebuilt.
-        """
+        """Whether the drive can serve all its shards. False during an index rebuild."""
         return self.report.condition in READABLE
 
     @property
     def is_writable(self) -> bool:
-        """Whether new shards go to the drive."""
         return takes_writes(self.place) and self.report.condition in WRITABLE
 
     @property
     def is_out(self) -> bool:
-        """Whether the drive was declared out, so that its shards are rebuilt elsewhere."""
+        """Whether the drive was declared permanently lost (`ostraka admin drive out`)."""
         return self.place.state is DriveState.OUT
 
 
 def drives_of(inputs: HealthInputs, cluster: ClusterMap) -> list[Drive]:
-    """Return every drive of the map. A drive without a report is missing."""
+    """Return every drive in the cluster map. A drive without a report counts as missing."""
     reports = {report.drive: report for report in inputs.reports}
     drives = []
     for place in cluster.drives:

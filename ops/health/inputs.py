@@ -15,7 +15,7 @@ NODE_AWAY = "its node is offline"
 
 @dataclass(frozen=True, slots=True)
 class LastSeen:
-    """A drive as it was last seen online. `at_seconds` is None until the keeper has recorded the outage."""
+    """The last known state of a drive. `at_seconds` is None until the keeper records the outage."""
 
     path: str
     shards: int
@@ -33,7 +33,7 @@ class EmptyDirectory:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LocalMetadata:
-    """The metadata store of `serve`: a database in the store's directory, and a log on the drives."""
+    """The state of the metadata store of `serve`: a local database and a log on the drives."""
 
     directory: str = ""
     responds: bool = True
@@ -42,9 +42,12 @@ class LocalMetadata:
     quota_bytes: int = 0
     """The database's size plus the free space of its disk. 0 if unknown."""
     lost_key_file: str = ""
-    """The path of the cluster key's file, if it no longer holds the key that is in use."""
+    """The path of the cluster key file if that file no longer holds the key in use, or else ""."""
     is_copied_to_drives: bool = True
-    """False while a drained drive may hold the only copies of recent log records, and so cannot be removed."""
+    """Whether the metadata snapshot on the drives is recent enough to remove a drained drive.
+
+    Until then, the drained drive may hold the only copies of recent log records.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,7 +56,7 @@ class EtcdMember:
 
     name: str
     is_online: bool = True
-    """Whether it responds and is in contact with the leader."""
+    """Whether the member responds and is in contact with the leader."""
     is_voter: bool = True
     is_corrupt: bool = False
     size_bytes: int = 0
@@ -62,7 +65,7 @@ class EtcdMember:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Etcd:
-    """The metadata store of a cluster."""
+    """The observed state of etcd, the metadata store of a cluster."""
 
     responds: bool = True
     """Whether a linearizable read succeeded, which requires a quorum."""
@@ -72,7 +75,7 @@ class Etcd:
     is_corrupt: bool = False
     """Whether the CORRUPT alarm is active."""
     has_checksums: bool = True
-    """False in an upgraded cluster until an operator turns the checksums of records on."""
+    """Whether records have checksums. After an upgrade, an operator must enable them."""
 
     @property
     def quorum_margin(self) -> int | None:
@@ -93,24 +96,26 @@ class HealthInputs:
     now_seconds: float = 0.0
     map: ClusterMap | None = None
     earlier_maps: Sequence[ClusterMap] = ()
-    """The maps of the open epochs: shards may still be where these placed them."""
+    """The earlier cluster maps whose shards may not all have been moved yet."""
     reports: Sequence[DriveReport] = ()
     """One report for each drive of the map. In a cluster the path is `NODE:PATH`."""
     keeper: KeeperFindings = field(default_factory=KeeperFindings)
     canary: CanaryResult = field(default_factory=CanaryResult)
     workers_respond: bool = True
-    """False if none of this gateway's worker processes responds. The canary does not pass through them."""
+    """Whether any of this gateway's worker processes responds. The canary does not test them."""
     failed_reads: int = 0
-    """Client reads at this gateway in the last minute that found too few intact shards with all drives online."""
+    """The number of client reads at this gateway in the last minute that found too few intact
+    shards although all drives were online.
+    """
     last_seen: Mapping[DriveId, LastSeen] = field(default_factory=dict)
     empty_directories: Mapping[DriveId, EmptyDirectory] = field(default_factory=dict)
     self_created_paths: frozenset[str] = frozenset()
-    """Directories that `serve --drives N` created. The store adopts an empty one without a command."""
+    """The drive directories that `serve --drives N` created, which it refills if empty."""
     registered_nodes: frozenset[str] = frozenset()
     """Nodes whose lease in etcd is alive."""
     unused_drives: int = 0
     """The number of registered drives that are not in the map."""
     clock_offsets: Mapping[str, float] = field(default_factory=dict)
-    """By machine: how many seconds its clock is ahead of the observer's. The observer's machine is included."""
+    """The seconds by which each machine's clock, including ours, is ahead of ours."""
     versions: Mapping[str, str] = field(default_factory=dict)
-    """By process: the build of Ostraka that it runs."""
+    """The Ostraka build that each process runs."""

@@ -7,25 +7,25 @@ from ops.keeper.job_status import JobStatuses, RepairStatus, SweepStatus
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KeeperFindings:
-    """The keeper's findings about the stored data. The defaults describe a keeper that has found nothing wrong."""
+    """The keeper's findings about the stored data. The defaults mean that nothing is wrong."""
 
     is_running: bool = True
     has_scanned: bool = True
-    """Whether a scan of all objects has finished since this keeper began to lead."""
+    """Whether a scan of all objects has finished since this keeper became the leader."""
     scanned_epoch: int | None = None
     """The map epoch of the last complete scan. None means the current epoch."""
     verified_slots: frozenset[int] | None = None
-    """Drives that were online during all of the last scan. None means all drives."""
+    """The slots of the drives that were online throughout the last scan. None means all drives."""
     written_off_slots: frozenset[int] = frozenset()
-    """Failed drives that the last complete scan did without, so that the counts below do not rely on them."""
+    """The slots of failed drives that the last scan and the tolerances below exclude."""
     repairs_pending: int = 0
     scan_objects_left: int = 0
     scan_eta_seconds: float = 0.0
     misplaced_shards: int = 0
     scanned_tolerance: int | None = None
-    """The tolerance of the weakest blob when the last scan ended. None if there was no blob."""
+    """How many drives the weakest blob could lose after the last scan. None without blobs."""
     counted_tolerance: int | None = None
-    """The tolerance of the weakest counted blob with the drives that are online now."""
+    """How many of the drives that are online now the least redundant scanned blob can lose."""
     unreadable_blobs: int = 0
     damaged_records: int = 0
     damaged_shards: int = 0
@@ -36,7 +36,6 @@ class KeeperFindings:
 
 
 def keeper_findings_of(jobs: JobStatuses) -> KeeperFindings:
-    """Extract from the background jobs' statuses what health depends on."""
     repair, sweep = jobs.repair or RepairStatus(), jobs.sweep or SweepStatus()
     counts = repair.stored.by_tolerance if repair.stored else {}
     blobs = {-1 if left == "lost" else int(left): one.blobs for left, one in counts.items()}

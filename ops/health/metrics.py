@@ -11,7 +11,7 @@ from ops.health.result import Health, State
 
 
 def health_families(health: Health) -> Iterator[Metric]:
-    """Yield the metrics. A tolerance that is unknown has no series, because 0 would mean that data is at risk."""
+    """Yield the health metrics. An unknown tolerance is omitted, since 0 would signal risk."""
     state = GaugeMetricFamily(
         "ostraka_health_state",
         "1 for the state of the store, as `ostraka admin status` shows it, and 0 for the other states.",

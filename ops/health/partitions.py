@@ -20,14 +20,17 @@ from placement.ids import DriveId, Partition
 from placement.schemes import Scheme, widest_that_fits
 
 _MAPS_CACHED = 12
-"""The current map and up to eight open epochs, with room to spare."""
+"""The cache size: the current cluster map, up to eight earlier ones, and some spare."""
 _BLOCKS_KEPT = 4
 _RANKINGS_MAX = 1 << 20
-"""A map is very large if its number of drives times its number of partitions exceeds this."""
+"""The limit on drives times partitions, above which margins are estimated instead of computed."""
 
 
 class Margins(NamedTuple):
-    """How many more failures the weakest partition survives. Negative if it is already unreadable."""
+    """How many more drives, machines and zones can fail before a partition becomes unreadable.
+
+    A negative number means that a partition is already unreadable.
+    """
 
     drives: int
     machines: int
@@ -35,12 +38,11 @@ class Margins(NamedTuple):
 
 
 def weakest(margins: Iterable[Margins]) -> Margins:
-    """Return the minimum of each field."""
     return Margins(*map(min, zip(*margins, strict=True)))
 
 
 def margins_of(cluster: ClusterMap, offline: frozenset[DriveId]) -> Margins:
-    """Return the margins of objects that are stored as this map places them, under any of its schemes."""
+    """Return how many more failures objects placed by this map survive, under any scheme."""
     drives = tuple(drive for drive in cluster.drives if takes_writes(drive))
     if not drives:
         return Margins(-1, -1, -1)
@@ -59,7 +61,10 @@ def margins_of(cluster: ClusterMap, offline: frozenset[DriveId]) -> Margins:
 def worst_possible(
     drives: Sequence[MapDrive], scheme: Scheme, offline: frozenset[DriveId]
 ) -> Margins:
-    """Return a lower bound of the margins. Placement spreads shards evenly over zones, and over a zone's machines."""
+    """Return how many more failures an object survives under the worst possible placement.
+
+    This assumes that shards are spread evenly over zones, and over the machines of each zone.
+    """
     zones: dict[str, dict[str, list[DriveId]]] = {}
     for drive in drives:
         zones.setdefault(drive.zone, {}).setdefault(drive.host, []).append(drive.drive_id)
@@ -83,7 +88,7 @@ def _largest_shares(sizes: Sequence[int], shards: int) -> list[int]:
 
 
 class _PartitionTable:
-    """The home drives of every partition. Drives are numbered by their position in `_drives`."""
+    """The preferred drives of every partition, as indexes into `_drives`."""
 
     def __init__(
         self, drives: Sequence[MapDrive], partition_count: int, schemes: frozenset[Scheme]
@@ -108,7 +113,7 @@ class _PartitionTable:
         self._intact = self._weakest_of(rows, frozenset())
 
     def margins(self, offline: frozenset[DriveId]) -> Margins:
-        """Return the margins of the weakest partition while these drives are offline."""
+        """Return how many more failures the weakest partition survives."""
         numbers = frozenset(n for n, drive in enumerate(self._drives) if drive.drive_id in offline)
         rows = {row for number in numbers for row in self._rows_of[number]}
         return weakest([self._intact, self._weakest_of(rows, numbers)]) if rows else self._intact
@@ -128,7 +133,11 @@ class _PartitionTable:
 
 
 def _domain_margin(domains: Sequence[Hashable], spare: int) -> int:
-    """Return how many domains can fail, largest first, given the domain of each online shard."""
+    """Return how many failure domains can fail, in the worst case, before more than `spare` shards
+    are lost.
+
+    `domains` has the failure domain of each online shard.
+    """
     if spare >= 0 and len(set(domains)) == len(domains):
         return spare
     return _losses_survived(Counter(domains).values(), spare)

@@ -8,7 +8,7 @@ from ops.health.result import AffectedDrive, Problem, Severity
 
 
 class Code(StrEnum):
-    """Problem codes, in the order in which problems of equal severity are shown. Never rename one."""
+    """Stable problem codes, listed in display order for problems of equal severity."""
 
     STORAGE_PROCESS_DOWN = auto()
     ETCD_NO_QUORUM = auto()
@@ -64,9 +64,7 @@ class Code(StrEnum):
 
 
 class Effect(Flag):
-    """The effect of a problem on clients. All problems' effects together determine the store's
-    state.
-    """
+    """The effect of a problem on clients. The combined effects determine the store's state."""
 
     NONE = 0
     DEGRADED = auto()
@@ -76,7 +74,10 @@ class Effect(Flag):
 
 
 class Kind(NamedTuple):
-    """The fixed properties of a code. `check` is the heading under which `ostraka admin doctor` lists it."""
+    """The severity, effect and runbook of a problem code.
+
+    `check` is the heading under which `ostraka admin doctor` lists the problem.
+    """
 
     severity: Severity
     effect: Effect
@@ -152,7 +153,7 @@ def problem(
     machine: str = "",
     **values: int | str,
 ) -> Problem:
-    """Create a problem. `values` fill the placeholders of its text; `severity` overrides the catalog's."""
+    """Create a problem. `values` fill its message, and `severity` overrides the default."""
     kind = KINDS[code]
     return Problem(
         code=code.value,

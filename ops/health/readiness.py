@@ -10,7 +10,7 @@ from ops.health.system_rules import SIGNATURE_SKEW_SECONDS_MAX
 
 
 def why_drives_are_unready(reached: int, drives: int, parity: int) -> str:
-    """Return why a gateway that reaches only this many drives cannot serve clients, or "" if it can."""
+    """Return why a gateway has too few reachable drives to serve clients, or else ""."""
     if reached > parity:
         return ""
     return (
@@ -20,9 +20,11 @@ def why_drives_are_unready(reached: int, drives: int, parity: int) -> str:
 
 
 def why_clock_is_unready(offsets: Mapping[str, float]) -> str:
-    """Return why the gateway's own clock makes it reject correctly signed requests, or "".
+    """Return an error message if this gateway's clock is too far off to verify signatures, or else
+    "".
 
-    `offsets` includes the gateway's machine. Only a majority of machines can prove the gateway's clock wrong.
+    `offsets` includes the gateway's machine. Its clock counts as wrong only if most machines
+    disagree with it.
     """
     ahead = sum(offset > SIGNATURE_SKEW_SECONDS_MAX for offset in offsets.values())
     behind = sum(offset < -SIGNATURE_SKEW_SECONDS_MAX for offset in offsets.values())

@@ -1,4 +1,4 @@
-"""The result of a health assessment. The admin API serves it as JSON, so fields are only added."""
+"""The result of a health assessment. The admin API serves it, so never remove or rename a field."""
 
 from enum import StrEnum
 
@@ -25,7 +25,7 @@ class Severity(StrEnum):
 
 
 class AffectedDrive(msgspec.Struct, frozen=True):
-    """A drive that a problem is about. `offline_seconds` is None if it is online or the time is unknown."""
+    """A drive affected by a problem. `offline_seconds` is None if online or unknown."""
 
     id: str
     path: str
@@ -34,7 +34,7 @@ class AffectedDrive(msgspec.Struct, frozen=True):
 
 
 class Problem(msgspec.Struct, frozen=True, kw_only=True):
-    """Something that is wrong or needs attention."""
+    """A condition of the store that needs attention, with a message and a recommended command."""
 
     code: str
     """A stable identifier: one of `problems.Code`, or a code of a later release."""
@@ -51,10 +51,12 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Tolerance(msgspec.Struct, frozen=True, kw_only=True):
-    """How many more of each can fail, whichever they are, with every object still readable.
+    """How many more drives, machines, zones or etcd members can fail with every object still
+    readable.
 
-    A negative number means that too many have failed already. None means that the store has only one machine or
-    zone, has no etcd, or that the number is unknown because the metadata store does not respond.
+    A negative number means that too many have failed already. None means that the store has only
+    one machine or zone, has no etcd, or that the number is unknown because the metadata store does
+    not respond.
     """
 
     drives: int | None = None
@@ -68,15 +70,14 @@ class Health(msgspec.Struct, frozen=True, kw_only=True):
 
     state: State
     reads_work: bool
-    """False if any object is known to be unreadable, or may be because too many drives are offline."""
+    """Whether all objects are readable. Also false if too many drives are offline to tell."""
     writes_work: bool
     tolerance: Tolerance
     problems: tuple[Problem, ...] = ()
-    """The most severe problem comes first."""
+    """The current problems, most severe first."""
     repairs_pending: int = 0
     drives_in_use: int = 0
     scheme: str = ""
 
     def has(self, code: str) -> bool:
-        """Return whether there is a problem with this code."""
         return any(problem.code == code for problem in self.problems)

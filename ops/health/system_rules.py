@@ -13,12 +13,11 @@ from placement.metastore.sqlite.reserve import SCARCE_SIZE_BYTES
 USED_SHARE_MAX: Final = 0.8
 CLOCK_SKEW_SECONDS_MAX: Final = 30.0
 SIGNATURE_SKEW_SECONDS_MAX: Final = 900.0
-"""S3 rejects a request whose signature's time is further than this from the gateway's clock."""
+"""The largest difference that S3 accepts between a signature's time and the gateway's clock."""
 _NAMES_MAX: Final = 5
 
 
 def metadata_problems(metadata: LocalMetadata | Etcd) -> Iterator[Problem]:
-    """Yield the problems of the metadata store."""
     return _etcd(metadata) if isinstance(metadata, Etcd) else _local(metadata)
 
 
@@ -62,7 +61,7 @@ def _space(sizes_and_quotas: Iterable[tuple[int, int]]) -> Iterator[Problem]:
 
 
 def request_problems(inputs: HealthInputs) -> Iterator[Problem]:
-    """Yield what is known to make requests to this process fail, whatever the cause."""
+    """Yield problems for observed request failures in this process, whatever their cause."""
     if not inputs.workers_respond:
         yield problem(Code.NO_WORKER)
     for step, error in inputs.canary.failures.items():
@@ -86,7 +85,7 @@ def clock_problems(offsets: Mapping[str, float]) -> Iterator[Problem]:
 def version_problems(
     versions: Mapping[str, str], metadata: LocalMetadata | Etcd
 ) -> Iterator[Problem]:
-    """Yield a problem if the processes run different builds, or if the last step of an upgrade is due."""
+    """Yield a problem if processes run different builds, or an upgrade needs its last step."""
     builds = sorted(set(versions.values()))
     if len(builds) > 1:
         groups = [

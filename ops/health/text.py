@@ -1,4 +1,4 @@
-"""Turns a health result into sentences. The texts are in ops/text/languages; the default is English."""
+"""Formats a health result as sentences, using the texts in ops/text/languages."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -12,7 +12,7 @@ _DRIVES_NAMED_MAX: Final = 3
 
 
 def message_of(problem: Problem) -> str:
-    """Return a problem's text in the current language. A problem from a later release keeps its English text."""
+    """Return a problem's message in the current language, or in English for an unknown code."""
     values: dict[str, object] = {"count": len(problem.drives), "drives": _listed(problem.drives)}
     for name, value in problem.values.items():
         is_duration = name.endswith("_seconds") and isinstance(value, int)
@@ -55,7 +55,7 @@ def headline_of(health: Health) -> str:
 
 
 def tolerance_text(health: Health) -> str:
-    """Return sentences about further failures that the store survives. Empty if a problem already says it."""
+    """Describe how many more failures the store survives, or return "" if a problem does."""
     drives, machines, zones = (
         health.tolerance.drives,
         health.tolerance.machines,

@@ -1,4 +1,4 @@
-"""Computes how many more failures a store survives. Where the answer is uncertain, it is a lower bound."""
+"""Computes how many more failures a store survives, or a lower bound if that is uncertain."""
 
 from collections.abc import Collection, Sequence
 
@@ -17,7 +17,11 @@ def placement_margins(
     offline: Collection[DriveId],
     keeper: KeeperFindings,
 ) -> Margins:
-    """Return the margins that follow from where shards are placed. This covers objects that no scan has seen."""
+    """Return how many more failures the store survives, judging by where the cluster maps place
+    shards.
+
+    Unlike the keeper's count, this also covers objects that were written after the last scan.
+    """
     # Once a scan has run under the current map, its count covers whatever was not moved.
     is_scan_current = keeper.scanned_epoch is None or keeper.scanned_epoch >= cluster.epoch
     maps = [cluster, *(() if is_scan_current else earlier_maps)]
@@ -46,7 +50,11 @@ def restart_margin(cluster: ClusterMap, drives: Sequence[Drive]) -> int:
 def tolerance_of(
     inputs: HealthInputs, cluster: ClusterMap, drives: Sequence[Drive], margins: Margins
 ) -> Tolerance:
-    """Combine the placement's margins with the keeper's count and the limits of the metadata store."""
+    """Return how many more failures the store survives.
+
+    The result combines the shard placement, the keeper's last scan and the metadata store's
+    redundancy.
+    """
     keeper, metadata = inputs.keeper, inputs.metadata
     spare = margins.drives
     if keeper.counted_tolerance is not None:
@@ -56,7 +64,8 @@ def tolerance_of(
     if isinstance(metadata, LocalMetadata):
         return Tolerance(drives=min(spare, max(restart_margin(cluster, drives), 0)))
     in_use = [drive.place for drive in drives if drive.place.state is not DriveState.OUT]
-    # Shards that are missing or not on their home drives may leave an object on fewer domains than the map says.
+    # Shards that are missing or not on their preferred drives may leave an object on fewer domains
+    # than the map says.
     is_settled = spare == margins.drives and not keeper.misplaced_shards
     is_settled = is_settled and not has_unverified_drives(keeper, drives)
 
@@ -80,7 +89,7 @@ def tolerance_of(
 
 
 def has_unverified_drives(keeper: KeeperFindings, drives: Sequence[Drive]) -> bool:
-    """Return whether a drive has come online since the last scan. It may have come back without its shards."""
+    """Return whether a drive came online after the last scan, and so may lack its shards."""
     verified = keeper.verified_slots
     return verified is not None and any(
         drive.is_writable and drive.place.slot not in verified for drive in drives
@@ -88,7 +97,10 @@ def has_unverified_drives(keeper: KeeperFindings, drives: Sequence[Drive]) -> bo
 
 
 def _limited(margin: int | None, etcd: Etcd, quorum: int, domain_of: dict[str, str]) -> int | None:
-    """Lower a margin of machines or zones to what etcd survives, if its members run on the storage machines."""
+    """Cap `margin` at the number of machines or zones that can fail before etcd loses its quorum.
+
+    Only etcd members that run on the storage machines count.
+    """
     if margin is None:
         return None
     voters = [m.name for m in etcd.members if m.is_voter and m.is_online and m.name in domain_of]

@@ -28,7 +28,7 @@ class SizeSample(Record, frozen=True, kw_only=True):
 
 
 class SizeHistory(Record, frozen=True, kw_only=True):
-    """The size samples of one bucket or of all drives, oldest first. Each holds until the next."""
+    """The size samples of a bucket or all drives, oldest first, each valid until the next."""
 
     samples: tuple[SizeSample, ...] = ()
 
@@ -59,7 +59,7 @@ def thin_samples(samples: Sequence[SizeSample], now_seconds: int) -> tuple[SizeS
 
 
 def is_due(last_seconds: int, now_seconds: int) -> bool:
-    """Return whether a sample is due after the last one, also if the clock was set back."""
+    """Return whether the next size sample is due. It is also due if the clock was set back."""
     return last_seconds // STEP_SECONDS != now_seconds // STEP_SECONDS
 
 

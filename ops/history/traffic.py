@@ -13,7 +13,7 @@ from gateway.metrics import LATENCY_BOUNDS_SECONDS, RequestCounts
 from gateway.s3.errors import ErrorCode
 
 WRITTEN_WITHIN_SECONDS: Final = 3
-"""A slot counts as complete this long after its end."""
+"""The time after the end of a time slot by which its counts are assumed to be written."""
 _FAILURES: Final = frozenset(code.code for code in ErrorCode if code.status >= 500)
 
 

@@ -21,8 +21,9 @@ SHARD_OPERATIONS = {
 def drive_counts(
     reports: Sequence[DriveReport], stats: Mapping[str, Any], counters: MonotonicCounters
 ) -> list[DriveCounts]:
-    """Return each drive's counters from `Node.stats`. `counters` hides the reset of a reopened
-    drive.
+    """Return each drive's I/O counters from `Node.stats`.
+
+    `counters` keeps the values from falling to 0 when a drive is reopened.
     """
     drives = []
     for report in reports:
@@ -39,7 +40,6 @@ def drive_counts(
 
 
 def shard_commits(stats: Mapping[str, Any], counters: MonotonicCounters) -> CommitCounts:
-    """Return the counters of a node's group commits of shards."""
     return commit_counts(
         "shards", stats["groups"], stats["group_parts"], stats["flush_seconds"], counters
     )
@@ -53,7 +53,7 @@ def commit_counts(
     counters: MonotonicCounters,
     source: str = "",
 ) -> CommitCounts:
-    """Return commit counters that never fall. `source` names the process that counted them."""
+    """Convert commit statistics to counters that survive restarts of the `source` process."""
     return CommitCounts(
         kind,
         int(counters.record(commits, kind, source, "commits")),
@@ -70,15 +70,12 @@ class CommitTotals:
         self._newest: dict[tuple[str, str], CommitCounts] = {}
 
     def record(self, process: str, commits: Mapping[str, CommitStats]) -> None:
-        """Record a process's latest counters for each kind of commit."""
         for kind, fact in commits.items():
             counted = (fact.commits, fact.members, fact.seconds)
             self._newest[process, kind] = commit_counts(kind, *counted, self._grown, process)
 
     def total(self, kind: str) -> CommitCounts:
-        """Return the sum over all processes. An unresponsive process counts with its last
-        values.
-        """
+        """Return the sum over all processes, using the last values of unresponsive ones."""
         total = CommitCounts(kind)
         for (_, known), counts in self._newest.items():
             if known == kind:

@@ -117,9 +117,7 @@ def render(counts: StoreCounts) -> bytes:
 
 
 def render_node(counts: NodeCounts) -> bytes:
-    """Render a node's own metrics, without those that gateways and keepers report for the
-    cluster.
-    """
+    """Render a node's own metrics. Gateways and keepers report those of the cluster."""
     return _to_exposition(_node_families(counts))
 
 
@@ -416,8 +414,9 @@ def _rate_families(jobs: JobStatuses) -> Iterator[Metric]:
 
 
 def _stored_families(stored: RedundancyCount | None) -> Iterator[Metric]:
-    """Yield the redundancy count. There are no series before the first scan, because 0 would be
-    wrong.
+    """Yield metrics that count blobs by how many drives they can still lose.
+
+    There are no series before the first scan, because 0 would be wrong.
     """
     blobs = GaugeMetricFamily(
         "ostraka_stored_blobs",

@@ -15,7 +15,7 @@ class RequestTotals:
         self._away: set[int] = set()
 
     def record(self, worker: int, counts: RequestCounts | None) -> None:
-        """Record a worker's counters. None means no response, so its last counters still count."""
+        """Record a worker's counters. None (no response) keeps its previous counters."""
         if counts is None:
             self._away.add(worker)
             return

@@ -63,9 +63,7 @@ class BackupManifest(msgspec.Struct, frozen=True, kw_only=True):
 def write_backup(
     file: Path, manifest: BackupManifest, parts: Iterable[bytes], key_files: Mapping[str, bytes]
 ) -> None:
-    """Write a backup file atomically and durably, with mode 0600. Raises OperationFailed and
-    OSError.
-    """
+    """Write a backup atomically and durably (mode 0600). Raises OperationFailed and OSError."""
     new = file.with_name(f"{file.name}.new")
     descriptor = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
     try:
@@ -143,7 +141,7 @@ class BackupFile:
             ) from error
 
     def changes(self) -> Iterator[list[KeyChange]]:
-        """Yield batches of changes in order: the metadata, then the records of its parts."""
+        """Yield the metadata in batches, followed by the records of the snapshot parts."""
         try:
             for index, part in enumerate(self.manifest.parts):
                 data = self.read(f"parts/{index}")
@@ -156,7 +154,7 @@ class BackupFile:
             raise OperationFailed(f"the metadata in the backup cannot be read: {error}") from error
 
     def read_cluster_key(self) -> bytes:
-        """Return the cluster key, verified against the metadata because it has no checksum."""
+        """Return the cluster key, which has no checksum and is checked against the metadata."""
         key = self.read(KEY_NAME)
         for changes in self.changes():
             for name, value in changes:

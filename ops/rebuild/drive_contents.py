@@ -103,8 +103,8 @@ async def find_parts(
 async def find_marked_parts(name: str, node: Node, cluster_id: bytes) -> FoundParts:
     """Find snapshot parts on an in-process node without reading every shard.
 
-    The search starts with the blobs whose id carries the snapshot mark, and follows each part's
-    links to its predecessors. Only the index scan grows with the number of objects.
+    The search starts with the blobs whose id identifies them as snapshot parts, and follows each
+    part's links to its predecessors. Only the index scan grows with the number of objects.
     """
     collector = _PartCollector(cluster_id)
     for report in node.reports():

@@ -55,9 +55,7 @@ async def fill_draft(
 
 
 def read_draft_map(draft: MetadataDraft) -> ClusterMap:
-    """Return the draft's current cluster map. Raises OperationFailed if it is missing or
-    unreadable.
-    """
+    """Return the draft's cluster map. Raises OperationFailed if it is missing or unreadable."""
     current = draft.get(keys.MAP_CURRENT)
     if current is not None:
         try:

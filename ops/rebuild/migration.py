@@ -79,7 +79,11 @@ _FIRST_KEY = b"\x00"
 
 
 class MigrationRecord(Record, frozen=True, kw_only=True):
-    """A migration's progress: store `cluster_id`, at `revision`, is copied up to `cursor`."""
+    """The progress of a migration to etcd: the keys of store `cluster_id` are copied up to
+    `cursor`.
+
+    `revision` is the revision of the source that is being copied.
+    """
 
     cluster_id: bytes
     revision: int
@@ -136,9 +140,7 @@ async def migrate(
 
 
 async def cancel_migration(path: Path, settings: ClusterSettings) -> None:
-    """Cancel an unfinished migration: empty etcd, and let `serve` run again. Raises
-    OperationFailed.
-    """
+    """Undo an unfinished migration, so that `serve` can run again. Raises OperationFailed."""
     directory = _open_store(path)
     try:
         target = await _connect_etcd(settings, SystemClock())
@@ -172,7 +174,7 @@ def _interruption_error(error: MetastoreUnavailable) -> OperationFailed:
 
 
 async def _delete_copy(target: Metastore, directory: StoreDirectory) -> None:
-    """Delete the copied keys from etcd. The cluster record identifies them, so it goes last."""
+    """Delete the copied keys from etcd, and last the cluster record that identifies them."""
     cluster, current = await target.get_many([CLUSTER, keys.MAP_CURRENT])
     if current is not None or directory.stage is MigrationStage.MOVED:
         raise OperationFailed(
@@ -298,7 +300,11 @@ class _Migration:
         return MigrationResult(count, epoch, drives, resumed)
 
     async def _begin(self, migration: KeyValue | None) -> MigrationRecord:
-        """Claim etcd, and rename the marker to lock out `serve`. Raises OperationFailed."""
+        """Start a migration: reserve etcd for this store, and rename the store's marker file so
+        that `serve` cannot start.
+
+        Raises OperationFailed.
+        """
         fresh = MigrationRecord(
             cluster_id=self._directory.cluster_id, revision=self._source.revision
         )
@@ -334,7 +340,10 @@ class _Migration:
         return fresh
 
     async def _next_cluster_record(self) -> bytes:
-        """Encode the cluster record with a new incarnation, so drives reject the old metadata."""
+        """Encode the cluster record with a higher incarnation (the metadata's generation number).
+
+        This makes the drives reject the old metadata.
+        """
         (found,) = await self._source.get_many([CLUSTER])
         assert found is not None
         before = decode_membership(ClusterRecord, found.value)
@@ -383,7 +392,7 @@ class _Migration:
     async def _put(
         self, before: MigrationRecord, after: MigrationRecord, puts: Sequence[Put]
     ) -> None:
-        """Write one batch exactly once, using the progress record if a response is lost."""
+        """Write one batch exactly once. If a response is lost, check the progress record."""
 
         async def once() -> bool:
             (found,) = await self._target.get_many([MIGRATION])
@@ -419,9 +428,7 @@ class _Migration:
                 await self._clock.sleep(RETRY_SECONDS)
 
     async def _compare(self) -> None:
-        """Raise OperationFailed unless every copied key has the same value in the source and in
-        etcd.
-        """
+        """Raise OperationFailed if any copied key differs between the source and etcd."""
         async for start, end, kvs in self._ranges():
             wanted = [(kv.key, kv.value) for kv in kvs if _is_migrated(kv)]
             found = await self._with_retries(partial(self._target.range, Range(start, end)))
@@ -491,9 +498,9 @@ def _mean_capacity_bytes(directory: StoreDirectory) -> float:
 
 
 def _is_migrated(kv: KeyValue) -> bool:
-    """Return whether a key is migrated.
+    """Return whether a key is copied to etcd.
 
-    Process registrations are not, nor are job cursors that refer to revisions of the old store.
+    Process registrations are skipped, as are job cursors that refer to revisions of the old store.
     """
     if kv.lease or kv.key in _RESERVED_KEYS:
         return False

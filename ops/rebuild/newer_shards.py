@@ -43,7 +43,10 @@ from storage_node.formats.shard import ShardEnvelope, decode_envelope, encode_en
 from storage_node.interface import NodeInterface, ShardInfo
 
 MARGIN_MS = 300_000
-"""The allowed clock skew between gateways and the keeper. Older writes are in the snapshot."""
+"""The allowed clock skew between gateways and the keeper.
+
+A write that precedes the snapshot by more than this is assumed to be in the snapshot.
+"""
 LOOKUPS_AT_ONCE = 128
 """The number of metadata lookups that are sent together."""
 VERIFIED_AT_ONCE = 8
@@ -117,7 +120,10 @@ async def find_unrecorded_writes(
 async def _check_candidate(
     clients: Clients, listed: ShardEnvelope, since_ms: int, names: dict[bytes, str]
 ) -> UnrecordedWrite | None:
-    """Verify and describe a candidate blob. Return None unless it is an unused new write."""
+    """Verify a blob's shards and describe the object or part that they hold.
+
+    Return None unless the blob is recent enough and no metadata record refers to it.
+    """
     verified, readable = await _verify_blob(clients, BlobId(listed.blob))
     if verified is not None and _envelope_digest(verified) != _envelope_digest(listed):
         if not _is_later(verified, since_ms):
@@ -162,14 +168,13 @@ def _is_later(envelope: ShardEnvelope, since_ms: int) -> bool:
 
 
 async def _is_unused(clients: Clients, envelope: ShardEnvelope) -> bool:
-    """Return whether no metadata record refers to the envelope's blob."""
     now_ms = clients.clock.now_ms()
     return await usage_of(clients.metastore, envelope, now_ms=now_ms) is BlobUsage.ORPHAN
 
 
 async def _verify_blob(clients: Clients, blob: BlobId) -> tuple[ShardEnvelope | None, bool]:
-    """Return the envelope of an intact shard of the blob (or None), and whether k shards are
-    intact.
+    """Return the envelope of an intact shard, if any, and whether enough shards are intact to read
+    the blob.
 
     Headers and fragments are verified. No more shards are read than necessary.
     """
@@ -207,7 +212,7 @@ async def _verify_shard(node: NodeInterface, info: ShardInfo) -> ShardEnvelope |
 async def recover_writes(
     clients: Clients, items: Sequence[UnrecordedWrite]
 ) -> AsyncIterator[tuple[UnrecordedWrite, str]]:
-    """Recover the items, and yield each with the reason why it failed, or "" on success."""
+    """Recover these objects and parts. Yield each with its error message, or "" on success."""
     for batch in ordered_batches(items):
         reasons = await asyncio.gather(*(recover_write(clients, item) for item in batch))
         for done in zip(batch, reasons, strict=True):
@@ -303,7 +308,7 @@ async def _recover_part(clients: Clients, bucket: BucketEntry, item: UnrecordedW
 
 
 def _has_reduced_width(clients: Clients, named: RecordedScheme | None, data: BlobRef) -> bool:
-    """Return whether the blob was written at reduced width, which its shards do not record."""
+    """Infer whether the blob was written with fewer data shards than its scheme specifies."""
     blob = BlobLayout(Scheme(data.k, data.m, data.stripe_size_bytes), data.size_bytes)
     return has_reduced_width(named, blob, clients.objects.schemes)
 

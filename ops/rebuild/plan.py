@@ -21,7 +21,7 @@ class RestorePlan:
     required_parts: int
 
     def up_to(self, unreadable: int) -> "RestorePlan | None":
-        """Return the plan cut off before index `unreadable`, or None if that is incomplete."""
+        """Drop the parts from index `unreadable` on. Return None if one of them is required."""
         return (
             RestorePlan(self.parts[:unreadable], self.required_parts)
             if unreadable >= self.required_parts
@@ -35,9 +35,10 @@ class RestorePlan:
 
 
 def candidate_plans(found: Iterable[SnapshotPart]) -> Iterator[RestorePlan]:
-    """Yield all plans that these parts allow, best first.
+    """Yield every restore plan that can be built from these snapshot parts, best first.
 
-    Plans with the most recent end come first, and among those the plan with the newest snapshot.
+    Plans that reach the most recent change come first, and among those the plan with the newest
+    snapshot.
     """
     by_blob = {part.data.blob: part for part in found}
     named = {part.before for part in by_blob.values()}
@@ -55,10 +56,10 @@ def _recency(part: SnapshotPart) -> tuple[int, int, int, int]:
 
 
 def _path_to(tail: SnapshotPart, by_blob: Mapping[bytes, SnapshotPart]) -> list[SnapshotPart]:
-    """Return the chain of parts that leads to `tail`, oldest first.
+    """Return the chain of snapshot parts that leads to `tail`, oldest first.
 
-    If a predecessor is lost, the chain continues with the previous part of changes, which still
-    serves an earlier snapshot.
+    If a part's predecessor is lost, the chain skips to the previous part that holds changes,
+    because those changes can still be applied to an earlier snapshot.
     """
     path: list[SnapshotPart] = []
     part: SnapshotPart | None = tail

@@ -79,7 +79,7 @@ Reporter = Callable[[str], None]
 
 @dataclass(frozen=True, slots=True)
 class RebuildIdentity:
-    """The cluster whose metadata is rebuilt, and the incarnation that the result will have."""
+    """The cluster to rebuild, and the incarnation (generation number) of its new metadata."""
 
     cluster_id: bytes
     incarnation: int
@@ -126,7 +126,11 @@ async def claim_store(metastore: Metastore, identity: RebuildIdentity) -> None:
 
 
 async def require_empty(metastore: Metastore) -> None:
-    """Raise OperationFailed unless the store is empty, half rebuilt, or known to be outdated."""
+    """Raise OperationFailed if the metadata store holds metadata that a rebuild must not replace.
+
+    An unfinished rebuild may be replaced, and so may metadata that is known to be older than the
+    drives.
+    """
     current, rebuilt = await metastore.get_many([keys.MAP_CURRENT, keys.REBUILT])
     if current is None:
         return
@@ -152,9 +156,7 @@ async def restore(
     identity: RebuildIdentity,
     report: Reporter,
 ) -> RebuildResult:
-    """Find the newest metadata on the drives and write it to `metastore`. Raises
-    OperationFailed.
-    """
+    """Copy the newest metadata on the drives into `metastore`. Raises OperationFailed."""
     newest = await find_newest(nodes, identity, report)
     return await write_snapshot(metastore, nodes, identity, newest, report)
 
@@ -169,8 +171,8 @@ async def find_newest_on_node(
 ) -> NewestSnapshot:
     """Find the newest readable snapshot on an in-process node. Raises OperationFailed.
 
-    All shards are scanned only if the marked parts are not enough. With `trusted`, only a snapshot
-    that reached one of those drives counts.
+    Parts are first looked up by blob id, and all shards are scanned only if that fails. With
+    `trusted`, only a snapshot with a shard on one of those drives counts.
     """
     marked = (await find_marked_parts(name, node, cluster_id)).reachable_from(trusted)
     if marked.parts:
@@ -210,7 +212,7 @@ async def write_snapshot(
 ) -> RebuildResult:
     """Replace the content of `metastore` with the snapshot. Raises OperationFailed.
 
-    `behind` is stored in the `RebuiltRecord`.
+    `behind` records that the snapshot is older than the drives expect.
     """
     found, plan, unreadable = newest.found, newest.plan, newest.unreadable
     await clear_metadata(metastore)
@@ -239,9 +241,9 @@ async def write_snapshot(
 
 
 async def confirm_rebuild(metastore: Metastore) -> RebuiltRecord:
-    """Lift the deletion hold, so that garbage collection and the sweep resume.
+    """Confirm rebuilt metadata, so that garbage collection and the sweep may delete shards again.
 
-    Raises OperationFailed if there is no hold or the rebuild is unfinished.
+    Raises OperationFailed if no rebuild awaits confirmation or the rebuild is unfinished.
     """
     (found,) = await metastore.get_many([keys.REBUILT])
     if found is None:
@@ -341,9 +343,7 @@ async def _apply(
 
 
 def require_cluster_key(value: bytes | None, cluster_key: bytes) -> None:
-    """Raise OperationFailed unless `cluster_key` is the key of the encoded cluster record
-    `value`.
-    """
+    """Raise OperationFailed unless `cluster_key` matches the encoded cluster record `value`."""
     if value is None:
         return
     try:
@@ -358,8 +358,7 @@ def require_cluster_key(value: bytes | None, cluster_key: bytes) -> None:
 
 
 def part_records(plan: RestorePlan, found: FoundParts) -> list[KeyChange]:
-    """Return the metadata records of the parts that were found, so that repair maintains their
-    shards.
+    """Return metadata records for the snapshot parts found, so that repair maintains their shards.
 
     Abandoned duplicates of a part get no record, and are left to the sweep.
     """

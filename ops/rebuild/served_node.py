@@ -43,7 +43,7 @@ async def serve_privately(node: Node, run: Path) -> AsyncIterator[NodeInterface]
 
 
 async def wait_for_recovery(nodes: Mapping[str, NodeInterface], notify: Reporter) -> int:
-    """Wait until all nodes respond and no drive is recovering. Count the readable drives."""
+    """Wait until all nodes respond and no drive is recovering, then count readable drives."""
     pending = ""
     while True:
         waits = []

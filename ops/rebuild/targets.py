@@ -152,11 +152,10 @@ def _require_enough_drives(paths: Sequence[str], read: Set[str], missing: int) -
 
 
 def next_identity(drive: Path, cluster_key: bytes) -> RebuildIdentity:
-    """Return a rebuild identity with an incarnation above any that the drive has seen. Raises
-    OperationFailed.
+    """Return the cluster id and the next incarnation (metadata generation number) for a rebuild.
 
-    An incarnation that began while the node was running is in the drive's mark, not in its identity
-    file.
+    The incarnation is higher than any recorded on `drive`. Its identity file lacks incarnations
+    that began while the node was running, so its mark file is read too. Raises OperationFailed.
     """
     try:
         found = read_identity(RealFiles(), str(drive))
@@ -172,8 +171,11 @@ def next_identity(drive: Path, cluster_key: bytes) -> RebuildIdentity:
 async def rebuild_cluster(
     settings: ClusterSettings, drive: Path, drives: int, wait_seconds: float, report: Reporter
 ) -> RebuildResult:
-    """Fill a new etcd from the drives of the nodes that register. `drive` is any drive of the
-    cluster, for its id. Raises OperationFailed and TimeoutError."""
+    """Rebuild the metadata in a new etcd from the drives of the nodes that register with it.
+
+    `drive` is any drive of the cluster, and supplies the cluster id. Raises OperationFailed and
+    TimeoutError.
+    """
     identity = next_identity(drive, settings.cluster_key)
     clock, randomness = SystemClock(), SystemRandomness()
     try:

@@ -57,11 +57,11 @@ async def repair_vital_records(
     open_nodes: OpenNodes,
     report: Reporter,
 ) -> None:
-    """Repair damaged startup records. Raises OperationFailed if a damaged record cannot be
-    recovered.
+    """Repair the damaged metadata records that `serve` needs in order to start.
 
     `identity` has the incarnation that the drives have seen. `open_nodes` serves the drives
-    temporarily, so that the snapshot can be read.
+    temporarily, so that the snapshot can be read. Raises OperationFailed if a record cannot be
+    recovered.
     """
     account, key = keys.account(keys.ROOT_ACCOUNT_ID), keys.access_key(access_key)
     found = await metastore.get_many([CLUSTER, keys.MAP_CURRENT, account, key])

@@ -1,6 +1,4 @@
-"""Extracts from an admin request the names that the audit log records. Secrets are never
-included.
-"""
+"""Extracts the names that the audit log records from an admin request. Secrets are left out."""
 
 import json
 import re

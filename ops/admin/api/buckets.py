@@ -27,9 +27,7 @@ class NewSettings(BaseModel, extra="forbid"):
 
 
 class NamedScheme(BaseModel, extra="forbid"):
-    """The request body that sets a scheme, in the form K+M. For a bucket, "" selects the
-    default.
-    """
+    """The request body that sets a K+M scheme. For a bucket, "" selects the default."""
 
     scheme: str = Field(max_length=5)
 

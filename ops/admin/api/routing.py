@@ -23,14 +23,14 @@ JSON: Final = "application/json"
 
 
 class Gate:
-    """Holds the backend, which a cluster's process has only after it has reached the cluster."""
+    """Holds the admin backend, and fails requests until the process has reached its cluster."""
 
     def __init__(self) -> None:
         self.backend: AdminBackend | None = None
         self._is_leaving = False
 
     def leave(self) -> None:
-        """Fail all further readiness checks, so that load balancers stop sending clients."""
+        """Start failing readiness checks, so that load balancers stop sending clients."""
         self._is_leaving = True
 
     def require_backend(self) -> AdminBackend:

@@ -48,7 +48,7 @@ class _Server(StoppableServer):
 
     @contextlib.contextmanager
     def capture_signals(self) -> Generator[None, None, None]:
-        """Leave signals to the process's main function."""
+        """Install no signal handlers, because the process's main function handles signals."""
         yield
 
 

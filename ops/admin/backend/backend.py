@@ -65,7 +65,7 @@ class AdminBackend:
         self.traffic_log = TrafficLog(
             clients.metastore, clients.clock, clients.randomness, self._sample_requests
         )
-        """Records the workers' traffic. Only a process that has workers starts it."""
+        """The recorder of the workers' traffic, started only if this process has workers."""
 
     async def close(self) -> None:
         """Save the traffic counts, stop background work and close the connections to the workers."""
@@ -74,7 +74,6 @@ class AdminBackend:
         await self._workers.close()
 
     async def status(self) -> Status:
-        """Observe the store and assess its health."""
         (inputs, jobs, space), workers_respond = await asyncio.gather(
             self.deployment.observe(), self._workers.any_responds()
         )

@@ -46,7 +46,7 @@ class Deployment(Protocol):
         ...
 
     async def add_counts(self, counts: StoreCounts, watch: ProcessWatch) -> None:
-        """Add to `counts` this process, and the metrics that only this kind of deployment has."""
+        """Add this process's counters and any deployment-specific metrics to `counts`."""
         ...
 
     async def etcd_version(self) -> str:

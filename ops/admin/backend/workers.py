@@ -30,7 +30,7 @@ class GatewayWorkers:
             await connection.close()
 
     async def any_responds(self) -> bool:
-        """Return whether a worker responds, or this process is meant to have none."""
+        """Return True if any worker responds, or if this process is configured without workers."""
         return (
             bool(await self.call_all(WorkerVerb.REQUEST_COUNTS, b"")) or not self._settings.workers
         )

@@ -20,7 +20,7 @@ from storage_node.formats.identity import ALLOWED_IN_EMPTY_DRIVE, DriveIdentity,
 from storage_node.io.files import RealFiles, fsync_directory
 
 ADOPTION_TIMEOUT_SECONDS = REOPEN_SECONDS_MAX + 30.0
-"""How long to wait for a prepared drive to be used. A drive that keeps failing is retried
+"""How long to wait for a replacement drive to come online. A drive that keeps failing is retried
 rarely.
 """
 
@@ -53,10 +53,10 @@ class DeadDrive(NamedTuple):
 
 
 class _FilesOwnedBy(RealFiles):
-    """Creates files for another user when run as root.
+    """File operations that give each new file to the store's user when run as root.
 
-    Each file is handed over as it is created, so that a killed command leaves no file that the
-    store cannot read.
+    The owner is set as each file is created, so that a killed command leaves no file that the store
+    cannot read.
     """
 
     def __init__(self, owner: Owner) -> None:
@@ -82,7 +82,7 @@ def adoption_timeout_error(reason: str) -> AdoptionError:
 
 
 def slot_of(store: StoreDirectory, path: Path) -> Slot:
-    """Return the slot of the store's drive at this path. Raises AdoptionRefused."""
+    """Return the slot of the store's drive at this path. Raises AdoptionError."""
     wanted = os.path.realpath(path)
     for drive in store.drives:
         if os.path.realpath(drive.path) != wanted:
@@ -101,9 +101,7 @@ def slot_of(store: StoreDirectory, path: Path) -> Slot:
 
 
 def prepare_successor(path: Path, dead: DeadDrive, *, no_mount: bool) -> DriveId:
-    """Mark an empty drive as the dead drive's successor and return its id. Raises
-    AdoptionRefused.
-    """
+    """Mark an empty drive as a replacement, and return its id. Raises AdoptionError."""
     try:
         require_adoptable(path, dead, no_mount=no_mount)
         return _write_identity(path, dead).drive
@@ -114,8 +112,9 @@ def prepare_successor(path: Path, dead: DeadDrive, *, no_mount: bool) -> DriveId
 
 
 def require_adoptable(path: Path, dead: DeadDrive, *, no_mount: bool) -> None:
-    """Raise AdoptionRefused unless the old drive is offline and the directory is an empty, writable
-    mount. Raises OSError.
+    """Raise AdoptionError unless the old drive is offline and `path` is an empty, writable mount.
+
+    Also raises OSError.
     """
     if dead.condition in USABLE_CONDITIONS:
         raise AdoptionError(

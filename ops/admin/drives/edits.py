@@ -15,9 +15,9 @@ from storage_node.interface import READABLE, DriveCondition
 
 Records = Mapping[DriveId, DriveRecord]
 Edit = Callable[[ClusterMap, Sequence[DriveView], Records], ClusterMap]
-"""Computes the next map from the current map, all drives, and the registered drives' records.
+"""A function that computes the next cluster map from the current map, all drives and their records.
 
-An edit raises MapChangeError to reject the change.
+It raises MapChangeError to reject the change.
 """
 _READABLE: Final = frozenset(condition.value for condition in READABLE)
 
@@ -72,9 +72,9 @@ def reweight_by_size(current: ClusterMap, drives: Sequence[DriveView], _: Record
 
 
 def require_empty(drive: DriveView) -> None:
-    """Raise MapChangeError if the drive holds shards, or might: they could be an object's last ones.
+    """Raise MapChangeError if the drive may hold shards, because an object could depend on them.
 
-    An offline drive that was declared out passes, because its shards have been written off.
+    An offline drive that was declared permanently lost is accepted.
     """
     name = drive.name
     if drive.state == DriveState.UP.value:
@@ -105,7 +105,7 @@ def require_empty(drive: DriveView) -> None:
 
 
 def require_room(current: ClusterMap, plan: Plan, drives: Sequence[DriveView]) -> None:
-    """Raise MapChangeError if a change would fill drives.
+    """Raise MapChangeError if the shards that a map change moves would not fit on their new drives.
 
     A change that adds a drive without retiring a working one only gets a warning, because it is the
     remedy for full or dead drives.
@@ -124,7 +124,7 @@ def require_room(current: ClusterMap, plan: Plan, drives: Sequence[DriveView]) -
 def with_blocking_drives(
     error: MapChangeError, drives: Sequence[DriveView], waits_for: Sequence[str]
 ) -> MapChangeError:
-    """Add to a rejection the offline drives that keep the current moves from finishing."""
+    """Return a copy of `error` that names the offline drives that block shard moves."""
     paths = {drive.drive.hex(): drive.path for drive in drives if not drive.node}
     names = ", ".join(paths.get(drive, drive[:12]) for drive in waits_for)
     return MapChangeError(

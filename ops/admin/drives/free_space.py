@@ -11,7 +11,7 @@ from ops.admin.errors import Notice, notice
 from ops.text.units import size_text
 
 RESERVED_BYTES = 80 << 20
-"""A full drive accepts shards again only when this much is free."""
+"""The free space that a full drive needs before it accepts shards again."""
 
 
 @dataclass(frozen=True, slots=True)

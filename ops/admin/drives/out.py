@@ -43,7 +43,7 @@ def declare_out(current: ClusterMap, lost: Collection[DriveId]) -> ClusterMap:
 def out_warnings(
     current: ClusterMap, drives: Sequence[DriveView], lost: Sequence[DriveView]
 ) -> list[Notice]:
-    """Return the warnings that an operator should read before declaring the `lost` drives out."""
+    """Return the warnings to show before the `lost` drives are declared permanently lost."""
     named = {drive.drive for drive in lost}
     warnings = [
         notice(
@@ -84,7 +84,7 @@ def plan_out(
     names: Sequence[str],
     stored_bytes: int | None = None,
 ) -> Plan:
-    """Return the effect of declaring the named drives out. Raises MapChangeError."""
+    """Return the effect of declaring the named drives permanently lost. Raises MapChangeError."""
     lost = find_lost_drives(drives, names)
     new = declare_out(current, [drive.drive for drive in lost])
     plan = plan_change(current, new, drives, stored_bytes)

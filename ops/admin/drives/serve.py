@@ -153,9 +153,10 @@ class ServeDriveService(DriveService):
         return plan
 
     async def is_metadata_copied(self) -> bool:
-        """Return whether the drives hold a copy of the metadata that is as new as the last move.
+        """Return whether the metadata snapshot on the drives includes the current cluster map.
 
-        A draining drive takes no part in the metadata log. Its earlier log records are needed until then.
+        Until it does, a draining drive cannot be removed, because its metadata log records are
+        still needed.
         """
         (found,) = await self._clients.metastore.get_many([keys.SNAPSHOT])
         state = None if found is None else decode(SnapshotState, found.value)
@@ -167,7 +168,7 @@ class ServeDriveService(DriveService):
     ) -> None:
         """Write the list of drives and have the storage process apply it.
 
-        If the storage process rejects the list, write `rollback` and raise AdoptionRefused.
+        If the storage process rejects the list, write `rollback` and raise AdoptionError.
         """
         await asyncio.to_thread(write_marker, store)
         try:
@@ -199,10 +200,11 @@ class ServeDriveService(DriveService):
 
 
 def _list_with_drive(store: StoreDirectory, wanted: str, newest: int) -> StoreDirectory:
-    """Return the list of drives with a new drive at the path `wanted`. Raises StoreDirectoryError.
+    """Return the store's drive list with a new drive at the path `wanted`. Raises
+    StoreDirectoryError.
 
-    If an older slot that is not in the map has this path, its drive was removed before the list was
-    lost, and the new drive gets a new slot.
+    An entry with the same path and a slot below `newest` is dropped. It is left over from a drive
+    that was removed before the list was lost, so the new drive gets a new slot.
     """
     path = os.path.realpath(wanted)
     forgotten = [

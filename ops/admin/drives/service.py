@@ -59,8 +59,8 @@ class _Layout(NamedTuple):
 class DriveService:
     """Lists and changes the drives of a cluster. `ServeDriveService` adapts it to `serve`.
 
-    A change raises MapChangeError, AdoptionRefused or StoreDirectoryError if it is not allowed, OperationFailed if
-    it cannot be made at the moment, and AdminError if the request is malformed.
+    A change raises MapChangeError, AdoptionError or StoreDirectoryError if it is not allowed,
+    OperationFailed if it cannot be made at the moment, and AdminError if the request is malformed.
     """
 
     def __init__(self, clients: Clients) -> None:
@@ -169,7 +169,7 @@ class DriveService:
     async def _declare_out(
         self, names: Sequence[str], drives: Sequence[DriveView], *, dry_run: bool
     ) -> Plan:
-        """Mark the named drives out in the map, and release their paths for new drives."""
+        """Declare the named drives permanently lost, and release their paths for new drives."""
         lost = [drive.drive for drive in find_lost_drives(drives, names)]
         stored = await self._stored_bytes(drives)
         plan = plan_out(self._clients.topology.map, drives, names, stored)

@@ -15,7 +15,6 @@ EXAMPLES: Final = 24
 
 
 def preferred_drives(placement: Placement) -> list[tuple[MapDrive, ...]]:
-    """Return the preferred drives of each partition."""
     width = placement.map.scheme.width
     partitions = map(Partition, range(placement.map.partition_count))
     return [placement.write_order_of(partition)[:width] for partition in partitions]

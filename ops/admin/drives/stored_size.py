@@ -78,9 +78,7 @@ async def _sample(clients: Clients, drive: DriveView, position: float) -> Sequen
 
 
 def counted_stored_bytes(scheme: Scheme, jobs: JobStatuses) -> int | None:
-    """Return the size of all shards by the keeper's latest count, or None before the first
-    count.
-    """
+    """Return the keeper's last count of the bytes in all shards, or None if it has none."""
     stored = jobs.repair and jobs.repair.stored
     if not stored:
         return None

@@ -80,7 +80,7 @@ class DriveView:
 
 
 def _report_notice(text: str) -> Notice:
-    """Add a code to a text from a drive's report, if the text starts with a known constant."""
+    """Convert a message from a drive's report to a notice, adding its code if known."""
     return Notice(next((code for start, code in _NOTICE_CODES if text.startswith(start)), ""), text)
 
 

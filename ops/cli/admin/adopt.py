@@ -82,7 +82,7 @@ def adopt(
 
 
 def _adopt_in_store(options: AdminOptions, folder: Path, *, no_mount: bool) -> DriveId:
-    """Adopt a drive of `serve`. Raises ConfigError, StoreDirectoryError and AdoptionRefused."""
+    """Adopt a drive of `serve`. Raises ConfigError, StoreDirectoryError and AdoptionError."""
     store_directory = options.directory or find_admin_port(options.url, None).store
     if store_directory is None:
         raise ConfigError("give --dir DIR: this command needs the directory of `serve`")
@@ -116,9 +116,10 @@ POLL_SECONDS = 0.5
 
 
 async def adopt_in_cluster(settings: ClusterSettings, folder: Path, *, no_mount: bool) -> DriveId:
-    """Adopt a drive of a cluster, and return its id once it is in use.
+    """Replace a dead cluster drive with the empty drive at `folder`, and return its id once it is
+    online.
 
-    Raises AdoptionRefused, OperationFailed and MetastoreUnavailable.
+    Raises AdoptionError, OperationFailed and MetastoreUnavailable.
     """
     async with cluster_session(settings) as clients:
         new = prepare_successor(folder, await _dead_drive(clients, folder), no_mount=no_mount)
@@ -180,9 +181,10 @@ def _is_at(path: str, folder: Path) -> bool:
 
 
 async def _owner_of_drives(clients: Clients, old: DriveView, folder: Path) -> Owner:
-    """Return the owner of the node's other drives.
+    """Return the user and group that should own a replacement drive.
 
-    If it has none, return the directory's owner when run as root, and otherwise the current user.
+    That is the owner of the node's other drives. If there are none, it is the directory's owner
+    when run as root, and otherwise the current user.
     """
     for drive in await cluster_drives(clients):
         if drive.node == old.node and drive.condition in USABLE_CONDITIONS:

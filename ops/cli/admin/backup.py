@@ -128,7 +128,7 @@ def restore(
 
 
 def _restore_directory(file: Path, directory: Path) -> tuple[dict[str, object], list[str]]:
-    """Restore, and describe the result as JSON and as lines of text."""
+    """Restore a backup into a directory, and return the result as JSON and as text lines."""
     from ops.cli.admin.backup_restore import restore_directory
 
     with closing(BackupFile(file)) as backup:
@@ -170,9 +170,7 @@ def _restore_cluster(file: Path, cluster: ClusterOptions) -> int:
 def _secrets_of(
     store: Path | None, key_file: Path | None, directory: Path | None
 ) -> dict[str, bytes]:
-    """Return the files with the secrets that a backup needs, by name. Raises ConfigError and
-    OSError.
-    """
+    """Return the secret files to include in a backup, by name. Raises ConfigError and OSError."""
     if store is None and key_file is None and (gateway := find_gateway(directory)) is not None:
         return {KEY_NAME: gateway.settings.cluster_key}
     key_path = key_file or (store / KEY_NAME if store else None)

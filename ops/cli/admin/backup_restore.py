@@ -1,4 +1,4 @@
-"""Restores a backup into the directory of `serve`, or its cluster key into the directory of `up`."""
+"""Restores a backup into a `serve` directory, or its cluster key into an `up` directory."""
 
 import asyncio
 import contextlib
@@ -27,10 +27,10 @@ class RestoreResult:
 
 
 def restore_directory(backup: BackupFile, directory: Path) -> RestoreResult:
-    """Restore what the directory lacks.
+    """Restore the cluster key or the metadata from a backup, whichever the store's directory lacks.
 
-    If the cluster key was lost or damaged, metadata that is still there stays: it is newer than the backup. Raises
-    OperationFailed, StoreDirectoryError, ConfigError and OSError.
+    If the cluster key was lost or damaged, existing metadata is kept, because it is newer than the
+    backup. Raises OperationFailed, StoreDirectoryError, ConfigError and OSError.
     """
     key = backup.read_cluster_key()
     if (directory / MACHINE_NAME).exists():
@@ -68,9 +68,10 @@ def _restore_machine_key(backup: BackupFile, key: bytes, directory: Path) -> Res
 def _require_same_store(
     backup: BackupFile, key: bytes, directory: Path, cluster_id: bytes | None
 ) -> None:
-    """Raise OperationFailed if the directory belongs to another store, or may hold another store's key.
+    """Raise OperationFailed if the directory belongs to another store, or may hold another store's
+    key.
 
-    A store keeps one key for life. So if the ids agree, any other key in the directory is a wrong one.
+    A store's key never changes, so if the cluster ids match, a different key is safe to replace.
     """
     if cluster_id is not None:
         if cluster_id.hex() != backup.manifest.cluster_id:
@@ -88,7 +89,10 @@ def _require_same_store(
 
 
 def _put_key(file: Path, key: bytes) -> tuple[bool, Path | None]:
-    """Write the key unless it is there. Return whether it was written, and where the former content is kept."""
+    """Write the cluster key unless the file already holds it.
+
+    Return whether it was written, and the path to which the file's previous content was saved.
+    """
     present, former = _read(file), None
     if present == key:
         return False, None

@@ -114,9 +114,7 @@ def call(
     *,
     timeout_seconds: float = TIMEOUT_SECONDS,
 ) -> Any:
-    """Send a signed request and return the decoded JSON response. Raises Refusal and
-    ConfigError.
-    """
+    """Send a signed request and return its JSON. Raises AdminRequestError and ConfigError."""
     check_base_url("--url", url or " ")
     admin = find_admin_port(url, directory)
     url, credentials = admin.url, admin.credentials
@@ -153,9 +151,8 @@ def _send_with_tls_fallback(
 ) -> tuple[int, bytes]:
     """Send a request, and return the status and body. Raises OSError and HTTPException.
 
-    The default port on this machine may use TLS without anything saying so, as in a gateway's pod.
-    It is then retried over TLS without verification, because its certificate is for the public
-    names.
+    The default local port may unexpectedly use TLS, as in a gateway's pod. The request is then
+    retried over TLS without verification, because the certificate covers only the public names.
     """
     parts = urlsplit(admin.url)
     plain = connect(parts.netloc, parts.scheme, admin.tls_cert, timeout_seconds)
@@ -226,5 +223,4 @@ def _error_text(status: int, content: bytes) -> str:
 
 
 def signature_timestamp() -> str:
-    """Return the current time in the format of `x-amz-date`."""
     return datetime.fromtimestamp(SystemClock().now_ms() / 1000, UTC).strftime("%Y%m%dT%H%M%SZ")

@@ -57,9 +57,7 @@ def find_gateway(directory: Path | None) -> ClusterGateway | None:
 
 
 def selected_cluster(directory: Path | None) -> ClusterGateway | None:
-    """Return the cluster that a command refers to, or None for a `serve` store. Raises
-    ConfigError.
-    """
+    """Return the cluster that a command refers to, or None for `serve`. Raises ConfigError."""
     is_named = directory is not None or os.environ.get(ETCD) or os.environ.get(DIRECTORY)
     return find_gateway(directory) if is_named or not find_running_stores() else None
 

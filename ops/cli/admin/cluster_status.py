@@ -28,12 +28,12 @@ from placement.metastore.etcd import EtcdMetastore
 from placement.runtime.clock import SystemClock, SystemRandomness
 
 _QUORUM_TIMEOUT_SECONDS: Final = 5.0
-"""Long enough for etcd to elect a new leader."""
+"""How long to wait for a read from etcd. This is long enough to elect a new leader."""
 _RETRY_SECONDS: Final = 0.5
 
 
 def local_cluster(url: str, directory: Path | None) -> ClusterSettings | None:
-    """Return the cluster that this machine belongs to, unless the command names an admin port or a `serve` store."""
+    """Return this machine's cluster, or None if the command names a URL or a `serve` store."""
     if url != URL_DEFAULT or ROOT_ACCESS_KEY in os.environ:
         return None
     try:
@@ -44,7 +44,7 @@ def local_cluster(url: str, directory: Path | None) -> ClusterSettings | None:
 
 
 def read_status(settings: ClusterSettings) -> StatusResponse:
-    """Return the same document as `/api/v1/status`. Exits if etcd rejects the credentials or has no cluster."""
+    """Return a cluster's status. Exit if etcd rejects the credentials or has no cluster."""
 
     async def work() -> StatusResponse:
         if outage := await _outage(settings):
@@ -64,7 +64,7 @@ def read_status(settings: ClusterSettings) -> StatusResponse:
 
 
 def read_outage(settings: ClusterSettings) -> Status | None:
-    """Return the status if etcd does not serve reads, and None if it does."""
+    """Return the cluster's status if etcd is unavailable, or None if etcd serves reads."""
     return run(lambda: _outage(settings))
 
 

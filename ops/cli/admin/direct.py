@@ -1,4 +1,4 @@
-"""Helpers for the commands that use etcd, the nodes or the drives directly, without an admin port."""
+"""Helpers for commands that bypass the admin port and use etcd, nodes or drives directly."""
 
 import asyncio
 from collections.abc import Awaitable, Callable

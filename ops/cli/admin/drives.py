@@ -33,7 +33,7 @@ from placement.runtime.clock import SystemRandomness
 from storage_node.formats.identity import IDENTITY_NAME
 
 CHANGE_TIMEOUT_SECONDS = 90.0
-"""`serve` opens or closes the drive before it responds, which can take a minute."""
+"""The timeout of a drive change. `serve` can take a minute to open or close the drive."""
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Show what would happen, change nothing.")]
 DRIVES_HELP = "The start of a drive's id, its slot, NODE:PATH, or its directory under `serve`."
 Drives = Annotated[list[str], typer.Argument(metavar="DRIVE…", help=DRIVES_HELP)]
@@ -199,7 +199,10 @@ def _absolute_if_path(drive: str) -> str:
 def _declare_out_while_stopped(
     directory: Path, paths: Sequence[str], *, dry_run: bool, as_json: bool
 ) -> None:
-    """Let a stopped store start without these drives. What will move is unknown until it runs."""
+    """Declare drives permanently lost in a stopped store, so that it can start without them.
+
+    The amount of data that will move is unknown until the store runs.
+    """
     try:
         out = _mark_lost_in_stopped_store(directory, paths, dry_run=dry_run)
     except OperationFailed as error:

@@ -59,7 +59,7 @@ class IamOptions(AdminOptions):
             marker = page["Marker"]
 
     def policies_of(self, kind: str, name: str) -> IamDocument:
-        """Return the ARNs of a user's, group's or role's managed policies, and its inline ones' names."""
+        """Return a principal's managed policy ARNs and inline policy names."""
         entity = {f"{kind}Name": name}
         attached = self.list_all(f"ListAttached{kind}Policies", "AttachedPolicies", **entity)
         inline = self.list_all(f"List{kind}Policies", "PolicyNames", **entity)

@@ -76,7 +76,7 @@ class AdminOptions:
         body: object = None,
         timeout_seconds: float = TIMEOUT_SECONDS,
     ) -> T:
-        """Send a signed request and decode the response as `model`. On an error, print it and exit."""
+        """Send a signed request and decode the response as `model`, or exit with an error."""
         response = self.send(method, path, body, timeout_seconds)
         try:
             return msgspec.convert(response, model, strict=False)

@@ -42,9 +42,7 @@ def print_deleted(name: str, *, as_json: bool) -> None:
 
 
 def escape_unprintable(text: str) -> str:
-    """Escape unprintable characters, so that untrusted text cannot control the terminal or add
-    lines.
-    """
+    """Escape unprintable characters, so that untrusted text cannot control the terminal."""
     return "".join(
         one if one.isprintable() else one.encode("unicode_escape", "surrogatepass").decode()
         for one in text
@@ -52,7 +50,6 @@ def escape_unprintable(text: str) -> str:
 
 
 def print_json(value: object) -> None:
-    """Print a model, or plain data, as one line of JSON."""
     typer.echo(json.dumps(msgspec.to_builtins(value)))
 
 

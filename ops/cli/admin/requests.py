@@ -127,7 +127,6 @@ def _repeat(update: Callable[[float], None], every_seconds: float, count: int) -
 
 
 def request_line(request: TracedRequest) -> str:
-    """Format a finished request as one line."""
     at = datetime.fromtimestamp(request.at_ms / 1000, UTC).strftime("%H:%M:%S.%f")[:-3]
     where = "/".join(part for part in (request.bucket, request.key) if part) or "-"
     code = f" {request.error_code}" if request.error_code else ""
@@ -156,7 +155,6 @@ def drives_since(before: Iterable[DriveCounts], now: Iterable[DriveCounts]) -> l
 
 
 def show_top(sample: TopSample) -> None:
-    """Print the busiest operations, buckets and drives as three tables."""
     console = Console(highlight=False)
     if console.is_terminal:
         typer.echo(_CLEAR, nl=False)

@@ -1,4 +1,4 @@
-"""`ostraka admin speedtest`: PUT and GET at rising concurrency, through the S3 port as clients use it."""
+"""`ostraka admin speedtest`: measures PUT and GET on the S3 port at rising concurrency."""
 
 import json
 import threading

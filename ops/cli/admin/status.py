@@ -39,7 +39,9 @@ from placement.runtime.clock import SystemClock
 WATCH_SECONDS = 2.0
 _PROBLEMS_MAX = 20
 _GROUPS_WITH_TARGET = ("drive", "object")
-"""These commands accept `--url` and `--dir` for a cluster. The others find etcd through the environment."""
+"""The command groups that accept `--url` and `--dir` for a cluster. The others find etcd through
+the environment.
+"""
 _CLEAR = "\x1b[H\x1b[2J"
 
 

@@ -132,7 +132,11 @@ async def _fetch_drives_and_status(store: StoreClient) -> tuple[DriveList, Statu
 def _with_planned_shares(
     machines: list[MachineView], shares: dict[str, float]
 ) -> list[MachineView]:
-    """Return the machines with the planned shares. Unknown drives form one additional machine."""
+    """Return the machines with each drive's share of the shards as it would be after a planned
+    change.
+
+    Drives that appear only in `shares` are shown as one new machine.
+    """
     after = [
         machine._replace(
             drives=tuple(

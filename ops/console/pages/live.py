@@ -12,7 +12,7 @@ FILTERS: Final = ("bucket", "prefix", "status", "slower_ms")
 
 
 class LiveRequestPages:
-    """Handlers for the live request list. Each browser tab is a separate watcher."""
+    """Handlers for the live list of S3 requests. Each browser tab polls independently."""
 
     def __init__(self, render: Renderer) -> None:
         self._render = render
@@ -25,7 +25,7 @@ class LiveRequestPages:
         return self._render(request, "requests", filters=filters)
 
     async def _poll(self, request: Request, store: StoreClient) -> Response:
-        """Return the requests that finished since this watcher last polled, as JSON for live.js."""
+        """Return the requests that finished since this tab last polled, as JSON for live.js."""
         params = request.query_params
         query = tuple((name, params[name]) for name in ("watcher", *FILTERS) if params.get(name))
         return JSONResponse(await store.admin_request("GET", "v1/requests", query=query))

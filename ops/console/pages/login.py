@@ -26,10 +26,12 @@ from placement.runtime.clock import Clock
 
 SESSION_COOKIE: Final = "ostraka-console"
 COOKIE_SIZE_BYTES_MAX: Final = 3900
-"""Browsers silently drop a cookie that exceeds 4,096 bytes, including its name and attributes."""
+"""The size limit of a cookie's value. Browsers silently drop cookies over 4,096 bytes, including
+name and attributes.
+"""
 SIGN_IN_COOKIE: Final = "ostraka-console-sign-in"
 _COOKIE_SECONDS: Final = SESSION_SECONDS + 7 * 86_400
-"""The cookie outlives the session, so that an expired session differs from a first visit."""
+"""The cookie's lifetime. It outlasts the session, so that expiry can be reported."""
 
 
 class LoginPages:

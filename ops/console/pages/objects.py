@@ -211,7 +211,6 @@ class ObjectPages:
         )
 
     async def _transfer(self, request: Request, store: StoreClient) -> Response:
-        """Rename, copy or move an object."""
         form = await read_form(request)
         source = _object_ref(form)
         target = ObjectRef(
@@ -312,7 +311,6 @@ class ObjectPages:
 
 
 def tagging_document(tags: Iterable[tuple[str, str]]) -> bytes:
-    """Build the XML body of a PutObjectTagging request."""
     each = (f"<Tag>{element('Key', name)}{element('Value', value)}</Tag>" for name, value in tags)
     return document("Tagging", (f"<TagSet>{''.join(each)}</TagSet>",))
 
@@ -373,7 +371,6 @@ async def _put_subresource(
     body: bytes,
     extra: Mapping[str, str] = _NO_HEADERS,
 ) -> None:
-    """PUT an XML subresource of an object, such as its tagging or retention."""
     query = ((name, ""), *version_query(ref.version))
     headers = {**md5_header(body), **extra}
     await store.request("PUT", ref.bucket, ref.key, query, body, headers=headers)

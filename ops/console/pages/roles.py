@@ -137,14 +137,12 @@ async def list_oidc_clients(store: StoreClient) -> list[OidcClient]:
 
 
 async def load_trust_options(store: StoreClient, account: str) -> TrustOptions:
-    """Load the users and OpenID Connect clients that a role can be set to trust."""
     (users,) = await gather_permitted(store.iam("ListUsers", MaxItems="1000"))
     arns_by_name = {each["UserName"]: each["Arn"] for each in users["Users"] or []}
     return TrustOptions(account, arns_by_name, await list_oidc_clients(store))
 
 
 def trust_from_form(form: Form) -> Trust:
-    """Read the trust policy fields of a submitted form."""
     kind = form_value(form, "trust")
     if kind == "provider":
         arn, _, client = form_value(form, "program").partition(" ")
@@ -156,7 +154,7 @@ def trust_from_form(form: Form) -> Trust:
 
 
 def require_principal(trust: Trust) -> None:
-    """Reject a trust without a principal, or with a half-filled claim that would admit everyone."""
+    """Raise ConsoleError for a missing principal, or a partial claim that admits everyone."""
     if not trust.principal:
         raise ConsoleError(400, "", translate("roles.principal_required"))
     if bool(trust.claim) != bool(trust.value):

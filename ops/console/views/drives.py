@@ -53,7 +53,6 @@ class DriveRow(NamedTuple):
 
     @property
     def is_unavailable(self) -> bool:
-        """Whether the drive is currently unreadable."""
         return self.state in (*_LOST_CONDITIONS, "silent", "out")
 
 
@@ -67,12 +66,10 @@ class MachineView(NamedTuple):
 
     @property
     def online_count(self) -> int:
-        """The number of this machine's drives that are online."""
         return sum(drive.state in (*_ONLINE_CONDITIONS, "draining") for drive in self.drives)
 
     @property
     def share(self) -> float:
-        """The fraction of all shards that this machine stores."""
         return sum(drive.share for drive in self.drives)
 
 

@@ -25,7 +25,7 @@ _DRIVE_CHANGES: Final[dict[str, str]] = {
     Code.DRIVES_REPLACEABLE: "out",
     Code.DRIVES_REMOVABLE: "remove",
 }
-"""For these problems the console offers a button instead of a command."""
+"""The problems for which the console offers a button instead of a command."""
 
 
 class ProblemView(NamedTuple):
@@ -62,7 +62,6 @@ class JobProgress(NamedTuple):
 
 
 def summarize_health(status: StatusResponse) -> HealthSummary:
-    """Build a localized health summary from the admin API's status document."""
     health = status.known_health()
     problems = [
         _problem_view(problem)
