@@ -158,6 +158,7 @@ class ClusterMap:
         return Schemes(self.scheme, self.classes)
 
     def encode(self) -> bytes:
+        """Serialize the map as a version byte followed by MessagePack."""
         fields: list[object] = [
             self.epoch,
             self.partition_count,

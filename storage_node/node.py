@@ -182,6 +182,7 @@ class Node:
         return await self._supervisor.add_drive(config)
 
     async def remove_drive(self, slot: Slot) -> None:
+        """Stop using a slot's drive, so that it can be unplugged."""
         await self._supervisor.remove_drive(slot)
 
     @property
@@ -198,6 +199,7 @@ class Node:
         await self._supervisor.run_maintenance()
 
     async def close(self) -> None:
+        """Finish pending writes, write the indexes back and mark them as cleanly closed."""
         for task in list(self._tasks):
             await asyncio.wait([task])
         await self._supervisor.stop()

@@ -29,6 +29,7 @@ _PEM = serialization.Encoding.PEM
 
 
 def new_key() -> bytes:
+    """Generate a P-256 private key in PEM format."""
     return ec.generate_private_key(ec.SECP256R1()).private_bytes(
         _PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )

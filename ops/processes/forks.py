@@ -39,6 +39,7 @@ class Fork:
         return self.returncode
 
     def wait(self, timeout_seconds: float) -> bool:
+        """Wait for the child to exit, and return whether it did so within the timeout."""
         deadline = time.monotonic() + timeout_seconds
         while self.poll() is None:
             if time.monotonic() >= deadline:

@@ -109,6 +109,7 @@ _encoder = msgspec.msgpack.Encoder()
 
 
 def encode(record: _Record) -> bytes:
+    """Serialize a record as a version byte followed by MessagePack."""
     return bytes([VERSION]) + _encoder.encode(record)
 
 

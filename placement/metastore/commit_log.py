@@ -83,6 +83,7 @@ _decoder = msgspec.msgpack.Decoder(LogRecord)
 
 
 def encode_record(record: LogRecord) -> bytes:
+    """Serialize a log record as a version byte followed by MessagePack."""
     return _VERSION + _encoder.encode(record)
 
 

@@ -29,6 +29,7 @@ class Leases:
         return len(self._deadlines)
 
     def new_id(self) -> int:
+        """Return a random positive id that no live lease has."""
         while True:
             lease = int.from_bytes(self._randomness.token(8)) >> 1
             if lease and lease not in self._deadlines:
@@ -52,6 +53,7 @@ class Leases:
         return ttl_seconds
 
     def remove(self, lease: int) -> bool:
+        """Remove a lease and return whether it existed."""
         return self._deadlines.pop(lease, None) is not None
 
     def expired_ids(self) -> list[int]:

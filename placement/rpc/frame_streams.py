@@ -216,6 +216,7 @@ class FramedProtocol(asyncio.BufferedProtocol):
             self._transport.resume_reading()
 
     def close(self) -> None:
+        """Send the queued frames, then close the connection."""
         self.flush()
         if self._transport is not None:
             self._transport.close()

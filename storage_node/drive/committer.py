@@ -157,6 +157,7 @@ class Committer:
             self._delay.schedule(self._callers)
 
     async def close(self) -> None:
+        """Commit all queued records, then stop the committer."""
         self._closing = True
         self._send_batch()
         await self._task

@@ -40,6 +40,7 @@ def segment_path(root: str, segment: int) -> str:
 
 
 def list_segments(files: FileLayer, directory: str) -> list[int]:
+    """Return the ids of the segments in a directory, in ascending order."""
     ids = []
     for name in files.listdir(directory):
         stem = name.removesuffix(_SUFFIX)

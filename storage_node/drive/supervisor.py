@@ -272,6 +272,7 @@ class DriveSupervisor:
         return "" if slot.drive is not None else slot.reason
 
     async def remove_drive(self, number: Slot) -> None:
+        """Close a slot's drive permanently, so that it can be unplugged."""
         for slot in [slot for slot in self._drive_slots if slot.slot == number]:
             self._drive_slots.remove(slot)
             if slot.maintenance is not None:

@@ -41,6 +41,7 @@ def parse_file_name(name: str) -> ShardId | None:
 
 
 def make_directories(files: FileLayer, root: str) -> None:
+    """Create a drive's missing top-level directories, durably."""
     present = set(files.listdir(root))
     for name in (SEGMENTS, FILES, TMP, QUARANTINE):
         if name not in present:

@@ -90,6 +90,7 @@ def read_newest_mark(
 
 
 def usable_drives_by_path(reports: Iterable[DriveReport]) -> dict[str, DriveId]:
+    """Return the ids of the drives that are neither failed nor missing."""
     return {report.path: report.drive for report in reports if report.condition not in LOST}
 
 

@@ -127,6 +127,7 @@ def envelope_of_record(data: Buffer, segment: int, offset: int, key: bytes) -> b
 
 
 def record_size_bytes(envelope_length: int, payload_length: int) -> int:
+    """Return a record's size in its segment, including header and padding."""
     size = HEADER_SIZE_BYTES + envelope_length + payload_length
     return size + -size % ALIGNMENT
 

@@ -54,6 +54,7 @@ _INDICES = tuple(bytes([index]) for index in range(128))
 
 
 def encode_envelope(envelope: ShardEnvelope) -> bytes:
+    """Encode an envelope as a version byte followed by MessagePack."""
     return _VERSION_BYTE + _encoder.encode(envelope)
 
 

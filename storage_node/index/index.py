@@ -314,6 +314,7 @@ class ShardIndex:
     # -- Changes --
 
     def put(self, key: bytes, entry: bytes) -> None:
+        """Add or replace a shard's entry, and clear its damage mark."""
         self._recent[key] = entry
         self._recent_change += 1
         if key in self.damaged:
@@ -461,6 +462,7 @@ class ShardIndex:
             self.abandon()
 
     def abandon(self) -> None:
+        """Close the index without a checkpoint, ignoring errors."""
         for connection in (self._reader, self._writer):
             try:
                 connection.close()

@@ -29,6 +29,7 @@ class FdCache:
         return fd
 
     def add(self, path: str, fd: int) -> None:
+        """Cache a descriptor and take ownership of it."""
         if path in self._fds:
             self._close(fd)
             return

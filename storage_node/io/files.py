@@ -239,6 +239,7 @@ def exists(files: FileLayer, path: str) -> bool:
 
 
 def read_small_file(files: FileLayer, path: str, size_bytes_max: int) -> bytes:
+    """Return the contents of a file, truncated to `size_bytes_max`."""
     fd = files.open(path, os.O_RDONLY)
     try:
         return files.pread(fd, size_bytes_max, 0)

@@ -129,6 +129,7 @@ _ALL_STORED = tuple(_VERSION_BYTE + bytes([Outcome.STORED.value]) * count for co
 
 
 def encode(message: Any) -> bytes:
+    """Encode a message as a version byte followed by MessagePack."""
     return _VERSION_BYTE + _encoder.encode(message)
 
 

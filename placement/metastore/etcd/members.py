@@ -273,6 +273,7 @@ class EtcdConnections:
         return [member.address for member, silent in zip(members, results, strict=True) if silent]
 
     async def close(self) -> None:
+        """Close all connections. Pending calls fail."""
         self._closed = True
         for member in self._members:
             await _close(member)

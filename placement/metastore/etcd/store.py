@@ -268,6 +268,7 @@ class EtcdMetastore:
         return await self._members.find_unresponsive(timeout_seconds)
 
     async def close(self) -> None:
+        """Close all connections. Pending calls fail."""
         self._reads.close()
         self._writes.close()
         await self._limit.close()

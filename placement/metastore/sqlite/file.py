@@ -161,6 +161,7 @@ def take_lock(path: str) -> int:
 
 
 def sync_directory(path: str) -> None:
+    """Flush the directory that contains `path`, so that the file's name is durable."""
     descriptor = os.open(os.path.dirname(os.path.abspath(path)), os.O_RDONLY | os.O_DIRECTORY)
     try:
         os.fsync(descriptor)

@@ -336,6 +336,7 @@ class LogState:
         return LogRecord(*self.place, revision, revision, copies, follows=self._follows)
 
     def clear_backlog(self) -> None:
+        """Delete the backlog within the open transaction, once the drives have it."""
         self._connection.execute("DELETE FROM unlogged")
 
 

@@ -184,6 +184,7 @@ def _read_current_header(connection: sqlite3.Connection) -> StoreHeader:
 
 
 def write_header(connection: sqlite3.Connection, header: StoreHeader) -> None:
+    """Update the header row within the open transaction."""
     connection.execute(
         "UPDATE meta SET format_version = ?, min_reader_version = ?, revision = ?, cluster_id = ?,"
         " sums = ?, checksum = ?",
@@ -237,6 +238,7 @@ class SqliteReader:
     def scan(
         self, key: bytes, range_end: bytes | None, limit: int, *, keys_only: bool = False
     ) -> list[KeyValue]:
+        """Return the keys of a range in order. A `limit` of 0 means no limit."""
         where, bounds = _where(key, range_end)
         rows = self._execute(
             f"SELECT {COLUMNS} FROM kv WHERE {where} ORDER BY key LIMIT ?",  # noqa: S608
@@ -337,6 +339,7 @@ class SqliteSpace:
         return lease in self._leases
 
     def lease_keys(self, lease: int) -> list[bytes]:
+        """Return the keys attached to a lease, in order."""
         self.flush()
         rows = self._connection.execute(
             "SELECT key FROM kv WHERE lease = ? AND lease != 0 ORDER BY key", (lease,)
