@@ -39,7 +39,7 @@ from storage_node.index.blob_lookup import (
     LOOKUP_BLOBS_MAX,
     BlobLookup,
     IndexRows,
-    encode_key_ranges,
+    encode_shard_key_bounds,
 )
 from storage_node.index.index import IndexDamaged, IndexEntry, decode_entry
 from storage_node.index.shard_location import ShardMismatch
@@ -482,7 +482,7 @@ class Node:
         sorted_blobs = sorted(set(blobs))
         for start in range(0, len(sorted_blobs), LOOKUP_BLOBS_MAX):
             page = frozenset(sorted_blobs[start : start + LOOKUP_BLOBS_MAX])
-            bounds = encode_key_ranges(page)
+            bounds = encode_shard_key_bounds(page)
             for drive in list(self._drives.values()):
                 began = self._clock.monotonic()
                 try:

@@ -70,7 +70,7 @@ def convert_store(
         asyncio.run(migrate(directory.path, directory.cluster_settings(), place, report))
 
     run_with_temporary_etcd(etcd_command(directory, settings, directory.state()), copy)
-    directory.finish_conversion()
+    directory.activate_cluster_settings()
     report("the metadata is copied and verified. The store is now the first machine of a cluster")
     return settings
 

@@ -190,7 +190,7 @@ class MachineDirectory:
         """
         write_durably(self._planned, encode_checked(settings))
 
-    def finish_conversion(self) -> None:
+    def activate_cluster_settings(self) -> None:
         """Activate the planned settings, which turns this `serve` store into a cluster machine."""
         self._planned.rename(self.settings_file)
         flush_directory(self.path)

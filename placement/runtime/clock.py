@@ -28,7 +28,8 @@ class Randomness(Protocol):
         """Return `size_bytes` cryptographically secure random bytes."""
         ...
 
-    def uniform(self) -> float: ...
+    def uniform(self) -> float:
+        """Return a number in [0, 1)."""
 
 
 class SystemClock:

@@ -260,5 +260,5 @@ class Drive:
         if health.has_failed and not health.is_rebuilding:
             is_suspect = health.index_risk is not IndexRisk.NONE
             if not self.index_writer.flusher.flush_after_failure(boot, is_suspect=is_suspect):
-                health.raise_index_risk(IndexRisk.WRITES_LOST)
+                health.record_index_risk(IndexRisk.WRITES_LOST)
         self.index.abandon()

@@ -105,13 +105,13 @@ class DriveHealth:
     def fail(self, reason: str, risk: IndexRisk = IndexRisk.NONE) -> None:
         """Count an error and take the drive out of use. The first reason is kept."""
         self._counters.errors += 1
-        self.raise_index_risk(risk)
+        self.record_index_risk(risk)
         if not self.has_failed:
             self.state, self.reason = _FAILED, reason
             log.error("drive %s has failed: %s", self._root, reason)
             self.on_failed()
 
-    def raise_index_risk(self, risk: IndexRisk) -> None:
+    def record_index_risk(self, risk: IndexRisk) -> None:
         """Record how a failure affects the index, unless a higher risk is already recorded."""
         if risk > self.index_risk:
             self.index_risk = risk

@@ -43,7 +43,7 @@ FROM (SELECT key, entry FROM shards WHERE substr(key, 17 - ?2, ?2) = ?1)
 IndexRows = list[tuple[bytes, bytes]]
 
 
-def encode_key_ranges(blobs: Collection[bytes]) -> bytes:
+def encode_shard_key_bounds(blobs: Collection[bytes]) -> bytes:
     return b"".join([blob + b"\x00" + blob + b"\xff" for blob in sorted(blobs)])
 
 
@@ -61,7 +61,7 @@ class BlobLookup:
         """Return the (key, entry) pairs of the shards of up to `LOOKUP_BLOBS_MAX` blobs, by blob.
         Raises IndexDamaged.
         """
-        bounds = encode_key_ranges(blobs)
+        bounds = encode_shard_key_bounds(blobs)
         async with self._lock:
             # Read the in-memory changes first. Otherwise a concurrent write-back could hide a
             # change from both reads.
@@ -77,7 +77,7 @@ class BlobLookup:
     async def keys(self, blobs: Collection[bytes], bounds: bytes) -> bytes:
         """Return the concatenated shard keys of up to `LOOKUP_BLOBS_MAX` blobs.
 
-        `bounds` is `encode_key_ranges(blobs)`, which the caller computes once for all drives.
+        `bounds` is `encode_shard_key_bounds(blobs)`, which the caller computes once for all drives.
         Raises IndexDamaged.
         """
         async with self._lock:

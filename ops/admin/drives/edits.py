@@ -22,7 +22,7 @@ It raises MapChangeError to reject the change.
 _READABLE: Final = frozenset(condition.value for condition in READABLE)
 
 
-def add_edit(names: Sequence[str]) -> Edit:
+def plan_add(names: Sequence[str]) -> Edit:
     """Return an edit that adds these registered drives, or all new drives if `names` is empty."""
 
     def edit(current: ClusterMap, drives: Sequence[DriveView], records: Records) -> ClusterMap:
@@ -36,12 +36,12 @@ def add_edit(names: Sequence[str]) -> Edit:
     return edit
 
 
-def drain_edit(names: Sequence[str]) -> Edit:
+def plan_drain(names: Sequence[str]) -> Edit:
     """Return an edit that stops writes to these drives and moves their shards away."""
     return lambda current, drives, _: drain(current, [d.drive for d in find_drives(drives, names)])
 
 
-def remove_edit(names: Sequence[str]) -> Edit:
+def plan_remove(names: Sequence[str]) -> Edit:
     """Return an edit that removes these drives from the map, provided that they are empty."""
 
     def edit(current: ClusterMap, drives: Sequence[DriveView], _: Records) -> ClusterMap:
@@ -53,7 +53,7 @@ def remove_edit(names: Sequence[str]) -> Edit:
     return edit
 
 
-def replace_edit(old_name: str, new_name: str) -> Edit:
+def plan_replace(old_name: str, new_name: str) -> Edit:
     """Return an edit that gives the old drive's slot to a new, registered drive."""
 
     def edit(current: ClusterMap, drives: Sequence[DriveView], records: Records) -> ClusterMap:

@@ -127,15 +127,15 @@ class DriveService:
                     await self._adopt(dead, no_mount=request.no_mount)
                 return await self._plan_refill(dead, drives)
             case "add":
-                edit = edits.add_edit(request.drives)
+                edit = edits.plan_add(request.drives)
             case "drain":
-                edit = edits.drain_edit(request.drives)
+                edit = edits.plan_drain(request.drives)
             case "remove":
-                edit = edits.remove_edit(request.drives)
+                edit = edits.plan_remove(request.drives)
             case "reweight":
                 edit = edits.reweight_by_size
             case _:
-                edit = edits.replace_edit(request.drives[0], request.new)
+                edit = edits.plan_replace(request.drives[0], request.new)
         return await self._edit(edit, drives, dry_run=dry_run)
 
     async def _edit(self, edit: edits.Edit, drives: Sequence[DriveView], *, dry_run: bool) -> Plan:
