@@ -20,15 +20,15 @@ def drive_problems(
     lost = [drive for drive in drives if drive.is_lost and not drive.is_out]
     for drive in lost:
         if not drive.is_on_silent_node:
-            yield _lost_drive(inputs, drive, may_replace=is_readable)
+            yield _lost_drive_problem(inputs, drive, may_replace=is_readable)
     silent = [drive for drive in lost if drive.is_on_silent_node]
-    yield from _silent_nodes(inputs, silent)
+    yield from _offline_node_problems(inputs, silent)
     if silent and is_readable:
-        yield from _replacement_of_nodes(inputs, cluster, lost, silent)
-    yield from _space(inputs, cluster, drives)
+        yield from _node_replacement_advice(inputs, cluster, lost, silent)
+    yield from _space_problems(inputs, cluster, drives)
     if recovering := [d for d in drives if d.report.condition is DriveCondition.RECOVERING]:
         yield problem(Code.DRIVES_RECOVERING, drives=_summaries(recovering))
-    yield from _leaving(inputs, cluster, drives, is_readable=is_readable)
+    yield from _drive_removal_problems(inputs, cluster, drives, is_readable=is_readable)
 
 
 def admin_command(inputs: HealthInputs, *words: str) -> tuple[str, ...]:
@@ -41,7 +41,7 @@ def admin_command(inputs: HealthInputs, *words: str) -> tuple[str, ...]:
     return ("ostraka", "admin", *words, *(("--dir", directory) if directory else ()))
 
 
-def _lost_drive(inputs: HealthInputs, drive: Drive, *, may_replace: bool) -> Problem:
+def _lost_drive_problem(inputs: HealthInputs, drive: Drive, *, may_replace: bool) -> Problem:
     """Return the problem for a drive that its own node cannot use.
 
     No replacement is recommended while objects are unreadable, because that would lose them for
@@ -66,7 +66,7 @@ def _lost_drive(inputs: HealthInputs, drive: Drive, *, may_replace: bool) -> Pro
     return problem(Code.DRIVE_EMPTY, drives=[drive.summary], machine=machine, command=command)
 
 
-def _silent_nodes(inputs: HealthInputs, silent: Sequence[Drive]) -> Iterator[Problem]:
+def _offline_node_problems(inputs: HealthInputs, silent: Sequence[Drive]) -> Iterator[Problem]:
     by_node = sorted(silent, key=lambda drive: drive.place.node)
     for node, group in groupby(by_node, lambda drive: drive.place.node):
         drives = list(group)
@@ -74,7 +74,7 @@ def _silent_nodes(inputs: HealthInputs, silent: Sequence[Drive]) -> Iterator[Pro
         yield problem(code, drives=_summaries(drives), node=node, host=drives[0].place.host)
 
 
-def _replacement_of_nodes(
+def _node_replacement_advice(
     inputs: HealthInputs, cluster: ClusterMap, lost: Sequence[Drive], silent: Sequence[Drive]
 ) -> Iterator[Problem]:
     """Yield advice on replacing offline nodes: add a machine, or run `drive out`.
@@ -93,7 +93,9 @@ def _replacement_of_nodes(
         yield problem(Code.DRIVES_REPLACEABLE, drives=_summaries(silent), command=command)
 
 
-def _space(inputs: HealthInputs, cluster: ClusterMap, drives: Sequence[Drive]) -> Iterator[Problem]:
+def _space_problems(
+    inputs: HealthInputs, cluster: ClusterMap, drives: Sequence[Drive]
+) -> Iterator[Problem]:
     in_use = [drive for drive in drives if drive.place.state is DriveState.UP]
     full = [drive for drive in in_use if drive.report.condition is DriveCondition.FULL]
     writable, needed = sum(drive.is_writable for drive in drives), cluster.scheme.m + 1
@@ -106,7 +108,7 @@ def _space(inputs: HealthInputs, cluster: ClusterMap, drives: Sequence[Drive]) -
         yield problem(code, drives=_summaries(full), command=command, total=len(in_use))
 
 
-def _leaving(
+def _drive_removal_problems(
     inputs: HealthInputs, cluster: ClusterMap, drives: Sequence[Drive], *, is_readable: bool
 ) -> Iterator[Problem]:
     draining = [drive for drive in drives if drive.place.state is DriveState.DRAINING]

@@ -52,13 +52,13 @@ def margins_of(cluster: ClusterMap, offline: frozenset[DriveId]) -> Margins:
         for scheme in (cluster.scheme, *(scheme for _, scheme in cluster.classes))
     )
     if len(drives) * cluster.partition_count > _RANKINGS_MAX:
-        bound = weakest(worst_possible(drives, scheme, offline) for scheme in schemes)
+        bound = weakest(worst_case_margins(drives, scheme, offline) for scheme in schemes)
         if bound.drives >= 0:
             return bound
     return _margins(_table_of(drives, cluster.partition_count, schemes), offline)
 
 
-def worst_possible(
+def worst_case_margins(
     drives: Sequence[MapDrive], scheme: Scheme, offline: frozenset[DriveId]
 ) -> Margins:
     """Return how many more failures an object survives under the worst possible placement.

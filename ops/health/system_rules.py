@@ -18,10 +18,14 @@ _NAMES_MAX: Final = 5
 
 
 def metadata_problems(metadata: LocalMetadata | Etcd) -> Iterator[Problem]:
-    return _etcd(metadata) if isinstance(metadata, Etcd) else _local(metadata)
+    return (
+        _etcd_problems(metadata)
+        if isinstance(metadata, Etcd)
+        else _local_metadata_problems(metadata)
+    )
 
 
-def _local(metadata: LocalMetadata) -> Iterator[Problem]:
+def _local_metadata_problems(metadata: LocalMetadata) -> Iterator[Problem]:
     if metadata.lost_key_file:
         yield problem(Code.KEY_FILE_LOST, path=metadata.lost_key_file)
     if not metadata.responds:
@@ -31,30 +35,36 @@ def _local(metadata: LocalMetadata) -> Iterator[Problem]:
     elif metadata.quota_bytes and metadata.quota_bytes - metadata.size_bytes < SCARCE_SIZE_BYTES:
         yield problem(Code.METADATA_DISK_ALMOST_FULL, directory=metadata.directory)
     else:
-        yield from _space([(metadata.size_bytes, metadata.quota_bytes)])
+        yield from _quota_problems([(metadata.size_bytes, metadata.quota_bytes)])
 
 
-def _etcd(etcd: Etcd) -> Iterator[Problem]:
+def _etcd_problems(etcd: Etcd) -> Iterator[Problem]:
     voters = [member for member in etcd.members if member.is_voter]
     down = [member.name for member in voters if not member.is_online]
     if etcd.is_corrupt:
         corrupt = [member.name for member in etcd.members if member.is_corrupt]
-        yield problem(Code.ETCD_CORRUPT, members=_listed(corrupt) or "?")
+        yield problem(Code.ETCD_CORRUPT, members=_join_names(corrupt) or "?")
     elif not etcd.responds and len(voters) - len(down) <= len(voters) // 2 and down:
         needed = len(voters) // 2 + 1
-        yield problem(Code.ETCD_NO_QUORUM, members=_listed(down), needed=needed, total=len(voters))
+        yield problem(
+            Code.ETCD_NO_QUORUM, members=_join_names(down), needed=needed, total=len(voters)
+        )
     elif not etcd.responds:
         yield problem(Code.ETCD_UNREACHABLE)
     if down and etcd.responds:
         margin = etcd.quorum_margin or 0
-        yield problem(Code.ETCD_MEMBER_DOWN, count=len(down), members=_listed(down), margin=margin)
+        yield problem(
+            Code.ETCD_MEMBER_DOWN, count=len(down), members=_join_names(down), margin=margin
+        )
     if etcd.is_full:
         yield problem(Code.ETCD_FULL)
     else:
-        yield from _space((member.size_bytes, member.quota_bytes) for member in etcd.members)
+        yield from _quota_problems(
+            (member.size_bytes, member.quota_bytes) for member in etcd.members
+        )
 
 
-def _space(sizes_and_quotas: Iterable[tuple[int, int]]) -> Iterator[Problem]:
+def _quota_problems(sizes_and_quotas: Iterable[tuple[int, int]]) -> Iterator[Problem]:
     share = max((size / quota for size, quota in sizes_and_quotas if quota), default=0.0)
     if share > USED_SHARE_MAX:
         yield problem(Code.METADATA_SPACE_LOW, percent=round(100 * share))
@@ -89,7 +99,7 @@ def version_problems(
     builds = sorted(set(versions.values()))
     if len(builds) > 1:
         groups = [
-            f"{build} ({_listed(name for name, own in versions.items() if own == build)})"
+            f"{build} ({_join_names(name for name, own in versions.items() if own == build)})"
             for build in builds
         ]
         yield problem(Code.MIXED_VERSIONS, versions="; ".join(groups))
@@ -100,6 +110,6 @@ def version_problems(
         yield problem(Code.NO_RECORD_CHECKSUMS, command=command)
 
 
-def _listed(names: Iterable[str]) -> str:
+def _join_names(names: Iterable[str]) -> str:
     ordered = sorted(names)
     return ", ".join(ordered[:_NAMES_MAX]) + (", …" if len(ordered) > _NAMES_MAX else "")

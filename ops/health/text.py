@@ -13,7 +13,10 @@ _DRIVES_NAMED_MAX: Final = 3
 
 def message_of(problem: Problem) -> str:
     """Return a problem's message in the current language, or in English for an unknown code."""
-    values: dict[str, object] = {"count": len(problem.drives), "drives": _listed(problem.drives)}
+    values: dict[str, object] = {
+        "count": len(problem.drives),
+        "drives": _join_drives(problem.drives),
+    }
     for name, value in problem.values.items():
         is_duration = name.endswith("_seconds") and isinstance(value, int)
         values[name] = duration_text(int(value)) if is_duration else value
@@ -73,7 +76,7 @@ def tolerance_text(health: Health) -> str:
     return " ".join(sentences)
 
 
-def _listed(drives: Sequence[AffectedDrive]) -> str:
+def _join_drives(drives: Sequence[AffectedDrive]) -> str:
     named = ", ".join(map(_drive_text, drives[:_DRIVES_NAMED_MAX]))
     more = len(drives) - _DRIVES_NAMED_MAX
     return translate("health.and_more", named=named, number=more) if more > 0 else named

@@ -83,8 +83,8 @@ def tolerance_of(
     zones = of_domains(margins.zones, len({place.zone for place in in_use}))
     if (quorum := metadata.quorum_margin) is not None:
         zone_of = {place.host: place.zone for place in in_use}
-        machines = _limited(machines, metadata, quorum, {host: host for host in hosts})
-        zones = _limited(zones, metadata, quorum, zone_of)
+        machines = _cap_by_etcd_quorum(machines, metadata, quorum, {host: host for host in hosts})
+        zones = _cap_by_etcd_quorum(zones, metadata, quorum, zone_of)
     return Tolerance(drives=spare, machines=machines, zones=zones, etcd_members=quorum)
 
 
@@ -96,7 +96,9 @@ def has_unverified_drives(keeper: KeeperFindings, drives: Sequence[Drive]) -> bo
     )
 
 
-def _limited(margin: int | None, etcd: Etcd, quorum: int, domain_of: dict[str, str]) -> int | None:
+def _cap_by_etcd_quorum(
+    margin: int | None, etcd: Etcd, quorum: int, domain_of: dict[str, str]
+) -> int | None:
     """Cap `margin` at the number of machines or zones that can fail before etcd loses its quorum.
 
     Only etcd members that run on the storage machines count.

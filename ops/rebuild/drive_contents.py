@@ -100,7 +100,7 @@ async def find_parts(
     return collector.result()
 
 
-async def find_marked_parts(name: str, node: Node, cluster_id: bytes) -> FoundParts:
+async def find_parts_by_blob_id(name: str, node: Node, cluster_id: bytes) -> FoundParts:
     """Find snapshot parts on an in-process node without reading every shard.
 
     The search starts with the blobs whose id identifies them as snapshot parts, and follows each

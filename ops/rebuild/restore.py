@@ -24,8 +24,8 @@ from ops.keeper.gc.orphan_ledger import accept_orphans
 from ops.rebuild.drive_contents import (
     FoundParts,
     UnreadableBlob,
-    find_marked_parts,
     find_parts,
+    find_parts_by_blob_id,
     read_part,
 )
 from ops.rebuild.plan import RestorePlan, candidate_plans
@@ -174,7 +174,7 @@ async def find_newest_on_node(
     Parts are first looked up by blob id, and all shards are scanned only if that fails. With
     `trusted`, only a snapshot with a shard on one of those drives counts.
     """
-    marked = (await find_marked_parts(name, node, cluster_id)).reachable_from(trusted)
+    marked = (await find_parts_by_blob_id(name, node, cluster_id)).reachable_from(trusted)
     if marked.parts:
         with contextlib.suppress(OperationFailed):
             return NewestSnapshot(marked, *await _readable_plan(marked, nodes, report))

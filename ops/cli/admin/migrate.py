@@ -39,14 +39,14 @@ def migrate(
     from ops.rebuild import migration
 
     path = directory.absolute()
-    if _becomes_machine(path):
+    if _is_being_converted(path):
         if not cancel:
             raise exit_with_error(
                 "this store is being turned into a cluster machine: continue with `ostraka up "
                 f"--dir {path}`",
                 status=1,
             )
-        _keep_store(path)
+        _cancel_conversion(path)
         _show_cancelled(path, as_json=as_json)
         return
     if not any((path / stage.value).exists() for stage in MigrationStage):
@@ -83,7 +83,7 @@ def migrate(
     typer.echo("then `ostraka gateway` and `ostraka keeper`")
 
 
-def _becomes_machine(path: Path) -> bool:
+def _is_being_converted(path: Path) -> bool:
     """Return whether `ostraka up` has begun to turn the store into a cluster machine."""
     try:
         return MachineDirectory(path).planned_settings() is not None
@@ -91,7 +91,7 @@ def _becomes_machine(path: Path) -> bool:
         raise exit_with_error(error) from None
 
 
-def _keep_store(path: Path) -> None:
+def _cancel_conversion(path: Path) -> None:
     from ops.machine.conversion import cancel_store_conversion
 
     try:

@@ -147,7 +147,7 @@ def speedtest(
             while count <= limit:
                 clients += [make() for _ in range(count - len(clients))]
                 if operation == "GET":
-                    _store(clients, bucket, body, range(stored, count))
+                    _write_test_objects(clients, bucket, body, range(stored, count))
                     stored = count
                 level = measure(operation, clients[:count], bucket, body, seconds)
                 levels.append(level)
@@ -165,7 +165,9 @@ def speedtest(
     return levels
 
 
-def _store(clients: Sequence[S3Client], bucket: str, body: bytes, numbers: Iterable[int]) -> None:
+def _write_test_objects(
+    clients: Sequence[S3Client], bucket: str, body: bytes, numbers: Iterable[int]
+) -> None:
     """Write every object that these clients will read, which a short PUT step may not have done."""
     for number in numbers:
         for turn in range(KEYS_EACH):

@@ -45,8 +45,8 @@ class RolePages:
         return (
             ("GET", "/identity/role/new", self._new_form),
             ("POST", "/identity/role", self._create),
-            ("POST", "/identity/program", self._add_program),
-            ("POST", "/identity/program/delete", self._remove_program),
+            ("POST", "/identity/program", self._add_oidc_client),
+            ("POST", "/identity/program/delete", self._remove_oidc_client),
         )
 
     async def _new_form(self, request: Request, store: StoreClient) -> Response:
@@ -84,7 +84,7 @@ class RolePages:
             return await self._render_form(request, store, form, str(error), error.status)
         return redirect("/identity/role", translate("changes.CreateRole"), name=name)
 
-    async def _add_program(self, request: Request, store: StoreClient) -> Response:
+    async def _add_oidc_client(self, request: Request, store: StoreClient) -> Response:
         """Add a client ID to a provider, registering the provider first if necessary."""
         form = await read_form(request)
         url, client = form_value(form, "url").strip(), form_value(form, "client").strip()
@@ -101,7 +101,7 @@ class RolePages:
             await store.iam("AddClientIDToOpenIDConnectProvider", **provider)
         return redirect("/identity", translate("providers.added"), kind="role")
 
-    async def _remove_program(self, request: Request, store: StoreClient) -> Response:
+    async def _remove_oidc_client(self, request: Request, store: StoreClient) -> Response:
         """Remove a client ID, and delete its provider if it has no other clients."""
         form = await read_form(request)
         provider = {"OpenIDConnectProviderArn": form_value(form, "arn")}

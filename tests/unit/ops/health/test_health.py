@@ -18,7 +18,7 @@ from ops.console.views.overview import summarize_health
 from ops.health.assess import assess
 from ops.health.inputs import EmptyDirectory, Etcd, EtcdMember, LastSeen, LocalMetadata
 from ops.health.keeper_findings import KeeperFindings, keeper_findings_of
-from ops.health.partitions import margins_of, worst_possible
+from ops.health.partitions import margins_of, worst_case_margins
 from ops.health.problems import KINDS, Code
 from ops.health.readiness import why_clock_is_unready
 from ops.health.result import Tolerance
@@ -133,7 +133,7 @@ def test_tolerance_bound_for_large_maps_is_never_too_high():
             " ".join("u" * n for n in sizes), zones=chance.randint(1, 4), partitions=32
         ).map
         offline = frozenset(d.drive_id for d in chance.sample(now.drives, chance.randint(0, 3)))
-        bound, exact = worst_possible(now.drives, now.scheme, offline), margins_of(now, offline)
+        bound, exact = worst_case_margins(now.drives, now.scheme, offline), margins_of(now, offline)
         assert all(map(int.__le__, bound, exact)), (sizes, bound, exact)
 
 
