@@ -1,4 +1,13 @@
-"""Runs simulation seeds and prints their results: `python -m tests.sim`."""
+"""Command line of the cluster simulator: `python -m tests.sim`.
+
+The simulator runs the production node, gateway and keeper code in one process on virtual time
+(`loop`), over a simulated network, etcd and disks (`network`, `etcd`, `disks`). A seed determines
+the cluster (`world`), the requests (`workload`) and the faults (`nemesis`). `ledger` checks
+invariants during the run, and `checks` afterwards. `run` ties these together.
+
+`scenarios` scripts the interleavings that seeds rarely reach. `broken` holds mutations, which
+disable one correctness rule each to prove that the checks can fail.
+"""
 
 import argparse
 import multiprocessing
@@ -14,13 +23,13 @@ from tests.sim.tilt import tilt_of
 
 
 def main() -> int:
-    """0 when every seed passed."""
+    """Run the simulator and return the exit status: 0 if every seed passed."""
     parser = argparse.ArgumentParser(prog="tests.sim")
-    parser.add_argument("--seeds", type=int, default=10, help="how many")
+    parser.add_argument("--seeds", type=int, default=10, help="number of seeds to run")
     parser.add_argument(
-        "--seed", type=int, default=None, help="the first one; default: by the time"
+        "--seed", type=int, default=None, help="first seed (default: derived from the current time)"
     )
-    parser.add_argument("--times", type=int, default=1, help="run each seed so often")
+    parser.add_argument("--times", type=int, default=1, help="number of runs per seed")
     parser.add_argument("--operations", type=int, default=OPERATIONS)
     parser.add_argument("--workers", type=int, default=usable_cpus())
     parser.add_argument(
@@ -28,21 +37,29 @@ def main() -> int:
         default="",
         choices=["", *RULES],
         metavar="RULE",
-        help="a rule to take out, see tests/sim/broken",
+        help="apply a mutation from tests/sim/broken, which disables one rule",
     )
     parser.add_argument("--until-caught", action="store_true", help="stop at the first failure")
-    parser.add_argument("--journal", action="store_true", help="print what happened")
+    parser.add_argument("--journal", action="store_true", help="print the event journal")
     parser.add_argument(
-        "--rules", action="store_true", help="take out every rule in turn; print who noticed"
+        "--rules",
+        action="store_true",
+        help="apply each mutation in turn and print which scenario or seed detects it",
     )
     parser.add_argument(
-        "--every", type=int, default=1, metavar="N", help="with --rules: one rule of N"
+        "--every",
+        type=int,
+        default=1,
+        metavar="N",
+        help="with --rules: apply only every Nth mutation",
     )
     parser.add_argument(
-        "--by-seeds", action="store_true", help="with --rules: by seeds too, where one is known"
+        "--by-seeds",
+        action="store_true",
+        help="with --rules: also run the known seed of mutations that have a scenario",
     )
     options = parser.parse_args()
-    if os.environ.get("PYTHONHASHSEED") != "0":  # sets of bytes must have one order
+    if os.environ.get("PYTHONHASHSEED") != "0":  # sets of bytes must iterate in the same order
         os.environ["PYTHONHASHSEED"] = "0"
         os.execv(sys.executable, [sys.executable, "-m", "tests.sim", *sys.argv[1:]])
     if options.rules:
@@ -76,7 +93,7 @@ def _one(work: tuple[int, int, str]) -> Verdict:
 
 
 def tell(verdict: Verdict, *, journal: bool) -> None:
-    """One line, and more when it failed."""
+    """Print a one-line summary of a run, and the details if the run failed."""
     word = "FAILED" if verdict.error else "ok"
     print(
         f"seed {verdict.seed}: {verdict.operations} operations, {verdict.faults} faults,"
@@ -90,7 +107,7 @@ def tell(verdict: Verdict, *, journal: bool) -> None:
         print("\n".join(verdict.journal))
     if verdict.error:
         print(verdict.error)
-        print(f"  again: make sim SEEDS=1 SEED={verdict.seed}", flush=True)
+        print(f"  to repeat: make sim SEEDS=1 SEED={verdict.seed}", flush=True)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Long absences of simulated hosts: single ones are taken out of the map, pairs are not."""
+"""Long host outages. The keeper must mark out a single offline host, but never two at once."""
 
 import asyncio
 import functools
@@ -17,13 +17,15 @@ if TYPE_CHECKING:
     from tests.sim.world import World
 
 RETURNED_SECONDS = 80.0
-"""Then an operator takes in what is still out: the keepers may have had troubles of their own."""
+"""Time for the keepers to mark returned drives in, before an operator does it. The keepers may be
+affected by other faults.
+"""
 LEASE_SECONDS = 14.0
-"""After so long it is known that a node is away."""
+"""Time after which an offline node's lease has expired."""
 
 
 class Absences:
-    """Strikes that last longer than the grace time of the keeper."""
+    """Faults that keep hosts offline for longer than the keeper's grace period."""
 
     def __init__(self, world: "World", nemesis: "Nemesis", drives: "DriveFaults") -> None:
         self._world = world
@@ -32,11 +34,13 @@ class Absences:
         self._random = random.Random(f"absences {world.seed}")
 
     def strikes(self) -> list[Callable[[], Coroutine[Any, Any, None]]]:
-        """All of them."""
+        """Return the faults that this class can inject."""
         return [self.leave_for_long, self.leave_in_twos, self.leave_while_etcd_is_unwell]
 
     async def leave_for_long(self) -> None:
-        """One host: it is put out, what it held is rebuilt elsewhere, and it comes back."""
+        """Keep one host offline until it is marked out and its shards are rebuilt, then restart
+        it.
+        """
         world = self._world
         if not self._drives.take_turn():
             return
@@ -46,7 +50,7 @@ class Absences:
             host = self._nemesis.take_host()
             if host is None:
                 return
-            self._nemesis.note("host away", host)
+            self._nemesis.note("host offline", host)
             drives = self._drives.of_host(host)
             world.nodes[host].die(power=False)
             await asyncio.sleep(world.grace_seconds * 0.9)
@@ -58,7 +62,7 @@ class Absences:
             self._drives.end_turn()
 
     async def _take_back(self, drives: list[DriveId]) -> None:
-        """Those that were put out take part again: the keeper sees to it, or an impatient operator."""
+        """Wait for the keeper to mark the drives in again, or do it as an impatient operator."""
         world = self._world
         await asyncio.sleep(10.0)
         world.ledger.may_go_out.difference_update(drives)
@@ -71,7 +75,9 @@ class Absences:
             await self._drives.settled()
 
     async def leave_in_twos(self) -> None:
-        """Two hosts, perhaps more than can be borne: nobody may be put out for it."""
+        """Keep two hosts offline, which may exceed the scheme's tolerance. Neither may be marked
+        out.
+        """
         if not self._drives.take_turn():
             return
         if await self._nemesis.alone():
@@ -84,22 +90,25 @@ class Absences:
         hosts = [host for host in world.nodes if world.mounts[host]]
         chosen = self._random.sample(hosts, min(2, len(hosts)))
         drives = [drive for host in chosen for drive in self._drives.of_host(host)]
-        self._nemesis.note("hosts away", " and ".join(chosen))
+        self._nemesis.note("hosts offline", " and ".join(chosen))
         for host in chosen:
             world.nodes[host].die(power=False)
         await asyncio.sleep(world.grace_seconds * 1.6)
-        world.ledger.may_go_out.update(drives)  # the second to come back is away alone
+        # the second to return is briefly the only one offline
+        world.ledger.may_go_out.update(drives)
         await asyncio.gather(*(self._nemesis.restart(host, at_once=True) for host in chosen))
         await self._take_back(drives)
 
     async def leave_while_etcd_is_unwell(self) -> None:
-        """For how long a host was away then, nobody knows."""
+        """Keep a host offline while etcd has no quorum. That time must not count as grace
+        period.
+        """
         world = self._world
         if not await self._nemesis.alone():
             return
         hosts = [host for host in world.nodes if world.mounts[host]]
         host = self._random.choice(hosts)
-        self._nemesis.note("host away unseen", host)
+        self._nemesis.note("host offline during etcd outage", host)
         world.nodes[host].die(power=False)
         await asyncio.sleep(LEASE_SECONDS)
         world.etcd.quorum, world.etcd.stays_unwell = False, True

@@ -1,4 +1,4 @@
-"""Simulated buckets that are deleted and created again through any gateway, and one with versions."""
+"""Simulated client calls that delete and recreate a bucket, and calls on a versioned bucket."""
 
 import asyncio
 import itertools
@@ -18,7 +18,10 @@ MAKE_SECONDS = 120.0
 
 
 async def remake_bucket(client: "Client") -> None:
-    """Empty the bucket and delete it: at that moment no key was there. Then make it again."""
+    """Empty, delete and recreate the bucket, then read it through another gateway.
+
+    A successful DeleteBucket is recorded as a read that found every key absent.
+    """
     world = client.world
     if world.remaking:
         return
@@ -40,7 +43,7 @@ async def remake_bucket(client: "Client") -> None:
                 world.history.acts.remove(look)
             if answer.status == 404:
                 break
-        if client.random.random() < 0.5:  # let others learn that it is not there
+        if client.random.random() < 0.5:  # let other gateways see that it is absent
             await asyncio.sleep(client.random.uniform(0.0, 0.5))
         await make_bucket(client)
         await client.put()
@@ -57,7 +60,7 @@ async def remake_bucket(client: "Client") -> None:
 
 
 async def make_bucket(client: "Client") -> None:
-    """Until it is there. The gateway may be dead or stand still for a while."""
+    """Create the bucket, retrying while the gateway is dead or paused."""
     end = client.world.loop.time() + MAKE_SECONDS
     answer = NOBODY
     while client.world.loop.time() < end:
@@ -65,11 +68,11 @@ async def make_bucket(client: "Client") -> None:
         if answer.status in (200, 409):
             return
         await asyncio.sleep(client.random.uniform(0.1, 2.0))
-    raise Wrong(f"the bucket could not be made again: {answer.status} {answer.code}")
+    raise Wrong(f"the bucket could not be recreated: {answer.status} {answer.code}")
 
 
 async def make_versioned(client: "Client") -> None:
-    """The bucket that keeps versions."""
+    """Create the bucket that has versioning enabled."""
     await client.send("PUT", f"/{VERSIONED}")
     body = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
     answer = await client.send("PUT", f"/{VERSIONED}?versioning", body, client.digest_of(body))
@@ -79,7 +82,7 @@ async def make_versioned(client: "Client") -> None:
 
 @dataclass(eq=False)
 class Version:
-    """One version that was asked for; `version_id` once it was answered."""
+    """An object version that a client wrote. `version_id` is set when the response arrives."""
 
     key: str
     etag: str
@@ -89,7 +92,7 @@ class Version:
 
 
 async def put_version(client: "Client") -> None:
-    """A new version of a key."""
+    """Write a new version of a random key."""
     body = client.body()
     key = client.key()
     version = Version(key, etag_of(body), client.world.loop.time())
@@ -102,7 +105,7 @@ async def put_version(client: "Client") -> None:
 
 
 async def get_version(client: "Client") -> None:
-    """One that was acknowledged, or the order of all of a key's."""
+    """Read a random acknowledged version, or check the order of its key's versions."""
     if not client.world.versions:
         return
     version = client.random.choice(client.world.versions)
@@ -118,7 +121,7 @@ async def get_version(client: "Client") -> None:
 
 
 async def check_versions(client: "Client", key: str) -> None:
-    """Every version acknowledged before is listed, and those that came one after the other so."""
+    """Check that all acknowledged versions of `key` are listed, and sequential writes in order."""
     known = [version for version in client.world.versions if version.key == key]
     answer = await client.send("GET", f"/{VERSIONED}?versions&prefix={key}&max-keys=1000")
     if answer.status != 200:
@@ -137,11 +140,10 @@ async def check_versions(client: "Client", key: str) -> None:
     for older, newer in itertools.pairwise(known):
         if older.returned < newer.called and places[older.version_id] < places[newer.version_id]:
             raise Wrong(
-                f"{key}: version {newer.version_id} is listed as older than what it followed"
+                f"{key}: version {newer.version_id} is listed as older than its predecessor"
             )
 
 
 async def check_all_versions(world: "World", client: "Client") -> None:
-    """Of every key."""
     for key in world.keys:
         await check_versions(client, key)

@@ -1,4 +1,4 @@
-"""Records which scenario or seed notices each removed rule."""
+"""Applies each mutation and reports which scenario or seed detects it."""
 
 import multiprocessing
 import sys
@@ -34,17 +34,22 @@ CAUGHT: dict[str, int] = {
     "recovery_stops_at_bad_records": 2,
     "empty_folders_are_adopted": 1,
 }
-"""By rule. Any change of the code may change a seed's course: where the named one notices nothing any
-more, the next of the same tilt are tried. Scenarios notice more rules, and whatever the course."""
+"""A seed that is known to detect each mutation.
+
+Any code change can alter a seed's run. If the listed seed detects nothing, the next seeds with the
+same profile are tried. Scenarios detect more mutations, and do not depend on chance.
+"""
 TRIES = 5
 SLIPS = ("TypeError", "AttributeError", "NameError", "ImportError", "KeyError", "RuntimeError")
-"""What is raised when a rule was not taken out but the code broken: that is not noticing it."""
+"""Exceptions that indicate a faulty mutation. They do not count as detecting it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """What became of a rule, or of a `whole` scenario with all rules in place. `seconds` are the
-    processor's."""
+    """The result of one run with a mutation, or without any if `mutation` is empty.
+
+    `seconds` is CPU time.
+    """
 
     rule: str
     who: str
@@ -55,11 +60,11 @@ class Row:
 
 
 Work = tuple[str, str, int]
-"""A rule ("": none), and the scenario, or else the seed."""
+"""A mutation name (empty for none), a scenario name, and the seed to run if that name is empty."""
 
 
 def run_broken(rule: str, seed: int) -> Verdict:
-    """One seed without that rule. In a process of its own."""
+    """Run one seed with a mutation applied. The caller must use a separate process."""
     broken = RULES[rule]
     if broken.tilt == DRIVE:
         return run_drive_seed(seed, lambda: broken.take_out(None))
@@ -67,8 +72,11 @@ def run_broken(rule: str, seed: int) -> Verdict:
 
 
 def rows(workers: int, rules: Collection[str], *, by_seeds: bool) -> Iterator[Row]:
-    """Every scenario with all rules in place, then without each of `rules` that it is written for; then
-    those that seeds notice: those that no scenario does, or `by_seeds` all of them."""
+    """Run the scenarios and seeds for the given mutations, and yield each result.
+
+    Every scenario runs unmodified, and once with each selected mutation that it targets. Seeds run
+    for the mutations that have no scenario, or with `by_seeds` for all that have a known seed.
+    """
     context = multiprocessing.get_context("fork")
     scripted = {rule for script in SCENARIOS.values() for rule in script.rules}
     works: list[Work] = [
@@ -105,8 +113,10 @@ def _row(work: Work) -> Row:
 
 
 def tell_all(workers: int, *, by_seeds: bool = False, every: int = 1) -> bool:
-    """Print the table; whether every rule was noticed, or says why it is not, and nothing else. `every`
-    so many, one rule is taken out."""
+    """Print which scenario or seed detects each mutation, or each Nth one if `every` is N.
+
+    Return True if all selected mutations were detected and all unmodified scenarios passed.
+    """
     rules = sorted(RULES)[::every]
     seconds, noticed, well = 0.0, set[str](), True
     for row in rows(workers, rules, by_seeds=by_seeds):
@@ -114,12 +124,12 @@ def tell_all(workers: int, *, by_seeds: bool = False, every: int = 1) -> bool:
         if not row.rule:
             if row.noticed:
                 well = False
-                print(f"{row.who}: FAILED with all rules in place: {row.seen}", flush=True)
+                print(f"{row.who}: FAILED without any mutation: {row.seen}", flush=True)
             continue
         if row.noticed:
             noticed.add(row.rule)
         well = well and row.noticed
-        word = "noticed" if row.noticed else "NOT NOTICED"
+        word = "noticed" if row.noticed else "NOT DETECTED"
         print(f"{row.rule}: {word} by {row.who}")
         print(f"    the rule: {RULES[row.rule].promise}")
         print(f"    seen after {row.operations} operations, {row.seconds:.1f} s: {row.seen[:160]}")
@@ -128,14 +138,14 @@ def tell_all(workers: int, *, by_seeds: bool = False, every: int = 1) -> bool:
         for name in promise.rules:
             if name in rules and name not in noticed:
                 well = False
-                print(f"NOT NOTICED: {name} ({promise.sentence})")
+                print(f"NOT DETECTED: {name} ({promise.sentence})")
         if promise.otherwise:
-            print(f"not taken out: {promise.sentence}: {promise.otherwise}")
+            print(f"no mutation: {promise.sentence}: {promise.otherwise}")
     for name in sorted(set(rules) - noticed):
         well = False
-        print(f"NOT NOTICED: {name}")
+        print(f"NOT DETECTED: {name}")
     print(
-        f"{len(noticed)} of {len(rules)} rules were noticed when they were taken out;"
-        f" {len(SCENARIOS)} scenarios, {seconds:.0f} s"
+        f"{len(noticed)} of {len(rules)} mutations were detected; {len(SCENARIOS)} scenarios, "
+        f"{seconds:.0f} s"
     )
     return well

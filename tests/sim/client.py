@@ -1,4 +1,4 @@
-"""A client of the simulated store: sends requests and records the history of each key."""
+"""The simulated HTTP connection between a client and the gateways."""
 
 import asyncio
 import hashlib
@@ -17,7 +17,7 @@ from tests.sim.members import GatewayLife
 
 REQUEST_TIMEOUT_SECONDS = 60.0
 BODY_SECONDS = 25.0
-"""What was replaced meanwhile can be read for so long, and a little more."""
+"""How long a replaced object must stay readable. A body that fails sooner is a violation."""
 
 
 _LOST = str(to_s3_error(BlobDamaged())).encode()
@@ -25,7 +25,7 @@ _LOST = str(to_s3_error(BlobDamaged())).encode()
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """Status 0: the connection broke, or nobody answered."""
+    """An HTTP response. Status 0 means that the connection broke or the request timed out."""
 
     status: int
     headers: dict[str, str]
@@ -42,17 +42,17 @@ class Answer:
 
     @property
     def is_lost(self) -> bool:
-        """Too few shards are left though no drive is away."""
+        """Whether the response reports that too few shards remain although no drive is offline."""
         return _LOST in self.body
 
 
 NOBODY = Answer(0, {}, b"")
 _STATUSES = {error.code: error.status for error in ErrorCode}
-"""Of errors that came after the head."""
+"""HTTP status by S3 error code, for errors that arrive in the body after the headers were sent."""
 
 
 class SentBody:
-    """A request's body as HTTP frames it."""
+    """A request body with the interface that the HTTP server gives to the gateway."""
 
     def __init__(self, data: bytes, gate: asyncio.Event | None = None) -> None:
         self._gate = gate
@@ -87,13 +87,13 @@ class SentBody:
 
 
 class Connection:
-    """Sends one request after the other, each to the gateway it is told."""
+    """Sends one client's requests, each to the gateway that the caller chooses."""
 
     def __init__(self, process: Process) -> None:
         self._process = process
         self._requests = 0
         self.gate: asyncio.Event | None = None
-        """Bodies are sent when it opens."""
+        """If set, request bodies are held back until this event fires."""
 
     async def send(
         self,
@@ -105,7 +105,7 @@ class Connection:
         *,
         pace: float = 0.0,
     ) -> Answer:
-        """One request and its whole answer, taken with a pause of `pace` seconds a piece."""
+        """Send a request and read the whole response, pausing `pace` seconds after each chunk."""
         if gateway.app is None or not gateway.process.alive:
             await asyncio.sleep(0.01)
             return NOBODY
@@ -156,8 +156,8 @@ async def _serve(
     except ClientDisconnected:
         pass
     except BlobUnavailable:
-        pass  # too many drives are away
-    except Exception as error:  # an error within a body cuts the connection
+        pass  # too many drives are offline
+    except Exception as error:  # an error in the body closes the connection
         if gateway.process.loop.time() - began < BODY_SECONDS:
             gateway.cut_bodies.append(f"{http.method} {http.target!r}: {error!r}")
     finally:
@@ -179,16 +179,16 @@ async def _whole(response: S3Response, pace: float) -> bytes:
             await asyncio.sleep(pace)
     data = b"".join(parts)
     if response.body.size_bytes not in (len(data), UNSIZED):
-        raise RuntimeError("a body of another length than it said")
+        raise RuntimeError("the body's length differs from its declared length")
     return data
 
 
 def etag_of(data: bytes) -> str:
-    """Of a body put in one piece."""
+    """Return the ETag of an object that was written with a single PUT."""
     return hashlib.md5(data, usedforsecurity=False).hexdigest()
 
 
 def etag_of_parts(parts: Sequence[bytes]) -> str:
-    """Of a multipart upload."""
+    """Return the ETag of a multipart object with these parts."""
     digests = b"".join(hashlib.md5(part, usedforsecurity=False).digest() for part in parts)
     return f"{hashlib.md5(digests, usedforsecurity=False).hexdigest()}-{len(parts)}"

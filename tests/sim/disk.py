@@ -1,12 +1,12 @@
 """A simulated disk that loses unflushed data in a crash.
 
-Bytes count as stored once their file was flushed, names once their directory was. At a power cut
-everything else is lost, or kept in part, as the seed will have it: of unflushed writes any subset,
-each perhaps torn; of unflushed names any subset. Flushing a file does not flush its name, and
-fdatasync of a directory flushes nothing.
+Data is durable once its file is flushed, and a name once its directory is flushed. At a power cut
+the seed decides what else survives: any subset of the unflushed writes, each possibly torn, and any
+subset of the unflushed names. Flushing a file does not flush its name, and fdatasync of a directory
+flushes nothing.
 
-SQLite keeps the drives' indexes in real files. Of one that was flushed whole comes back what was flushed last,
-or all that was written since; of another perhaps nothing, or something damaged.
+SQLite keeps the drive indexes in real files. A fully flushed index comes back either as last
+flushed or with all later writes. Any other index may come back missing or corrupt.
 """
 
 import errno
@@ -29,7 +29,7 @@ SECTOR_SIZE_BYTES = 512
 
 @dataclass(eq=False)
 class Inode:
-    """A file or directory: as the running machine sees it, and as the disk would have it."""
+    """A file or directory, in both its cached state and its durable (`stored`) state."""
 
     number: int
     folder: bool
@@ -40,10 +40,12 @@ class Inode:
     stored_names: dict[str, "Inode"] = field(default_factory=dict)
     links: int = 1
     forgotten: list[tuple[int, int]] = field(default_factory=list)
-    """Where a flush failed: the machine shows what was written there, and will not write it again."""
+    """Ranges (offset, length) whose flush failed. They stay in the cache but are never written
+    back.
+    """
 
     def written(self, offset: int, data: bytes) -> None:
-        """What is written there anew is stored anew."""
+        """Record an unflushed write. Overwritten ranges of a failed flush become dirty again."""
         self.writes.append((offset, data))
         end, left = offset + len(data), []
         for at, length in self.forgotten:
@@ -54,7 +56,7 @@ class Inode:
         self.forgotten = [(at, length) for at, length in left if length > 0]
 
     def as_flushed(self) -> bytes:
-        """What the disk has after a flush that succeeds."""
+        """Return the contents that are durable after a successful flush."""
         if not self.forgotten:
             return bytes(self.data)
         data, before = bytearray(self.data), self.stored.ljust(len(self.data), b"\0")
@@ -72,7 +74,7 @@ class Status:
 
 
 def flush_label(operation: str, path: str) -> str:
-    """Names a flush in the code by the function that wants it and the kind of thing flushed."""
+    """Return a label for a flush: the calling function, the operation and the path pattern."""
     between = {
         "fsync",
         "fdatasync",
@@ -95,7 +97,10 @@ def flush_label(operation: str, path: str) -> str:
 
 
 class SimFiles:
-    """In memory; deterministic for a seed. `root` holds what SQLite insists on keeping itself."""
+    """An in-memory file layer that is deterministic for a seed.
+
+    `root` is a real directory for the files that SQLite opens itself.
+    """
 
     def __init__(self, root: Path, seed: int) -> None:
         self._numbers = itertools.count(1)
@@ -105,20 +110,23 @@ class SimFiles:
         self._fds: dict[int, tuple[Inode, str]] = {}
         self._next_fd = itertools.count(100)
         self._index_images: dict[str, dict[str, bytes]] = {}
-        """What is stored of an index: its files by suffix."""
+        """The durable contents of each index's files, by index path and file suffix."""
         self._logs_flushed: set[str] = set()
         self.ordered: set[str] = set()
-        """Indexes whose writes SQLite orders: others come back whole only if they were closed and not opened
-        since."""
+        """Indexes whose writes SQLite orders. Any other index is certain to survive a crash only if
+        it was closed and not reopened.
+        """
         self.skipped = ""
         self.labels: set[str] = set()
         self.operations_left: int | None = None
         self.fault: Callable[[str, str], None] = lambda operation, path: None
         self.free_bytes = 1 << 40
         self.failing_flushes = 0
-        """So many flushes of segments will fail, and lose what they were to store."""
+        """Number of upcoming segment flushes that fail and lose their data."""
         self._untold: set[int] = set()
-        """Descriptors that were open when a flush failed: each learns of it once, as on Linux."""
+        """Descriptors that were open when a flush failed. Each reports the error once, as on
+        Linux.
+        """
 
     # -- the file layer ----------------------------------------------------------------------
 
@@ -236,15 +244,15 @@ class SimFiles:
     def sqlite_path(self, path: str) -> str:
         return str(self._root / path.strip("/").replace("/", "_"))
 
-    # -- what tests do to it -------------------------------------------------------------------
+    # -- fault injection -----------------------------------------------------------------------
 
     def flip_bit(self, path: str, offset: int) -> None:
-        """Decay."""
+        """Flip a bit in the cached contents of a file."""
         inode = self._find(path)
         inode.data[offset] ^= 1
 
     def flip_stored_bit(self, path: str, offset: int) -> None:
-        """Decay, on the disk and in what the machine sees."""
+        """Flip a bit in both the cached and the durable contents of a file."""
         inode = self._find(path)
         inode.data[offset] ^= 1
         if len(inode.stored) > offset:
@@ -253,7 +261,7 @@ class SimFiles:
             inode.stored = bytes(stored)
 
     def remove_tree(self, path: str) -> None:
-        """A folder vanishes."""
+        """Remove a directory and its contents, even if files in it are open."""
         folder, name = self._parent(path)
         gone = [folder.names.pop(name)]
         while gone:
@@ -262,7 +270,7 @@ class SimFiles:
             gone += inode.names.values()
 
     def crash(self) -> None:
-        """The power goes; what comes back is what was stored, and some of the rest."""
+        """Simulate a power cut: keep the durable state and a random part of the unflushed state."""
         self._fds.clear()
         self._untold.clear()
         self.operations_left = None
@@ -305,7 +313,7 @@ class SimFiles:
         inode.names, inode.stored_names = names, dict(names)
 
     def _crash_index(self, folder: str) -> None:
-        """SQLite's file was never flushed, except when the drive says that it was closed whole."""
+        """Roll back, remove or corrupt an index at random. A cleanly closed index stays intact."""
         path = self.sqlite_path(f"/{folder}/{INDEX_NAME}")
         clean = CLEAN_MARKER_NAME in self._top.names[folder].names
         fate = self._random.random()
@@ -322,7 +330,7 @@ class SimFiles:
                 file.write(self._random.randbytes(3000))
 
     def _flush_index(self, path: str) -> None:
-        """The log first: what the file holds may need it."""
+        """Make an index durable. Its write-ahead log must be flushed before the database file."""
         index = self.sqlite_path(path).removesuffix("-wal")
         if path.endswith("-wal") and index not in self._index_images:
             self._logs_flushed.add(index)
@@ -343,7 +351,7 @@ class SimFiles:
             Path(path + suffix).unlink(missing_ok=True)
 
     def _reachable(self) -> list[Inode]:
-        """Every inode that a name may lead to, before or after a crash."""
+        """Return every inode that has a cached or a durable name."""
         seen: dict[int, Inode] = {}
         left = [self._top]
         while left:
@@ -354,7 +362,7 @@ class SimFiles:
                 left += inode.stored_names.values()
         return list(seen.values())
 
-    # -- below ---------------------------------------------------------------------------------
+    # -- internals -----------------------------------------------------------------------------
 
     def _flush(self, operation: str, fd: int) -> None:
         inode, path = self._fds[fd]
@@ -386,7 +394,7 @@ class SimFiles:
     def _step(self, operation: str, path: str) -> None:
         if self.operations_left is not None:
             if self.operations_left == 0:
-                raise OSError(errno.EIO, "the power is gone")
+                raise OSError(errno.EIO, "the power is off")
             self.operations_left -= 1
         self.fault(operation, path)
 

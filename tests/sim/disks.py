@@ -1,4 +1,4 @@
-"""Simulated drives that can move between nodes."""
+"""The disks of the cluster simulation, which can be moved between hosts."""
 
 import asyncio
 import errno
@@ -19,7 +19,7 @@ T = TypeVar("T")
 
 
 class Looking:
-    """While it is entered, reading is no work of the cluster's: no fault strikes, nothing counts."""
+    """A context in which checks read the disks without triggering faults or counting as I/O."""
 
     now = False
 
@@ -31,7 +31,7 @@ class Looking:
 
 
 class Disk(SimFiles):
-    """One drive. It outlives the processes that use it."""
+    """One simulated disk. Its contents outlive the processes that use it."""
 
     def __init__(self, folder: Path, seed: int, name: str) -> None:
         super().__init__(folder, seed)
@@ -56,27 +56,27 @@ class Disk(SimFiles):
         if Looking.now:
             return
         if self.errno:
-            raise OSError(self.errno, "the drive errs")
+            raise OSError(self.errno, "injected drive error")
         super()._step(operation, path)
 
     def lose_power(self, *, wholly: bool = False) -> None:
-        """What was not flushed may be gone, or is, wholly."""
+        """Cut the power. Unflushed writes are lost at random, or all of them with `loses_all`."""
         if wholly:
             for inode in self._reachable():
                 inode.writes.clear()
         self.crash()
 
     def forget_descriptors(self) -> None:
-        """The process that had them is gone."""
+        """Drop the open descriptors of a process that has died."""
         self._fds.clear()
 
     def decay(self, path: str, offset: int) -> None:
-        """A bit flips, on the disk and in what the machine sees."""
+        """Flip a bit in both the cached and the durable contents of a file."""
         self.flip_stored_bit(path, offset)
 
 
 class MountedFiles:
-    """The file layer of one node process: paths lead to the disk of their first name."""
+    """The file layer of one node process. The first component of a path selects the disk."""
 
     def __init__(self, process: Process, disks: dict[str, Disk]) -> None:
         self.process = process
@@ -90,12 +90,12 @@ class MountedFiles:
         if Looking.now:
             return
         if not self.process.alive:
-            raise OSError(errno.EIO, "the process is gone")
+            raise OSError(errno.EIO, "the process is dead")
         if self.operations_left is not None:
             if self.operations_left <= 0:
                 self.operations_left = None
                 self.on_power_gone()
-                raise OSError(errno.EIO, "the power is gone")
+                raise OSError(errno.EIO, "the power is off")
             self.operations_left -= 1
 
     def _disk(self, path: str) -> Disk:
@@ -180,12 +180,12 @@ class MountedFiles:
         return self.disks[path.strip("/").split("/")[0]].sqlite_path(path)
 
     def disk_of(self, fd: int) -> Disk | None:
-        """Which disk a descriptor leads to; None once it is closed."""
+        """Return the disk that a descriptor refers to, or None if the descriptor is closed."""
         return self._fds.get(fd, (None, 0))[0]
 
 
 class DelayedFlusher:
-    """Flushes take time; what was written is stored only when one ends."""
+    """A flusher whose flushes take virtual time. Data becomes durable only when a flush ends."""
 
     def __init__(self, files: MountedFiles, process: Process) -> None:
         self._files = files
@@ -206,7 +206,7 @@ class DelayedFlusher:
         error = None
         try:
             if self._files.disk_of(fd) is None:
-                raise OSError(errno.EBADF, "closed meanwhile")
+                raise OSError(errno.EBADF, "closed during the flush")
             if whole:
                 self._files.fsync(fd)
             else:
@@ -216,12 +216,15 @@ class DelayedFlusher:
         flush.end(position, error)
 
     def close(self) -> None:
-        """Nothing is held."""
+        """Do nothing: the flusher holds no resources."""
 
 
 class LateOffload(InlineOffload):
-    """Mostly at once; else as by threads that are busy: the work is done late, or its end is heard of late,
-    and other things happen in between. An index is made anew for as long as a large drive needs."""
+    """Runs work inline most of the time, and otherwise imitates a busy thread pool.
+
+    Delayed work either starts late or delivers its result late, so that other events can happen in
+    between. An index rebuild may take as long as it does on a large drive.
+    """
 
     def __init__(self, process: Process) -> None:
         self._process = process

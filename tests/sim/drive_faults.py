@@ -28,11 +28,11 @@ if TYPE_CHECKING:
     from tests.sim.world import World
 
 SETTLE_SECONDS = 400.0
-"""A lost drive's shards are rebuilt within so long, whatever else goes on."""
+"""Time limit for rebuilding a lost drive's shards, even while other faults are injected."""
 
 
 class DriveFaults:
-    """Strikes at drives. One drive at a time is destroyed or being moved."""
+    """Injects drive faults. Only one drive at a time is destroyed, drained or replaced."""
 
     def __init__(self, world: "World", nemesis: "Nemesis") -> None:
         self._world = world
@@ -40,12 +40,14 @@ class DriveFaults:
         self._random = random.Random(f"drives {world.seed}")
         self._busy = False
         self._gone: set[DriveId] = set()
-        """Lost or pulled. Their records outlive them by a lease, and are not those of new drives."""
+        """Lost and removed drives. Their records remain until a lease expires, and must not be
+        mistaken for new drives.
+        """
         self._operator = EtcdClient(world.etcd, world.process("operator"))
         self.flipped: list[tuple[DriveId, object]] = []
 
     def strikes(self) -> list[Callable[[], Coroutine[Any, Any, None]]]:
-        """All of them."""
+        """Return the faults that this class can inject."""
         return [
             self.flip_bits,
             self.err,
@@ -58,20 +60,20 @@ class DriveFaults:
         ]
 
     def take_turn(self) -> bool:
-        """Whether nobody else destroys, drains or replaces a drive now."""
+        """Try to take the exclusive right to destroy, drain or replace a drive."""
         if self._busy:
             return False
         self._busy = True
         return True
 
     def end_turn(self) -> None:
-        """Others may."""
+        """Release the right that `try_lock` took."""
         self._busy = False
 
-    # -- what decays -----------------------------------------------------------------------------
+    # -- corruption ------------------------------------------------------------------------------
 
     async def flip_bits(self) -> None:
-        """One shard decays, of a blob that can bear it."""
+        """Flip a bit in one shard of a blob that has a shard to spare."""
         world = self._world
         if self._busy:
             return
@@ -84,7 +86,7 @@ class DriveFaults:
                 ref = used.get(shard.blob)
                 if ref is None or not entry.length or len(held.get(shard.blob, {})) <= ref.k:
                     continue
-                # Anywhere: in the bytes, the envelope, or what says whose they are.
+                # The bit may be in the data, the envelope, or the record's header or footer.
                 frame = HEADER_SIZE_BYTES if entry.segment else FOOTER_SIZE_BYTES
                 at = self._random.randrange(entry.length + entry.envelope_length + frame)
                 at += entry.offset
@@ -95,15 +97,14 @@ class DriveFaults:
                 return
 
     async def scrub(self) -> None:
-        """What nobody has read since it decayed is found by a look at it, once all drives know again what
-        they hold."""
+        """Wait for index rebuilds, then make the nodes verify every shard that was corrupted."""
 
         async def recovering() -> str | None:
             return next(
                 (drive.root for drive in self._drives() if drive.health.is_rebuilding), None
             )
 
-        await self._world.until("the indexes are made anew", recovering, SETTLE_SECONDS)
+        await self._world.until("the indexes are rebuilt", recovering, SETTLE_SECONDS)
         for drive_id, shard in self.flipped:
             for life in self._world.nodes.values():
                 if life.node is None or not life.process.alive:
@@ -119,14 +120,14 @@ class DriveFaults:
             for drive in life.node._drives.values()
         ]
 
-    # -- what errs -------------------------------------------------------------------------------
+    # -- errors ----------------------------------------------------------------------------------
 
     async def err(self) -> None:
-        """A drive answers with errors for a while; what it holds is kept."""
+        """Make a drive return I/O errors for a while, without losing its contents."""
         disk = self._nemesis.take_disk()
         if disk is None:
             return
-        self._nemesis.note("drive errs", disk.name)
+        self._nemesis.note("drive errors", disk.name)
         disk.errno = errno.EIO
         await asyncio.sleep(self._random.uniform(0.5, 6.0))
         disk.errno = 0
@@ -155,7 +156,7 @@ class DriveFaults:
         self._nemesis.give_back(disk)
 
     async def jump_clock(self) -> None:
-        """The wall clock of a process jumps; its monotonic one does not."""
+        """Shift the wall clock of a random process. Its monotonic clock is unaffected."""
         world = self._world
         processes = [gateway.process for gateway in world.gateways]
         processes += [keeper.process for keeper in world.keepers]
@@ -164,10 +165,10 @@ class DriveFaults:
         self._nemesis.note("clock jumps", process.name)
         process.wall_offset_seconds += self._random.choice([-3600.0, -20.0, 20.0, 3600.0])
 
-    # -- what moves ------------------------------------------------------------------------------
+    # -- moved and replaced drives ---------------------------------------------------------------
 
     async def move(self) -> None:
-        """A drive is carried to another host: both nodes are restarted."""
+        """Move a drive to another host, and restart the nodes of both hosts."""
         world = self._world
         hosts = self._nemesis.take_hosts(2)
         if hosts is None:
@@ -187,7 +188,7 @@ class DriveFaults:
             await self._nemesis.restart(host)
 
     async def lose_drive(self) -> None:
-        """A drive is lost for good, and another takes its place."""
+        """Destroy a drive and replace it with a new one."""
         world = self._world
         if not self.take_turn():
             return
@@ -218,7 +219,7 @@ class DriveFaults:
             self.end_turn()
 
     async def drain_and_return(self) -> None:
-        """A drive is emptied and taken in again, or forgotten and pulled: then nothing is lost with it."""
+        """Drain a drive, then either add it again or remove it physically. No data may be lost."""
         if not self.take_turn():
             return
         try:
@@ -247,12 +248,15 @@ class DriveFaults:
             self.end_turn()
 
     async def _pull(self, drive: DriveId, name: str) -> bool:
-        """Take a forgotten drive away and put a new one in; False when its host is busy. What the
-        map has forgotten may go: nothing in use may lie there alone."""
+        """Swap a drive that has left the map for a new one. Return False if its host is busy.
+
+        A removed drive must not hold the only copy of a shard that is in use.
+        """
         world = self._world
         if alone := world.ledger.only_on(drive):
             world.problems.append(
-                f"drive {drive.hex()} is not in the map any more, and has alone: {', '.join(alone[:5])}"
+                f"drive {drive.hex()} has left the map but holds the only copy of: "
+                f"{', '.join(alone[:5])}"
             )
             return True
         host = self._nemesis.take_host()
@@ -272,22 +276,24 @@ class DriveFaults:
         return True
 
     def of_host(self, host: str) -> list[DriveId]:
-        """The drives whose disks are there, also those that err just now."""
+        """Return the drives that are mounted on `host`, including drives that are failing."""
         found = [self._identity(name) for name in self._world.mounts[host]]
         return [drive for drive in found if drive is not None]
 
     async def in_state(self, state: DriveState) -> set[DriveId]:
-        """Drives to which the map gives it."""
+        """Return the drives that have `state` in the current map."""
         now, _ = await patiently(MapStore(self._operator).current)
         return {drive.drive_id for drive in now.drives if drive.state is state}
 
     async def too_thin(self) -> bool:
-        """Whether some blob could not bear one drive less."""
+        """Return whether some blob would become unreadable if it lost one more shard."""
         used, held = await used_blobs(self._world), held_shards(self._world)
         return any(len(held.get(blob, {})) <= ref.k for blob, ref in used.items())
 
     def _identity(self, name: str) -> DriveId | None:
-        """Who lies on that disk, whether or not it errs or its node is up; None when it is new."""
+        """Return a disk's drive ID, or None for a new disk. Works while the disk or node is
+        down.
+        """
         with Looking():
             identity = read_identity(self._world.disks[name], f"/{name}")
         return None if identity is None else identity.drive
@@ -295,8 +301,11 @@ class DriveFaults:
     async def change(
         self, edit: Callable[..., object], *, fresh: bool = False, insists: bool = False
     ) -> bool:
-        """Change the map as an operator would, trying for a while; a refusal is final unless he
-        `insists`, or waits for a `fresh` drive to register."""
+        """Change the map as an operator would, with retries. Return whether the change was applied.
+
+        A rejected change is retried only with `insists`, or with `fresh`, which also waits for a
+        new drive to register.
+        """
         maps = MapStore(self._operator)
         for _ in range(60):
             try:
@@ -319,7 +328,7 @@ class DriveFaults:
         return False
 
     async def settled(self) -> None:
-        """Until the moves of the last change are done."""
+        """Wait up to `SETTLE_SECONDS` until all moves are done and every blob has a spare shard."""
         maps = MapStore(EtcdClient(self._world.etcd, self._operator._process))
         end = self._world.loop.time() + SETTLE_SECONDS
         while self._world.loop.time() < end:

@@ -1,4 +1,4 @@
-"""Random work on one simulated drive, with errors and crashes."""
+"""A simulation of random sequential operations on one drive, with I/O errors and crashes."""
 
 import asyncio
 import os
@@ -64,7 +64,7 @@ class SimRandomness:
 
 
 class Loss(AssertionError):
-    """An acknowledged shard is not there."""
+    """The drive lost an acknowledged shard or its identity."""
 
 
 def body_of(data: bytes) -> bytes:
@@ -80,7 +80,9 @@ def envelope_of(shard: ShardId, body: bytes) -> bytes:
 
 
 class HoldingOffload(InlineOffload):
-    """Works at once, but for what is named by a part of its name: that waits until it is let go."""
+    """Runs work inline, except that work whose qualified name contains `held` waits for
+    `release`.
+    """
 
     def __init__(self) -> None:
         self.held = ""
@@ -111,7 +113,7 @@ class HoldingOffload(InlineOffload):
 
 
 def one_drive(expected: DriveId | None, *, segment_size_bytes: int) -> NodeConfig:
-    """A node whose files are small, so that it soon needs new ones."""
+    """Return the configuration of a one-drive node with small files, so that they fill quickly."""
     return NodeConfig(
         CLUSTER,
         1,
@@ -123,7 +125,7 @@ def one_drive(expected: DriveId | None, *, segment_size_bytes: int) -> NodeConfi
 
 
 class World:
-    """One drive, its life and deaths, and what was acknowledged."""
+    """A node with one simulated drive, and a record of the operations that it acknowledged."""
 
     def __init__(self, folder: Path, seed: int) -> None:
         self.random = random.Random(seed)
@@ -139,7 +141,9 @@ class World:
         self.node: Node
 
     async def open(self, *, lives_on: bool = True) -> None:
-        """`lives_on`: long enough to write down that the index was made anew."""
+        """Start the node. With `writes_back`, also write back the index, which records a
+        rebuild.
+        """
         self.node = await Node.open(
             one_drive(self.expected, segment_size_bytes=48 << 10),
             self.files,
@@ -152,7 +156,7 @@ class World:
             cpu_pressure=no_cpu_pressure,
         )
         for _ in range(3):
-            await asyncio.sleep(0)  # an index that must be rebuilt is, at once
+            await asyncio.sleep(0)  # lets a pending index rebuild finish
         if lives_on:
             await self.write_back()
         (report,) = self.node.reports()
@@ -161,7 +165,7 @@ class World:
         self.expected = report.drive
 
     async def die(self) -> None:
-        """The process ends without a word."""
+        """Kill the node without a clean shutdown."""
         self.node._committer._task.cancel()
         await asyncio.sleep(0)
         for drive in list(self.node._supervisor.drives.values()):
@@ -180,13 +184,13 @@ class World:
     async def put(self) -> None:
         count = self.random.randint(1, 5)
         made = [self.make(self.random.choice([0, 10, 900, 5000])) for _ in range(count)]
-        if self.kept and self.random.random() < 0.2:  # a repair writes what is there already
+        if self.kept and self.random.random() < 0.2:  # a repair rewrites an existing shard
             shard = self.random.choice(sorted(self.kept, key=lambda s: (s.blob, s.index)))
             made.append((shard, self.kept[shard], envelope_of(shard, self.kept[shard])))
         await self.put_all(made)
 
     async def put_all(self, made: list[tuple[ShardId, bytes, bytes]]) -> None:
-        """Store (shard, body, envelope) of each by one call."""
+        """Store the given (shard, body, envelope) tuples in one call."""
         assert self.expected is not None
         puts, payload, at = [], [], 0
         for shard, body, envelope_bytes in made:
@@ -229,7 +233,7 @@ class World:
                 self.gone.add(shard)
 
     async def decay(self) -> None:
-        """A bit of some record flips; its shard is lost, and no other."""
+        """Flip a bit in a random record. Only that record's shard may be lost."""
         assert self.expected is not None
         drive = self.node._supervisor.drives.get(self.expected)
         shard = self.random.choice(sorted(self.kept or [None], key=repr))
@@ -243,29 +247,29 @@ class World:
         self.tried.pop(shard, None)
 
     async def fail_a_flush(self) -> None:
-        """A flush fails, and what it was to store is lost, whoever flushes again."""
+        """Make one flush fail. Its data is lost, even if the file is flushed again."""
         self.files.failing_flushes = 1
         tried = dict(self.tried)
         await self.put()
         self.files.failing_flushes = 0
-        # The machine goes on showing what the disk has not, and nobody can tell.
+        # The cache keeps serving data that the disk lacks, and no process can detect that.
         self.tried = {s: body for s, body in self.tried.items() if s in tried or s in self.kept}
         for _ in range(3):
             await self.tend()
 
     async def vanish(self) -> None:
-        """The folder is removed, and an empty one is in its place: nobody may write there."""
+        """Replace the drive's directory with an empty one, and check that no write is accepted."""
         self.files.remove_tree("/drive1")
         self.files.mkdir("/drive1")
         self.kept.clear()
         self.gone.clear()
         await self.put()
         if self.kept:
-            raise Loss("a drive that is gone has acknowledged shards")
+            raise Loss("a missing drive acknowledged shards")
         await self.die()
         await self.open()
         if self.node.reports()[0].condition is not DriveCondition.MISSING:
-            raise Loss("an empty folder was taken for the drive")
+            raise Loss("an empty directory was mistaken for the drive")
 
     async def write_back(self) -> None:
         for drive in list(self.node._supervisor.drives.values()):
@@ -277,7 +281,9 @@ class World:
         await self.node.run_maintenance()
 
     async def check(self, *, deletes_hold: bool) -> None:
-        """Everything acknowledged reads back, and is what it was."""
+        """Check that all acknowledged shards are intact, and with `deletes_hold` that deletes
+        persist.
+        """
         assert self.expected is not None
         (report,) = self.node.reports()
         if self.expected not in self.node._supervisor.drives:
@@ -292,10 +298,10 @@ class World:
             for shard in self.gone:
                 assert await self.node.stat([(self.expected, shard)]) == (Outcome.MISSING,)
         else:
-            self.gone.clear()  # deletes are not flushed: what comes back is left to the sweep
+            self.gone.clear()  # deletes are not flushed; the sweep removes shards that reappear
 
     async def keep_what_is_seen(self) -> None:
-        """What a new process shows to readers must stay, though nobody had an answer."""
+        """Require unacknowledged shards to be durable once a restarted node has served them."""
         assert self.expected is not None
         for shard, body in self.tried.items():
             (got,) = await self.node.get([GetShard(self.expected, shard, 0, 1 << 20)])
@@ -315,7 +321,7 @@ class World:
         await self.check(deletes_hold=kind != "power")
 
     async def be_born(self) -> None:
-        """The first start, which the power may cut short."""
+        """Start the node for the first time, with random power cuts during initialization."""
         while self.random.random() < 0.7:
             self.files.operations_left = self.random.randint(0, 24)
             await self.open()
@@ -326,8 +332,11 @@ class World:
         await self.open()
 
     async def live(self, steps: int, *, troubled: bool = False, vanishes: bool = False) -> None:
-        """Work, interrupted now and then; in a troubled life often, over files most of all, and by
-        what drives do."""
+        """Run random operations with occasional crashes.
+
+        A `harsh` run crashes more often, writes more file shards, and adds failed flushes and bit
+        flips. With `vanishes`, the drive's directory is removed at the end.
+        """
         await self.be_born()
         work = [
             self.put,
@@ -373,7 +382,7 @@ def lose_indexes(folder: Path) -> None:
 
 
 def live(folder: Path, seed: int, *, skipped: str = "", troubled: bool | None = None) -> World:
-    """One whole life; one in three is a troubled one, every second ends with the drive gone."""
+    """Run one seed. Every third seed is harsh, and every second ends by removing the drive."""
     folder.mkdir()
     world = World(folder, seed)
     world.files.skipped = skipped

@@ -1,7 +1,8 @@
-"""The cluster's etcd in the simulator: the memory metastore behind an unreliable network.
+"""The simulated etcd: the in-memory metastore behind an unreliable network.
 
-Majority semantics: what was applied stays applied, whoever asks. While there is no quorum nothing is
-answered. A transaction whose answer is lost was applied, was not, or will be a little later.
+An applied transaction stays applied and is visible to all clients. No request succeeds while there
+is no quorum. A transaction whose response is lost may have been applied, may never be, or may be
+applied a little later.
 """
 
 import asyncio
@@ -30,26 +31,34 @@ from tests.sim.network import Network
 
 T = TypeVar("T")
 Backup = tuple[int, list[KeyValue]]
-"""A revision, and what was there."""
+"""A revision and the key-value pairs at that revision."""
 
 NAME = "etcd"
 LATE_SECONDS = 3.0
-"""How late a transaction may be applied whose answer was lost."""
+"""Maximum delay before a transaction with a lost response is applied."""
 CALL_SECONDS = 5.0
 
 
 @dataclass(eq=False, slots=True)
 class Ambush:
-    """What befalls the next process that sends a transaction, or a read, whose label begins with `label`.
+    """A one-shot fault for the next transaction or read whose label starts with `label`.
 
-    Fates: `still` the process stands still before it is sent, `still after` when the answer comes;
-    `lost` it is applied and the answer lost, `never came` it is not even applied, and in both cases
-    the process stands still before it goes on; `lost all` so are all its answers for so long, or
-    they never come; `unanswered` the same, but this one is applied;
-    `killed` the process dies after it was applied, `killed before` before it is sent; `held` it is
-    on its way until `released`, `held after` so is the answer, and the process goes on meanwhile;
-    `astray` the connection breaks at once, and it comes when it is `released` all the same; `late`
-    it comes then, and the answer after it, whatever befalls the process meanwhile.
+    Only processes whose name starts with `process_prefix` trigger the trap. The effects are:
+
+    `pause` and `pause after` pause the process for `seconds`, before the request is sent or when
+    the response arrives. `held` and `held after` delay the request or the response until `released`
+    is set, while the process keeps running.
+
+    `lost` applies the transaction and loses the response, and `dropped` does not apply it. Both
+    pause the process afterwards. `lost all` loses all responses for `seconds` and drops some of the
+    transactions. `lost all, first applied` does the same but always applies the first one.
+
+    `killed before` and `killed` kill the process before the transaction is sent or after it is
+    applied.
+
+    `disconnected` breaks the connection at once, but applies the transaction when `released` is
+    set. `late` applies it when `released` is set and then responds, whatever has happened to the
+    process.
     """
 
     label: str
@@ -61,7 +70,9 @@ class Ambush:
 
 
 def writes_of(txn: Txn) -> Iterator[Operation]:
-    """All that a transaction writes if its outer compares hold, nested ones included."""
+    """Yield the writes of a transaction's success branch, including those of nested
+    transactions.
+    """
     for operation in txn.success:
         if isinstance(operation, Txn):
             yield from writes_of(operation)
@@ -70,7 +81,7 @@ def writes_of(txn: Txn) -> Iterator[Operation]:
 
 
 def label_of(txn: Txn) -> str:
-    """What a transaction is for."""
+    """Classify a transaction by the keys that it writes, so that traps can match it."""
     writes = list(writes_of(txn))
     put = {write.key[:2] for write in writes if isinstance(write, Put)}
     gone = {write.key[:2] for write in writes if isinstance(write, DeleteRange)}
@@ -101,7 +112,7 @@ def label_of(txn: Txn) -> str:
 
 
 class Etcd:
-    """The store itself, and how well it is."""
+    """The state of the simulated etcd, and the faults that currently affect it."""
 
     def __init__(self, process: Process, network: Network) -> None:
         self.process = process
@@ -109,23 +120,25 @@ class Etcd:
         self.store = _made(process, 1)
         self.quorum = True
         self.stays_unwell = False
-        """A long outage: a short one that ends within it does not end it."""
+        """Set during a long outage, so that a short overlapping outage does not restore the
+        quorum.
+        """
         self.lost_responses = 0.0
-        """Share of transactions whose answer is lost."""
+        """Fraction of transactions whose response is lost."""
         self.unknown_outcomes = 0
         self.watch_lag = 0.0
-        """How late watchers may learn of changes."""
+        """Maximum delay of watch events, in seconds."""
         self.ambushes: list[Ambush] = []
         self.applied: Callable[[Txn], None] = lambda txn: None
-        """Told of every transaction that succeeded, at once."""
+        """Called synchronously for every transaction that succeeds."""
 
     def backup(self) -> Backup:
-        """What is stored now, but for what leases hold."""
+        """Return the current contents, without the keys that are attached to leases."""
         kvs = self.store._space._kvs.values()
         return self.store._revision, [kv for kv in kvs if not kv.lease]
 
     async def restore(self, backup: Backup) -> None:
-        """Put an earlier state back, with its revision. Watches break, and leases are lost."""
+        """Restore a backup with its revision. Watches break, and leases are lost."""
         before, (revision, kvs) = self.store, backup
         self.store = _made(self.process, revision)
         for kv in kvs:
@@ -133,14 +146,14 @@ class Etcd:
         await before.close()
 
     async def apply(self, txn: Txn) -> TxnResult:
-        """Carry it out."""
+        """Apply a transaction, and notify `on_applied` if it succeeds."""
         result = await self.store.txn(txn)
         if result.succeeded:
             self.applied(txn)
         return result
 
     def ambush(self, process: Process, label: str) -> Ambush | None:
-        """The one laid for this, if any: it springs once."""
+        """Trigger, remove and return the first trap that matches the request, if there is one."""
         for ambush in self.ambushes:
             if label.startswith(ambush.label) and process.name.startswith(ambush.whose):
                 ambush.sprung = process.name
@@ -157,7 +170,7 @@ def _made(process: Process, revision: int) -> MemoryMetastore:
 
 
 class OrderedSet(dict[Any, None]):
-    """A set that is walked in the order of adding, whatever lies where in memory."""
+    """A set that iterates in insertion order, so that runs do not depend on memory addresses."""
 
     def add(self, member: Any) -> None:
         self[member] = None
@@ -167,7 +180,7 @@ class OrderedSet(dict[Any, None]):
 
 
 class EtcdClient:
-    """The metadata port of one process."""
+    """One process's client of the simulated etcd. Implements the metastore interface."""
 
     def __init__(self, etcd: Etcd, process: Process) -> None:
         self._etcd = etcd
@@ -178,11 +191,13 @@ class EtcdClient:
         return self._etcd.quorum and self._etcd.network.reaches(self._process.name, NAME)
 
     async def _pass(self) -> None:
-        """One way of the network. Raises MetastoreUnavailable."""
+        """Simulate a one-way trip to or from etcd. Raise MetastoreUnavailable if it is
+        unreachable.
+        """
         await asyncio.sleep(self._etcd.network.delay(self._process))
         if not self._reached():
             await asyncio.sleep(self._process.random.uniform(0.01, CALL_SECONDS))
-            raise MetastoreUnavailable("etcd does not answer")
+            raise MetastoreUnavailable("etcd does not respond")
 
     async def get_many(self, keys: Sequence[bytes]) -> tuple[KeyValue | None, ...]:
         await self._pass()
@@ -205,7 +220,7 @@ class EtcdClient:
         return found
 
     async def _befall(self, label: str, *fates: str) -> Ambush | None:
-        """Spring what is laid for it; of the fates that pass, be done with it."""
+        """Trigger and return a matching trap. If its effect is in `effects`, wait for it to end."""
         ambush = self._etcd.ambush(self._process, label)
         if ambush is not None and ambush.fate in fates:
             if ambush.fate.startswith("held"):
@@ -266,7 +281,7 @@ class EtcdClient:
         self._etcd.unknown_outcomes += 1
         if ambush is not None and ambush.fate not in ("lost all", "unanswered"):
             await self._wait(ambush.seconds)
-        raise OutcomeUnknown("the answer was lost")
+        raise OutcomeUnknown("the response was lost")
 
     async def _lose(self, txn: Txn) -> None:
         etcd, random = self._etcd, self._process.random
@@ -278,11 +293,11 @@ class EtcdClient:
             late = asyncio.sleep(random.uniform(0.0, LATE_SECONDS))
             etcd.process.start(self._later(txn, late))
         await asyncio.sleep(random.uniform(0.001, 0.5))
-        raise OutcomeUnknown("the answer was lost")
+        raise OutcomeUnknown("the response was lost")
 
     async def _later(self, txn: Txn, on_its_way: Awaitable[object]) -> None:
         await on_its_way
-        with contextlib.suppress(LeaseNotFound):  # it expired meanwhile: nobody hears of it
+        with contextlib.suppress(LeaseNotFound):  # the lease expired; no caller is waiting
             await self._etcd.apply(txn)
 
     async def _late(self, txn: Txn, on_its_way: Awaitable[object]) -> TxnResult:
@@ -329,7 +344,7 @@ class EtcdClient:
         await self._etcd.store.compact(revision)
 
     async def verify(self, *, afresh: bool = False) -> None:
-        """See EtcdMetastore."""
+        """Do nothing: the simulated etcd needs no verification."""
 
     async def close(self) -> None:
-        """Nothing is held."""
+        """Do nothing: the client holds no resources."""

@@ -34,11 +34,11 @@ CHECKS_MIN = 4
 """A claim must also be false in this many checks in a row, since one check can last a minute."""
 BUCKET = "/health-oracle"
 SIZE_BYTES = 20_000
-"""Large enough to be erasure-coded."""
+"""An object size that is large enough to be erasure-coded."""
 
 
 class HealthWatch:
-    """Records a problem in the world when a claim stays false."""
+    """Compares health claims with reality, and records a problem when a claim stays false."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
@@ -56,13 +56,15 @@ class HealthWatch:
         self._task = asyncio.ensure_future(self._watch())
 
     async def stop(self) -> None:
-        """End the checks, whose writes would keep the cluster from coming to rest. The canary continues."""
+        """Stop the checks, whose writes would keep the cluster from settling. The canary
+        continues.
+        """
         self._is_stopping = True
         if self._task is not None:
             await self._task
 
     async def check_at_rest(self) -> None:
-        """A repaired cluster must be `ok` and claim exactly its scheme's tolerance. Raises Wrong."""
+        """Check that the repaired cluster reports `ok` and exactly its real tolerance."""
 
         async def why_not() -> str | None:
             health = await self._assess(self._world.gateways[0])

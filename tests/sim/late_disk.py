@@ -1,8 +1,8 @@
-"""Simulated disk threads that pause between system calls while others run.
+"""Simulated disk threads that can be suspended between system calls.
 
-`LateOffload` does a piece of work at one moment. Here the loop runs between any two of its calls, as it
-does in life, and a process that dies leaves it half done. A thread runs only while the loop waits for it,
-so a seed still has one course of events.
+`DelayedOffload` runs each piece of work atomically. Here the event loop can run between any two
+system calls, as in production, and a process that dies leaves its work half done. A thread runs
+only while the loop waits for it, so a seed stays deterministic.
 """
 
 import asyncio
@@ -22,11 +22,11 @@ _own = threading.local()
 
 
 class _Killed(BaseException):
-    """The process of this thread is gone."""
+    """Unwinds a thread whose simulated process has died."""
 
 
 class _Strand:
-    """A thread that stops at some of its calls to the disk."""
+    """A thread that yields to the event loop before a random `share` of its disk calls."""
 
     def __init__(self, work: Callable[[], Any], process: Process, share: float) -> None:
         self._work = work
@@ -41,14 +41,14 @@ class _Strand:
         self._thread.start()
 
     def go_on(self) -> None:
-        """Up to its next stop."""
+        """Run the thread until it yields again or ends."""
         self._go.release()
         self._stopped.acquire()
         if self.ended:
             self._thread.join()
 
     def stop(self) -> None:
-        """It is about to call the disk."""
+        """Yield to the event loop at random. The thread calls this before each disk call."""
         if self._process.alive and self._process.random.random() < self._share:
             self._stopped.release()
             self._go.acquire()
@@ -63,14 +63,14 @@ class _Strand:
                 self.result = self._work()
         except _Killed:
             pass
-        except Exception as error:  # whoever awaits gets it
+        except Exception as error:  # passed to the caller
             self.error = error
         self.ended = True
         self._stopped.release()
 
 
 class LateFiles(SimFiles):
-    """At whose calls threads may stop."""
+    """A file layer whose calls are the points at which a disk thread can be suspended."""
 
     def _step(self, operation: str, path: str) -> None:
         strand = getattr(_own, "strand", None)
@@ -79,7 +79,7 @@ class LateFiles(SimFiles):
         super()._step(operation, path)
 
     def settle_names(self, *folders: str) -> None:
-        """As filesystems do by themselves after some seconds."""
+        """Make directory entries durable, as a real filesystem does after a few seconds."""
         for folder in folders:
             top = self._find(folder)
             for inode in [top, *top.names.values()]:
@@ -88,7 +88,7 @@ class LateFiles(SimFiles):
 
 
 class StrandOffload(InlineOffload):
-    """Half of all work is done in line, the rest piece by piece."""
+    """Runs about half of all work inline, and the rest step by step in suspendable threads."""
 
     def __init__(self, process: Process) -> None:
         self._process = process
@@ -124,7 +124,7 @@ class StrandOffload(InlineOffload):
             self._later(seconds, self._go_on, strand, ended, seconds)
 
     def _unwind(self) -> None:
-        for strand in self._strands:  # they die at the call at which they stopped
+        for strand in self._strands:  # each thread dies at the call where it is suspended
             strand.go_on()
         self._strands.clear()
 
@@ -139,14 +139,13 @@ def _tell(strand: _Strand, ended: "asyncio.Future[Any]") -> None:
 
 
 class LateFlusher:
-    """Flushes that take a while, each its own."""
+    """A flusher that gives each flush its own random duration."""
 
     def __init__(self, files: SimFiles, process: Process) -> None:
         self._files = files
         self._process = process
 
     def flush(self, data: Sequence[int], whole: Sequence[int] = ()) -> FlushGroup:
-        """See Flusher."""
         loop, chance = asyncio.get_running_loop(), self._process.random
         flush = FlushGroup(len(data) + len(whole), loop)
         for position, fd in enumerate([*data, *whole]):
@@ -159,10 +158,10 @@ class LateFlusher:
         try:
             (self._files.fsync if whole else self._files.fdatasync)(fd)
         except KeyError:
-            error = OSError(errno.EBADF, "closed meanwhile")
+            error = OSError(errno.EBADF, "closed during the flush")
         except OSError as caught:
             error = caught
         flush.end(position, error)
 
     def close(self) -> None:
-        """Nothing is held."""
+        """Do nothing: the flusher holds no resources."""

@@ -1,12 +1,11 @@
-"""Concurrent work on one simulated drive with slow disk threads and crashes.
+"""A simulation of concurrent operations on one drive, with slow disk threads and crashes.
 
-`drive_life` does one thing after the other. Here shards are stored, deleted, read, found damaged and
-compacted beside each other, while the index is written back or made anew.
+`drive_simulation` runs one operation at a time. Here shards are stored, deleted, read, reported
+damaged and compacted concurrently, while the index is written back or rebuilt. Run it with `python
+-m tests.sim.concurrent_drive FIRST_SEED COUNT`.
 
-    python -m tests.sim.late_life FIRST_SEED COUNT
-
-One thing it finds now and then (seed 282) is known: a shard is back that was deleted while it was compacted,
-when the process dies before it has taken the copy back. The sweep removes it.
+One rare failure is known (seed 282): a shard that is deleted during compaction reappears if the
+process dies before it has deleted the compacted copy. The sweep removes that shard.
 """
 
 import asyncio
@@ -53,8 +52,11 @@ STEPS = 150
 
 @dataclass(slots=True, eq=False)
 class Known:
-    """A shard, and what may be said of it. `is_file`: too large for a segment. `was_file`: so large that
-    whoever stores it first does so as a file; a repair puts it into a segment."""
+    """A shard and its expected state.
+
+    `is_file` means that the shard is too large for a segment. `was_file` means that it is first
+    stored as a file, but that a repair stores it in a segment.
+    """
 
     shard: ShardId
     body: bytes
@@ -63,7 +65,7 @@ class Known:
     kept: bool = False
     gone: bool = False
     changes: int = 0
-    """Deletes that were begun, and bits that flipped."""
+    """Number of deletes started and bits flipped."""
     stores: int = 0
     storing: int = 0
     deleting: int = 0
@@ -74,7 +76,7 @@ class Known:
 
 
 class LateLife:
-    """Its problems are gathered in `problems`, by kind."""
+    """One run of the concurrent simulation. Violations are collected in `problems`."""
 
     def __init__(self, loop: VirtualLoop, folder: Path, seed: int) -> None:
         self.loop = loop
@@ -94,7 +96,7 @@ class LateLife:
     def wrong(self, what: str) -> None:
         self.problems.append(f"{self.loop.time():.3f} {what}")
 
-    # -- lives of the process --------------------------------------------------------------------
+    # -- starts and crashes ----------------------------------------------------------------------
 
     async def open(self) -> None:
         self.process = Process(self.seed, "node", self.loop)
@@ -117,7 +119,7 @@ class LateLife:
         )
 
     async def _do(self, work: Coroutine[Any, Any, None]) -> None:
-        """As the process, and wait for it."""
+        """Run `work` in the node's process and wait for it."""
         task = self.process.start(work)
         await asyncio.wait([task])
         task.result()
@@ -134,14 +136,15 @@ class LateLife:
         if power:
             self.files.crash()
             self.boot += 1
-            for (
-                known
-            ) in self.known:  # deletes are not flushed: what comes back is left to the sweep
+            for known in self.known:
                 known.gone = False
 
     def _forget_deleted_files(self) -> None:
-        """An index that is made anew believes the files: they may be removed with the first write-back
-        only, and what comes back is left to the sweep."""
+        """Allow deleted file shards to reappear.
+
+        An index rebuild trusts the files, which may not be removed until the first write-back. The
+        sweep removes shards that reappear.
+        """
         for known in self.known:
             known.gone = known.gone and not (known.is_file or known.was_file)
 
@@ -161,7 +164,7 @@ class LateLife:
             self._forget_running()
         else:
             self.die(power=kind == "power")
-        if kind == "off":  # in good order, and then the power goes
+        if kind == "off":  # a clean shutdown followed by a power cut
             self.files.crash()
             self.boot += 1
             for known in self.known:
@@ -172,14 +175,14 @@ class LateLife:
         await self.open()
 
     def note(self, what: str) -> None:
-        """For whoever looks for a cause."""
+        """Do nothing. Print `what` here to trace a failing seed."""
 
     @property
     def drive(self) -> Drive | None:
         assert self.expected is not None
         return self.node._supervisor.drives.get(self.expected)
 
-    # -- what clients and keepers do -------------------------------------------------------------
+    # -- operations of clients and keepers -------------------------------------------------------
 
     def pick(self, wanted: Callable[[Known], bool]) -> Known | None:
         fitting = [known for known in self.known if wanted(known)]
@@ -207,7 +210,7 @@ class LateLife:
         await asyncio.gather(*[self.store(known) for known in made])
 
     async def put_again(self) -> None:
-        """A repair, or a move back to this drive."""
+        """Store a known shard again, as a repair or a move back to this drive does."""
         drive = self.drive
         if drive is None or drive.health.is_rebuilding:
             return
@@ -216,7 +219,9 @@ class LateLife:
             await self.store(known)
 
     def has(self, known: Known) -> bool:
-        """Whether the drive says so: then no repair stores it there."""
+        """Return whether the drive's index has the shard, in which case no repair would store
+        it.
+        """
         drive = self.drive
         return drive is not None and drive.find(known.key) is not None
 
@@ -268,7 +273,7 @@ class LateLife:
             await self._delete(known)
 
     async def delete_many(self) -> None:
-        """So that segments are compacted."""
+        """Delete enough shards to trigger compaction."""
         for _ in range(self.random.randint(5, 15)):
             await self.delete()
 
@@ -278,7 +283,7 @@ class LateLife:
         known.changes += 1
         known.deleting += 1
         stores, alone = known.stores, not known.storing
-        if known.is_file or known.was_file:  # an index that is made anew believes the files
+        if known.is_file or known.was_file:  # an index rebuild trusts the files
             drive = self.drive
             alone = (
                 alone
@@ -307,20 +312,20 @@ class LateLife:
         if drive is None or drive.health.is_rebuilding:
             return
         if isinstance(got, Outcome):
-            self.wrong(f"a read of {name(known)} said {got}")
+            self.wrong(f"a read of {name(known)} returned {got}")
         elif bytes(got) != known.body:
-            self.wrong(f"a read of {name(known)} gave other bytes")
+            self.wrong(f"a read of {name(known)} returned the wrong bytes")
 
     async def complain(self) -> None:
-        """Of a shard that is well, or of one that is not there."""
+        """Report a random shard as damaged, even if it is intact or absent."""
         known = self.pick(lambda one: True)
         if known is not None:
-            self.note(f"complain of {name(known)}")
+            self.note(f"report damage of {name(known)}")
             assert self.expected is not None
             await self.node.report_damage(self.expected, known.shard)
 
     async def decay(self) -> None:
-        """A bit flips somewhere in what holds a shard."""
+        """Flip a bit in a shard's record or file."""
         known = self.pick(lambda one: one.kept and not one.storing)
         drive = self.drive
         if known is None or drive is None:
@@ -334,14 +339,14 @@ class LateLife:
             at = self.random.randrange(size)
         known.kept = False
         known.changes += 1
-        self.note(f"decay of {name(known)} at {entry.segment} {entry.offset}")
+        self.note(f"corrupt {name(known)} at {entry.segment} {entry.offset}")
         self.files.flip_stored_bit(drive.reader.path_of(known.shard, entry), at)
         if self.random.random() < 0.7:
             assert self.expected is not None
             await self.node.report_damage(self.expected, known.shard)
 
     async def err(self) -> None:
-        """The disk errs for a moment."""
+        """Make one kind of system call fail for a moment."""
         self.faulty = True
         self.note("errs")
         which = self.random.choice(["pwritev", "fdatasync", "open", "unlink", "rename", "fsync"])
@@ -353,9 +358,9 @@ class LateLife:
         self.files.fault = fault
         await asyncio.sleep(self.random.choice([0.01, 0.1, 1.0]))
         self.files.fault = lambda operation, path: None
-        self._forget_deleted_files()  # a drive that failed may make its index anew
+        self._forget_deleted_files()  # a drive that failed may rebuild its index
 
-    # -- a whole life ----------------------------------------------------------------------------
+    # -- a whole run -----------------------------------------------------------------------------
 
     async def live(self, steps: int, *, errs: bool) -> None:
         await self.open()
@@ -382,14 +387,14 @@ class LateLife:
     async def _watched(self, act: Coroutine[Any, Any, None]) -> None:
         try:
             await act
-        except NodeBusy:  # it is closing
+        except NodeBusy:  # the node is closing
             return
-        except Exception as error:  # a mistake, here or there
+        except Exception as error:  # a bug in the node or in the simulation
             self.wrong(f"{type(error).__name__}: {error}")
             raise
 
     async def check(self) -> None:
-        """The drive comes to rest, and all is as it was acknowledged."""
+        """Wait for the drive to settle, then check that it matches what was acknowledged."""
         end = self.loop.time() + READY_SECONDS
         await asyncio.sleep(REST_SECONDS)
         while self.node.reports()[0].condition is not DriveCondition.UP:
@@ -418,10 +423,11 @@ class LateLife:
                     f"lost: {name(known)} is {info}, {got if isinstance(got, Outcome) else ''}"
                 )
             elif known.kept and not isinstance(got, Outcome) and bytes(got) != known.body:
-                self.wrong(f"lost: {name(known)} has other bytes")
+                self.wrong(f"lost: {name(known)} has the wrong bytes")
             if known.gone and not isinstance(got, Outcome):
-                self.wrong(f"back: {name(known)} was deleted")
-        # Noted, and then the process died before its file had a name: the sweep complains of it.
+                self.wrong(f"reappeared: {name(known)} was deleted")
+        # The process may die between indexing a file and renaming it. Report these as the sweep
+        # does.
         for path in sorted(await self._named(drive) - self._there()):
             shard = parse_file_name(path.rpartition("/")[2])
             assert shard is not None
@@ -429,7 +435,7 @@ class LateLife:
         self._check_files(await self._named(drive), drive)
 
     async def _named(self, drive: Drive) -> set[str]:
-        """The files of which the index knows."""
+        """Return the paths of the shard files in the index."""
         await drive.index_writer.write_back()
         rows = drive.index.list_after(b"", 1 << 20)
         return {
@@ -456,7 +462,7 @@ class LateLife:
             shard = parse_file_name(one)
             assert shard is not None
             if shard_key(shard.blob, shard.index) not in drive.index.damaged:
-                self.wrong(f"put aside: {one}")
+                self.wrong(f"quarantined but not marked damaged: {one}")
         if left := files.listdir(f"{ROOT}/tmp"):
             self.wrong(f"temporary: {left}")
 
@@ -466,7 +472,7 @@ def name(known: Known) -> str:
 
 
 def live_late(seed: int) -> list[str]:
-    """One whole life, in every third of which the disk errs: what went wrong in it."""
+    """Run one seed and return its violations. Every third seed injects I/O errors."""
     with tempfile.TemporaryDirectory(prefix="ostraka-late-") as folder:
         loop = VirtualLoop()
         asyncio.set_event_loop(loop)
@@ -476,7 +482,7 @@ def live_late(seed: int) -> list[str]:
 
 
 def main(first: int, count: int) -> None:
-    """Print what goes wrong. What dies is kept, not collected: run it as a process of its own."""
+    """Print the violations of `count` seeds. This disables the GC, so use a separate process."""
     logging.disable(logging.CRITICAL)
     gc.disable()
     for seed in range(first, first + count):

@@ -1,7 +1,7 @@
-"""Checks the simulator's invariants at every drive answer and every commit.
+"""Checks invariants at every drive acknowledgment and every metadata transaction.
 
-Nothing here is known to the store. The ledger hears what drives acknowledge, and sees every
-transaction as it is applied; what breaks an invariant is a problem of the run at once.
+The ledger is invisible to the code under test. It records a violation as a problem of the run at
+the moment when the violation happens.
 """
 
 from collections.abc import Iterator, Sequence
@@ -34,7 +34,7 @@ _KINDS = (
 
 
 def refs_in(key: bytes, value: bytes) -> Iterator[BlobRef]:
-    """The blobs that a record names itself; none of keys that hold no records."""
+    """Yield the blobs that a record refers to directly. Other kinds of keys yield nothing."""
     for prefix, kind in _KINDS:
         if not key.startswith(prefix):
             continue
@@ -52,7 +52,7 @@ def refs_in(key: bytes, value: bytes) -> Iterator[BlobRef]:
 
 
 class Ledger:
-    """What drives have acknowledged, and what the metadata has promised."""
+    """Tracks the shards that drives have acknowledged and the blobs that have been committed."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
@@ -61,22 +61,24 @@ class Ledger:
         self._committed: set[bytes] = set()
         self._out: frozenset[DriveId] = frozenset()
         self.may_go_out: set[DriveId] = set()
-        """Drives that the nemesis took away for longer than the grace time, alone."""
+        """Drives that may be marked out, because only their host was offline for the grace
+        period.
+        """
 
     # -- drives ----------------------------------------------------------------------------------
 
     def stored(self, drive: DriveId, blob: bytes, index: int) -> None:
-        """A drive said that it has the shard on stable storage."""
+        """Record that a drive acknowledged a shard as durable."""
         self._held.setdefault((blob, index), set()).add(drive)
         self._ever.setdefault(blob, {})[index] = drive
 
     def lost(self, drive: DriveId) -> None:
-        """It was destroyed."""
+        """Record that a drive was destroyed."""
         for holders in self._held.values():
             holders.discard(drive)
 
     def only_on(self, drive: DriveId) -> list[str]:
-        """Shards of blobs in use that no other drive has acknowledged, and nobody knows to be missing."""
+        """Describe the shards in use that exist only on `drive` and that no damage mark covers."""
         named = self.named()
         return [
             f"shard {index} of {blob.hex()}"
@@ -88,8 +90,10 @@ class Ledger:
         ]
 
     def _is_marked(self, ref: BlobRef, drive: DriveId) -> bool:
-        """Whether the commit did without that drive, which was being emptied by then: k + 1 shards lie
-        on others, and a mark tells of it."""
+        """Return whether the blob has k + 1 shards on other drives and a damage mark.
+
+        That is the state after a commit that skipped `drive` because it was being drained.
+        """
         others = {
             holder
             for index in range(ref.k + ref.m)
@@ -103,7 +107,9 @@ class Ledger:
         return self._world.etcd.store._space.count(marks, prefix_end(marks))
 
     def deleting(self, shards: Sequence[tuple[DriveId, ShardId]]) -> None:
-        """A node is told to delete them."""
+        """Record a delete request, and report a violation if it removes the only copy of a used
+        shard.
+        """
         named = self.named()
         for drive, shard in shards:
             holders = self._held.get((shard.blob, shard.index), set())
@@ -112,11 +118,12 @@ class Ledger:
             holders.discard(drive)
             if not holders and shard.blob in named and not self._is_elsewhere(drive, shard):
                 self._world.problems.append(
-                    f"the only shard {shard.index} of blob {shard.blob.hex()}, which is in use, is deleted"
+                    f"the only copy of shard {shard.index} of blob {shard.blob.hex()}, which is "
+                    "in use, is being deleted"
                 )
 
     def _is_elsewhere(self, drive: DriveId, shard: ShardId) -> bool:
-        """Whether another drive has it, found by its recovery: the answer was never given."""
+        """Return whether another drive has the shard, for example from an unacknowledged write."""
         key = shard_key(shard.blob, shard.index)
         return any(
             other.id != drive and other.find(key) is not None
@@ -126,8 +133,7 @@ class Ledger:
         )
 
     def named(self) -> dict[bytes, BlobRef]:
-        """Blobs in use, by their ids. The parts of an upload that has ended are but a
-        list of what to delete."""
+        """Return the blobs in use, by ID. The parts of an ended upload only await deletion."""
         space = self._world.etcd.store._space
         found: dict[bytes, BlobRef] = {}
         for prefix in (keys.OBJECTS, keys.VERSIONS, keys.UPLOADS):
@@ -142,7 +148,7 @@ class Ledger:
     # -- metadata --------------------------------------------------------------------------------
 
     def applied(self, txn: Txn) -> None:
-        """A transaction succeeded."""
+        """Check a transaction that has just succeeded."""
         for write in writes_of(txn):
             if not isinstance(write, Put):
                 continue
@@ -154,27 +160,27 @@ class Ledger:
                     self._first_commit(write.key, ref)
 
     def _first_commit(self, key: bytes, ref: BlobRef) -> None:
-        """All shards are stable, or k + 1 and a mark."""
+        """Check that a new blob has all its shards stored, or k + 1 and a damage mark."""
         stored = self._ever.get(ref.blob, {})
         drives, width = len(set(stored.values())), ref.k + ref.m
         what = f"{key!r} was committed with {len(stored)} of {width} shards on {drives} drives"
         if drives < min(width, ref.k + 1):
             self._world.problems.append(what)
         elif len(stored) < width and not self._marks(ref):
-            self._world.problems.append(f"{what}, and no mark tells of it")
+            self._world.problems.append(f"{what}, and has no damage mark")
 
     def _new_map(self, new: ClusterMap) -> None:
         out = frozenset(d.drive_id for d in new.drives if d.state is DriveState.OUT)
         for drive in out - self._out - self.may_go_out:
             self._world.problems.append(
-                f"epoch {new.epoch}: drive {drive.hex()} is put out, though it was not away alone and"
-                " for the grace time of a metadata store that answers"
+                f"epoch {new.epoch}: drive {drive.hex()} was marked out, but its host was not the "
+                "only one offline for a full grace period with etcd available"
             )
         self._out = out
 
 
 class WatchedNode(Node):
-    """A node whose answers the ledger hears."""
+    """A node that reports its acknowledgments and deletes to the ledger."""
 
     ledger: Ledger
 
@@ -184,8 +190,6 @@ class WatchedNode(Node):
         payload: memoryview,
         done: "Callable[[list[Outcome]], None]",
     ) -> None:
-        """See Node."""
-
         def heard(outcomes: list[Outcome]) -> None:
             for shard, outcome in zip(shards, outcomes, strict=True):
                 if outcome is Outcome.STORED:
@@ -197,7 +201,6 @@ class WatchedNode(Node):
     async def open_shards(
         self, shards: Sequence[tuple[DriveId, ShardId]]
     ) -> tuple[StagedShard | Outcome, ...]:
-        """See Node."""
         opened = await super().open_shards(shards)
         for staged in opened:
             if isinstance(staged, StagedShard):
@@ -205,7 +208,6 @@ class WatchedNode(Node):
         return opened
 
     async def commit(self, shards: Sequence[CommitShard]) -> tuple[Outcome, ...]:
-        """See Node."""
         claimed = [self._opened().pop(shard.token, None) for shard in shards]
         outcomes = await super().commit(shards)
         for staged, outcome in zip(claimed, outcomes, strict=True):
@@ -214,7 +216,6 @@ class WatchedNode(Node):
         return outcomes
 
     async def delete(self, shards: Sequence[tuple[DriveId, ShardId]]) -> tuple[Outcome, ...]:
-        """See Node."""
         drives = self._drives
         good = [
             (drive, shard)

@@ -1,9 +1,9 @@
-"""A simulated life of the storage process: drives, metadata and its log, with power cuts, kills, drives that
-are away for a while, and a DIR that is lost or put back from earlier.
+"""A simulation of the single-machine storage process: drives, SQLite metadata and its log.
 
-Every transaction writes or deletes two keys of its own, and perhaps stores a blob. What was acknowledged
-holds after each start; what failed is nowhere; of the rest each is there whole or not at all, and what was
-seen once stays so.
+The faults are power cuts, kills, offline drives, and a data directory that is lost or restored from
+a backup. Every transaction writes or deletes its own two keys, and may store a blob. After each
+start, acknowledged transactions must be present and failed ones absent. Any other transaction must
+be applied completely or not at all, and must not change once it has been observed.
 """
 
 import asyncio
@@ -45,15 +45,15 @@ ROOTS = [f"/drive{number}" for number in range(1, DRIVES + 1)]
 
 
 class Lost(AssertionError):
-    """A promise is broken."""
+    """The metadata does not match what was acknowledged."""
 
 
 class _Refused(Exception):
-    """Too many drives are missing."""
+    """Recovery cannot proceed because too many drives are offline."""
 
 
 class PoweredFiles(SimFiles):
-    """Tells when the power goes, and keeps single drives away."""
+    """A file layer that reports power cuts and can take individual drives offline."""
 
     def __init__(self, root: Path, seed: int) -> None:
         super().__init__(root, seed)
@@ -66,12 +66,12 @@ class PoweredFiles(SimFiles):
             self.is_dark = True
             self.on_dark()
         if any(path.startswith(root) for root in self.away):
-            raise OSError(5, "the drive is away")
+            raise OSError(5, "the drive is offline")
         super()._step(operation, path)
 
 
 class _OwnersClock:
-    """Its wall time is the world's: terms are named by that."""
+    """A clock with a fixed, simulated wall time, from which log terms get their IDs."""
 
     def __init__(self, now_ms: int) -> None:
         self._now_ms = now_ms
@@ -91,12 +91,12 @@ class _OwnersClock:
 
 
 class World:
-    """One store of four drives that keeps three copies of everything."""
+    """A store with four drives that keeps three copies of everything."""
 
     def __init__(
         self, folder: Path, seed: int, *, changes_at_starts: bool = False, fills: bool = False
     ) -> None:
-        """`fills`: drives are full for a while, and the scheme changes."""
+        """With `fills`, drives are temporarily full and the number of copies changes."""
         self.changes_at_starts = changes_at_starts
         self.fills = fills
         self.random = random.Random(seed)
@@ -111,15 +111,15 @@ class World:
         self.now_ms = 1_000
         self.boot = 0
         self.there: dict[int, bool | None] = {}
-        """By number: whether a transaction's keys are there; None: nobody knows."""
+        """Whether each transaction's keys exist, by transaction number. None means unknown."""
         self.blobs: dict[int, BlobId] = {}
         self.revision = 0
         self.lacking: set[str] = set()
-        """Drives that were away, and may lack what happened since."""
+        """Drives that were offline or full, and may lack recent records."""
         (folder / "indexes").mkdir(parents=True)
         (folder / "dir").mkdir()
 
-    # -- DIR ------------------------------------------------------------------------------------
+    # -- the data directory ---------------------------------------------------------------------
 
     def saved(self) -> dict[str, bytes]:
         return {
@@ -135,18 +135,18 @@ class World:
         for end in ("", "-wal", "-shm"):
             Path(f"{self.path}{end}").unlink(missing_ok=True)
         for end, data in files.items():
-            if cut and end == "-wal":  # it was not flushed
+            if cut and end == "-wal":  # the write-ahead log was not flushed
                 data = data[: self.random.randrange(len(data) + 1)]
             Path(f"{self.path}{end}").write_bytes(data)
 
-    # -- starting and ending ----------------------------------------------------------------------
+    # -- starting and stopping ------------------------------------------------------------------
 
     def _read(self, since: LogPosition) -> log_recovery.LogTail:
         here = [root for root in ROOTS if root not in self.files.away]
         return log_recovery.read_log(self.files, ROOTS, here, SECRET, since)
 
     def _recover(self) -> None:
-        """As `serve` does before it opens its metadata."""
+        """Recover the metadata from the log, as `serve` does before it opens the database."""
 
         def demand(found: log_recovery.LogTail) -> None:
             if found.drives_needed:
@@ -171,12 +171,16 @@ class World:
         found = self._read(since)
         demand(found)
         if log_recovery.fill_from_log(draft, found, since, lambda kv: True) is None:
-            raise Lost("the log does not tell the whole story")
+            raise Lost("the log is incomplete")
         draft.finish(f"{self.path}.older")
 
     async def open(self, operations: int | None = None, first: Txn | None = None) -> None:
-        """The power goes after so many operations of the drives from when the log is begun on. `first`: what the
-        start itself changes before that, as where a drive was replaced."""
+        """Recover and start the store.
+
+        The power fails `operations` drive operations after the log is started. `first` is a
+        transaction that startup applies before it starts the log, as it does when a drive was
+        replaced.
+        """
         try:
             self._recover()
         except _Refused:  # an operator brings the drives back
@@ -226,7 +230,7 @@ class World:
         await self.owner.use_log(log, TermId(1, self.now_ms))
 
     async def die(self) -> None:
-        """The process ends without a word. What it would still write to DIR never was."""
+        """Kill the store, and discard whatever it writes to the data directory while closing."""
         left = self.left or self.saved()
         self.left = None
         await self.owner._leases.close()
@@ -246,7 +250,9 @@ class World:
         self.put_back(left, cut=False)
 
     async def move(self, operations: int) -> None:
-        """Begin as 0.1.0 did, without a log, and go over to one; the power goes amid that, or soon after."""
+        """Upgrade a store without a log, as 0.1.0 wrote it, with a power cut during or soon
+        after.
+        """
         self.owner = SqliteOwner(str(self.path), SystemClock(), cluster_id=CLUSTER)
         for number in itertools.islice(self.numbers, 20):
             writes = (Put(b"k/%d/a" % number, b"old"), Put(b"k/%d/b" % number, b"old"))
@@ -266,14 +272,14 @@ class World:
     # -- work -----------------------------------------------------------------------------------
 
     async def work(self) -> None:
-        """A few transactions at once."""
+        """Run a few transactions concurrently."""
         if self.fills and self.random.random() < 0.3:
             self._fill()
         count = self.random.choice((1, 1, 3, 8))
         await asyncio.gather(*[self._one() for _ in range(count)])
 
     def _fill(self) -> None:
-        """Of four drives two may be away, full, or lack something."""
+        """Make random drives full. At most two of the four may be offline, full or behind."""
         log = self.owner._log_writer.log
         assert isinstance(log, MetadataLog)
         log.copies = self.random.choice((COPIES, DRIVES))
@@ -324,7 +330,9 @@ class World:
         return ShardCargo(self.node, shards, memoryview(body))
 
     async def _run(self, txn: Txn, cargo: ShardCargo | None) -> bool | None:
-        """True: applied; False: it was not, for good; None: nobody was told."""
+        """Run a transaction. Return True if it was applied, False if it failed, and None if
+        unknown.
+        """
         answer: asyncio.Future[TxnResult] = asyncio.get_running_loop().create_future()
         self.owner.submit_to(txn, answer, cargo)
         try:
@@ -338,7 +346,7 @@ class World:
         if self.files.is_dark:
             return None
         if result.revision <= self.revision - 64:
-            raise Lost("revisions do not rise")
+            raise Lost("the revision went backward")
         self.revision = max(self.revision, result.revision)
         return True
 
@@ -351,10 +359,10 @@ class World:
             found = await self.owner.get_many([b"k/%d/a" % number, b"k/%d/b" % number])
             is_there = found[0] is not None
             if is_there != (found[1] is not None):
-                raise Lost(f"half of transaction {number} is there")
+                raise Lost(f"only half of transaction {number} was applied")
             if expected is not None and expected != is_there:
                 raise Lost(f"transaction {number}: {is_there}, not {expected}")
-            self.there[number] = is_there  # whatever is seen now stays so
+            self.there[number] = is_there  # an observed outcome must not change
             if is_there and number in self.blobs:
                 await self._check_blob(self.blobs[number])
                 if self.blobs[number] in self.unsure:  # it may lack copies before it is repaired
@@ -369,10 +377,13 @@ class World:
                 return
         raise Lost("the blob of a transaction cannot be read")
 
-    # -- life -----------------------------------------------------------------------------------
+    # -- a whole run ----------------------------------------------------------------------------
 
     async def end_and_start(self) -> None:
-        """A stop, a kill or a power cut; then perhaps another DIR, and some drives away."""
+        """Stop, kill or power off the store, then start it and check it.
+
+        Before the start, the data directory may be lost or restored, and drives may go offline.
+        """
         kind = self.random.choice(("stop", "kill", "power", "power"))
         if kind == "stop" and not self.files.is_dark:
             await self.owner.close()
@@ -386,7 +397,7 @@ class World:
                 self.files.crash()
                 if not is_behind:
                     self.put_back(self.saved(), cut=True)
-        self.left = None  # of a power cut amid a stop
+        self.left = None  # set by a power cut during the stop
         self.files.operations_left = None
         self.files.fault = lambda operation, path: None
         fate = self.random.random()
@@ -397,7 +408,8 @@ class World:
             self.put_back(self.random.choice(self.backups), cut=False)
         elif fate < 0.6:
             self.backups.append(self.saved())
-        # Of four drives two may be lost, and DIR: not two others before these have caught up.
+        # Two drives and the data directory may be lost, but two others only once those have caught
+        # up.
         lacking = self.lacking if fate < 0.4 else set()
         self.files.away = set(sorted(lacking)[: self.random.randint(0, len(lacking))])
         if len(self.ids) == DRIVES and len(lacking) + away <= DRIVES - 2:
@@ -429,7 +441,7 @@ class World:
 
 
 def move(folder: Path, seed: int, operations: int) -> None:
-    """A life that begins with a store of 0.1.0."""
+    """Run one seed that starts from a store written by 0.1.0."""
 
     async def scene() -> None:
         world = World(folder, seed)
@@ -442,6 +454,6 @@ def move(folder: Path, seed: int, operations: int) -> None:
 
 
 def live(folder: Path, seed: int, steps: int = 25, **faults: bool) -> None:
-    """One whole life, with these faults more (see `World`)."""
+    """Run one seed. `faults` enables the optional faults of `LogSimulation`."""
     shutil.rmtree(folder, ignore_errors=True)
     asyncio.run(World(folder, seed, **faults).live(steps))

@@ -1,7 +1,7 @@
 """An event loop on virtual time, with processes that can be paused or killed between steps.
 
-Every task and callback belongs to the process in whose context it was made. When a process dies its
-steps are no longer run: nothing is cancelled, no `finally` is entered, as after `kill -9`.
+Every task and callback belongs to the process in whose context it was created. The steps of a dead
+process never run. As after `kill -9`, nothing is canceled and no `finally` clause is entered.
 """
 
 import asyncio
@@ -22,7 +22,10 @@ _numbers = itertools.count(1)
 
 
 class Process:
-    """What may die on its own. `random` is its own stream, so that others' draws do not move it."""
+    """A simulated process, which can be killed or paused and has its own clock.
+
+    Each process has its own random stream, so that draws by other processes do not affect it.
+    """
 
     def __init__(self, world_seed: int, name: str, loop: "VirtualLoop") -> None:
         self.name = name
@@ -34,17 +37,19 @@ class Process:
         self.wall_offset_seconds = self.random.uniform(-2.0, 2.0)
         self.on_death: list[Callable[[], None]] = []
         self.still_until = 0.0
-        """Until then the machine under it stands still."""
+        """The virtual time until which the process is paused."""
         self.held: list[asyncio.Handle] = []
         self.context = contextvars.copy_context()
         self.context.run(_process.set, self)
 
     def start(self, work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
-        """A task of this process."""
+        """Run `work` as a task of this process."""
         return self.loop.create_task(work, context=self.context)
 
     def kill(self) -> None:
-        """Nothing of it runs any more."""
+        """Stop all tasks and callbacks of this process permanently, and call the `on_death`
+        hooks.
+        """
         if self.alive:
             self.alive = False
             self.loop.drop_dead()
@@ -52,12 +57,14 @@ class Process:
                 told()
 
     def stand_still(self, seconds: float) -> None:
-        """Nothing of it runs for a while, as when its machine is paused; its clocks go on."""
+        """Suspend this process for `seconds`, as if its machine were paused. Its clocks keep
+        running.
+        """
         if self.alive and self.loop.time() >= self.still_until:
             self.still_until = self.loop.time() + seconds
             self.loop.hold(self)
 
-    # The clock port: monotonic time counts from the start, wall time is a little off.
+    # The clock interface. Monotonic time starts at zero, and wall time has a small random offset.
 
     def now_ns(self) -> int:
         return WALL_START_NS + int((self.loop.time() + self.wall_offset_seconds) * 1e9)
@@ -71,7 +78,7 @@ class Process:
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
 
-    # The randomness port.
+    # The randomness interface.
 
     def token(self, size_bytes: int) -> bytes:
         return self.random.randbytes(size_bytes)
@@ -84,7 +91,7 @@ _process: contextvars.ContextVar[Process | None] = contextvars.ContextVar("proce
 
 
 class _Task(asyncio.Task[Any]):
-    """Hashes by its number, so that sets of tasks have one order in every run."""
+    """A task that hashes by creation number, so that sets of tasks have a deterministic order."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         self._number = next(_numbers)
@@ -105,9 +112,12 @@ class _NumberedFuture(asyncio.Future[Any]):
 
 
 class VirtualLoop(asyncio.BaseEventLoop):
-    """`time()` is virtual: waiting takes none. Threads run in line; steps of dead processes are dropped."""
+    """An event loop whose clock jumps to the next timer instead of waiting.
 
-    # What asyncio's own loop has, too. Timers that are due together run in the order in which they were set.
+    Executor jobs run inline, and the steps of dead processes are dropped.
+    """
+
+    # Attributes of asyncio's base loop. Timers with the same deadline run in creation order.
     _clock_resolution: float
     _ready: collections.deque[asyncio.Handle]
     _scheduled: list[tuple[float, int, asyncio.TimerHandle]]
@@ -172,7 +182,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         return timer
 
     def _timer_handle_cancelled(self, _: asyncio.TimerHandle) -> None:
-        """Most timers are time limits that were kept: they must not pile up."""
+        """Purge canceled timers periodically. Most timers are timeouts that never fire."""
         self._cancelled_timers += 1
         if self._cancelled_timers > 100 + len(self._scheduled) // 2:
             self._scheduled = [entry for entry in self._scheduled if not entry[2].cancelled()]
@@ -180,13 +190,13 @@ class VirtualLoop(asyncio.BaseEventLoop):
             self._cancelled_timers = 0
 
     def _run_once(self) -> None:
-        """What is ready now; if nothing is, the clock moves to what comes next."""
+        """Run the ready callbacks. If there are none, first advance the clock to the next timer."""
         ready, scheduled = self._ready, self._scheduled
         while scheduled and scheduled[0][2].cancelled():
             heapq.heappop(scheduled)
         if not ready and not self._stopping:
             if not scheduled:
-                raise RuntimeError("everything waits and nothing will happen")
+                raise RuntimeError("deadlock: every task is waiting and no timer is scheduled")
             self._now = max(self._now, scheduled[0][0])
         end = self._now + self._clock_resolution
         while scheduled and scheduled[0][0] < end:
@@ -197,8 +207,8 @@ class VirtualLoop(asyncio.BaseEventLoop):
                 handle._run()
 
     def drop_dead(self) -> None:
-        """A process has died: forget what it was about to do."""
-        # Kept, not collected: closing coroutines would run their `finally` clauses.
+        """Unschedule the tasks and callbacks of dead processes."""
+        # Keep references, because collecting a coroutine would run its `finally` clauses.
         for task in asyncio.all_tasks(self):
             if isinstance(task, _Task) and task.process is not None and not task.process.alive:
                 self.frozen.append(task)
@@ -207,11 +217,11 @@ class VirtualLoop(asyncio.BaseEventLoop):
                 self._freeze(handle)
 
     def hold(self, process: Process) -> None:
-        """A process stands still: what it was about to do waits until it goes on."""
+        """Defer the callbacks and timers of a paused process until it resumes."""
         ready = self._ready
         for place, handle in enumerate(ready):
             if _process_of(handle) is process:
-                # The loop may be walking over them: how many there are must not change.
+                # The loop may be iterating over `ready`, so its length must not change.
                 ready[place] = asyncio.Handle(_nothing, (), self)
                 process.held.append(handle)
         self._scheduled = [
@@ -239,12 +249,12 @@ class VirtualLoop(asyncio.BaseEventLoop):
         future = self.create_future()
         try:
             future.set_result(func(*args))
-        except Exception as error:  # whoever awaits gets it
+        except Exception as error:  # passed to the caller
             future.set_exception(error)
         return future
 
     def _write_to_self(self) -> None:
-        """Nobody waits for a wake-up."""
+        """Do nothing: there is no selector to wake up."""
 
 
 def _make_task(
@@ -258,7 +268,7 @@ def _make_task(
 
 
 def _nothing() -> None:
-    """In the place of what is held."""
+    """Do nothing. Replaces a deferred callback in the ready queue."""
 
 
 def _process_of(handle: asyncio.Handle) -> Process | None:
@@ -271,7 +281,7 @@ def _is_dead(handle: asyncio.Handle) -> bool:
 
 
 class InlineExecutor(Executor):
-    """Stands in for a pool of threads."""
+    """An executor that runs each job immediately in the calling thread."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         pass
@@ -280,6 +290,6 @@ class InlineExecutor(Executor):
         future: Future[T] = Future()
         try:
             future.set_result(fn(*args, **kwargs))
-        except Exception as error:  # whoever waits gets it
+        except Exception as error:  # passed to the caller
             future.set_exception(error)
         return future

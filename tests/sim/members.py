@@ -51,7 +51,7 @@ log = logging.getLogger("sim.members")
 
 
 async def patiently(work: Any, pause_seconds: float = 0.5) -> Any:
-    """Again while the metadata store does not answer."""
+    """Call `work` and return its result, retrying while the metadata store is unavailable."""
     while True:
         try:
             return await work()
@@ -60,7 +60,7 @@ async def patiently(work: Any, pause_seconds: float = 0.5) -> Any:
 
 
 class NodeLife:
-    """One run of a node process over the disks mounted at its host."""
+    """One run of a node process, on the disks that are mounted on its host."""
 
     def __init__(
         self,
@@ -113,7 +113,7 @@ class NodeLife:
         await node.close()
 
     async def _opened(self, cluster_id: bytes, incarnation: int) -> WatchedNode:
-        """Again, as whoever supervises the process would, while a drive errs."""
+        """Open the node, retrying after drive errors as a process supervisor would."""
         while True:
             try:
                 return await self._open(cluster_id, incarnation)
@@ -152,12 +152,12 @@ class NodeLife:
         return node
 
     async def leave(self) -> None:
-        """As on SIGTERM."""
+        """Shut the node down cleanly, as on SIGTERM."""
         self._stop.set()
         await asyncio.wait([self.ended])
 
     def die(self, *, power: bool, wholly: bool = False) -> None:
-        """At once; with the power goes what was not flushed."""
+        """Kill the node. With `power`, its disks also lose unflushed data."""
         if self._dead:
             return
         self._dead = True
@@ -174,7 +174,9 @@ class NodeLife:
 
 
 async def connect(process: Process, network: Network, etcd: Etcd) -> Clients:
-    """What `ops.store.clients.connect_cluster` does, over the simulated network."""
+    """Connect to the cluster like `ops.store.clients.connect_cluster`, over the simulated
+    network.
+    """
     metastore = EtcdClient(etcd, process)
     record = await patiently(lambda: join_cluster(metastore, CLUSTER_KEY, process))
     view = MembershipView(metastore, process)
@@ -202,7 +204,7 @@ async def connect(process: Process, network: Network, etcd: Etcd) -> Clients:
 
 
 class _Trusting(Gateway):
-    """The pipeline without signatures: everybody is the owner."""
+    """A gateway that skips signature checks and treats every caller as the owner."""
 
     def _authenticate(
         self, request: S3Request, http: HttpRequest
@@ -213,7 +215,7 @@ class _Trusting(Gateway):
 
 
 class GatewayLife:
-    """One run of a gateway worker."""
+    """One run of a gateway worker process."""
 
     def __init__(
         self, process: Process, network: Network, etcd: Etcd, *, presumes: bool = False
@@ -241,7 +243,7 @@ class GatewayLife:
 
 
 class KeeperLife:
-    """One run of a keeper."""
+    """One run of a keeper process."""
 
     def __init__(
         self,

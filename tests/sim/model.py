@@ -1,6 +1,7 @@
-"""A model of S3's consistency per key, and the history of calls that it checks.
+"""A linearizability checker for S3 keys, and the history of operations that it checks.
 
-A value is named by its ETag. Every body is written once only, so a name says which write was seen.
+A value is identified by its ETag. Every body is written only once, so an ETag identifies the write
+that a read observed.
 """
 
 from dataclasses import dataclass, field
@@ -9,17 +10,19 @@ FOREVER = float("inf")
 
 
 class Wrong(AssertionError):
-    """The store broke a promise."""
+    """The store violated one of its guarantees."""
 
 
 @dataclass(eq=False, slots=True)
 class Act:
-    """One call as one key saw it.
+    """The effect of one request on one key.
 
-    `kind` is write, read or end. `value` is the ETag written or seen (None: nothing there). An act
-    that is `unsure` may have happened at any time after its call, or not at all; if it is unsure
-    what it wrote, or which of several ETags it read, `choices` has what it may have been. `needs` is a write's condition: "*" nothing
-    there, else that ETag; `refused` says that the condition was found broken.
+    `kind` is "write", "read" or "delete". `value` is the ETag that was written or read, or None if
+    the key was absent. If the value is not known exactly, `choices` lists the candidates.
+
+    An operation that `is_uncertain` may take effect at any time after its call, or never.
+    `precondition` is "*" if the key must be absent, or else the required ETag. `is_rejected` means
+    that the precondition failed.
     """
 
     key: str
@@ -34,7 +37,9 @@ class Act:
     said: str = ""
 
     def after(self, state: str | None) -> list[str | None]:
-        """States that may follow; empty when the act cannot have happened in this one."""
+        """Return the states that can follow `state`, or [] if this operation is impossible in
+        it.
+        """
         if self.kind == "read":
             return [state] if state == self.value or state in self.choices else []
         holds = not self.needs or (state is None if self.needs == "*" else state == self.needs)
@@ -56,7 +61,7 @@ class Act:
 
 @dataclass
 class History:
-    """All acts, in the order of their calls."""
+    """All operations of a run, in the order in which they were called."""
 
     acts: list[Act] = field(default_factory=list)
 
@@ -69,13 +74,14 @@ class History:
 
 
 class TooHard(Exception):
-    """The search was given up."""
+    """The search for a valid order exceeded its step limit."""
 
 
 def linearize(acts: list[Act], *, steps_max: int = 400_000) -> list[Act] | None:
-    """An order of the acts that a register allows and that keeps to their times, or None.
+    """Return an order of the operations that is valid for a register and respects real time.
 
-    Depth first over sets of acts already placed (Wing and Gong), remembering what led nowhere.
+    Return None if there is no such order. The search is depth-first over sets of already ordered
+    operations (Wing and Gong), and skips states that it has visited.
     """
     acts = sorted(acts, key=lambda act: act.called)
     everything = 0
@@ -87,9 +93,13 @@ def linearize(acts: list[Act], *, steps_max: int = 400_000) -> list[Act] | None:
     stack: list[tuple[int, str | None, list[tuple[int, str | None]]]] = []
 
     def candidates(placed: int, state: str | None) -> list[tuple[int, str | None]]:
-        """Acts that may come next, sure ones first: those called before any unplaced returned. Of
-        unsure ones that would do the same the first stands for all: it may be placed whenever
-        another of them may."""
+        """Return the operations that can come next, with their resulting states, certain ones
+        first.
+
+        An operation can come next if it was called before any unordered operation returned. Among
+        equivalent uncertain operations only the first is tried, since it fits wherever the others
+        do.
+        """
         bound = FOREVER
         alike: set[tuple[str, str | None, str, tuple[str, ...]]] = set()
         sure: list[tuple[int, str | None]] = []
@@ -108,7 +118,7 @@ def linearize(acts: list[Act], *, steps_max: int = 400_000) -> list[Act] | None:
             states = act.after(state)
             looks = act.kind == "read" or act.refused
             if looks and states and not act.unsure and act.called <= bound:
-                return [(number, state)]  # what only looks may always come first
+                return [(number, state)]  # a read-only operation can always go first
             into = unsure if act.unsure else sure
             into += [(number, state_after) for state_after in states]
         return [c for c in sure + unsure if acts[c[0]].called <= bound]

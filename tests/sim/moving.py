@@ -1,11 +1,10 @@
-"""Simulates lifecycle rules that keep moving objects between storage classes: `python -m
-tests.sim.moving`.
+"""A simulation in which lifecycle rules keep moving objects between storage classes.
 
-A seed takes another course here than in `tests.sim`. Some rules can be taken out, to see that it is
-noticed.
+Run it with `python -m tests.sim.moving`. A seed produces a different run here than in `tests.sim`.
+`--rule` applies a mutation, to verify that the checks detect it.
 """
 
-# What is changed is a name inside a module: mypy cannot know that on purpose.
+# This module replaces attributes of modules and classes, which mypy rejects.
 # mypy: disable-error-code="attr-defined,assignment,misc,method-assign,arg-type"
 
 import argparse
@@ -40,16 +39,18 @@ MOVES = (
     Transition(storage_class="COLDER", days=5),
 )
 ALWAYS = exists(CLUSTER)
-"""A compare that holds."""
+"""A transaction condition that is always true."""
 
 moved = [0]
-"""How many objects keepers moved in this process."""
+"""The number of objects that keepers have moved in this process."""
 
 
 def objects_move(world: World) -> None:
-    """COLD has a data shard fewer than the default scheme, COLDER as many; writes name either.
+    """Patch the simulation to add two storage classes and a lifecycle rule that moves objects.
 
-    Seeds have either copies or uploads: more of each are moved.
+    COLD has one data shard fewer than the default scheme, and COLDER the same number. Writes may
+    request either. A seed uses copies or multipart uploads but not both, so that more of each kind
+    are moved.
     """
     start, send = World.start, Client.send
     begin, swap = Lifecycle.__init__, SchemeChange.swap
@@ -104,13 +105,13 @@ def objects_move(world: World) -> None:
 
 
 def moves_ignore_what_they_replace(world: World) -> None:
-    """The record that was judged is not compared when it is swapped."""
+    """Swap in the moved object without checking that its record is unchanged."""
     objects_move(world)
     ops.keeper.repair.scheme_change.unchanged = lambda key, revision: ALWAYS
 
 
 def moves_keep_the_old_bytes_out_of_the_garbage(world: World) -> None:
-    """What an object leaves behind is not queued."""
+    """Do not queue the old blobs of a moved object as garbage."""
     objects_move(world)
     ops.keeper.repair.scheme_change.release_writes = lambda *_: ()
 
@@ -132,14 +133,14 @@ def _one(work: tuple[int, int, str]) -> tuple[Verdict, int]:
 
 
 def main() -> int:
-    """0 when every seed passed."""
+    """Run the simulation and return the exit status: 0 if every seed passed."""
     parser = argparse.ArgumentParser(prog="tests.sim.moving")
     parser.add_argument("--seeds", type=int, default=4)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--operations", type=int, default=OPERATIONS)
     parser.add_argument("--rule", choices=RULES, default=objects_move.__name__)
     options = parser.parse_args()
-    if os.environ.get("PYTHONHASHSEED") != "0":  # sets of bytes must have one order
+    if os.environ.get("PYTHONHASHSEED") != "0":  # sets of bytes must iterate in the same order
         os.environ["PYTHONHASHSEED"] = "0"
         os.execv(sys.executable, [sys.executable, "-m", "tests.sim.moving", *sys.argv[1:]])
     failed = 0

@@ -1,4 +1,4 @@
-"""Draws faults from the seed, within what the cluster promises to survive."""
+"""Injects random faults, within the limits that the cluster guarantees to survive."""
 
 import asyncio
 import random
@@ -17,11 +17,11 @@ if TYPE_CHECKING:
     from tests.sim.world import World
 
 LURE_SECONDS = 12.0
-"""How long an ambush waits for somebody to come by."""
+"""How long a trap stays set if no request triggers it."""
 
 
 class Nemesis:
-    """Strikes now and then until told to stop; then everything is mended."""
+    """Injects faults at random intervals, and limits how many drives are unavailable at once."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
@@ -36,7 +36,7 @@ class Nemesis:
         self.stopped = False
 
     async def run(self) -> None:
-        """Until stopped."""
+        """Inject faults until `stopped` is set."""
         strikes = [
             self.kill_node,
             self.cut_power,
@@ -66,7 +66,7 @@ class Nemesis:
             task.add_done_callback(self._striking.discard)
 
     async def mend(self) -> None:
-        """Wait for what is under way, and undo what stays."""
+        """Wait for the running faults to end, and undo their remaining effects."""
         self.stopped = True
         while self._striking:
             await asyncio.wait(list(self._striking))
@@ -88,7 +88,7 @@ class Nemesis:
     # -- nodes -----------------------------------------------------------------------------------
 
     def _bears(self, hosts: Sequence[str], disks: Sequence[str] = ()) -> bool:
-        """Whether the scheme bears that these are away too. One host at a time always may be."""
+        """Return whether these hosts and disks may fail too. A single failure is always allowed."""
         world = self._world
         away = {name for host in self._down for name in world.mounts[host]} | self._sick
         more = {name for host in hosts for name in world.mounts[host]} | set(disks)
@@ -97,7 +97,7 @@ class Nemesis:
         return not away or len(away | more) <= world.shape.scheme.m
 
     def take_hosts(self, count: int) -> list[str] | None:
-        """Hosts that may go down now, in any order."""
+        """Reserve `count` random hosts for a fault, or return None if they may not fail now."""
         hosts = [host for host in self._world.nodes if host not in self._down]
         if len(hosts) < count:
             return None
@@ -108,16 +108,16 @@ class Nemesis:
         return chosen
 
     def take_host(self) -> str | None:
-        """One of them."""
+        """Reserve one random host for a fault, or return None if it may not fail now."""
         hosts = self.take_hosts(1)
         return None if hosts is None else hosts[0]
 
     def free_host(self, host: str) -> None:
-        """It is up again, or stays empty."""
+        """Release a reserved host, which is running again or has no drives."""
         self._down.discard(host)
 
     def take_disk(self) -> Disk | None:
-        """A disk that may be unwell now."""
+        """Reserve a random disk for a fault, or return None if it may not fail now."""
         world = self._world
         names = [n for host in world.nodes if host not in self._down for n in world.mounts[host]]
         name = self._random.choice(sorted(set(names) - self._sick) or [""])
@@ -127,11 +127,13 @@ class Nemesis:
         return world.disks[name]
 
     def give_back(self, disk: Disk) -> None:
-        """It is well again."""
+        """Release a reserved disk whose fault has ended."""
         self._sick.discard(disk.name)
 
     async def restart(self, host: str, *, at_once: bool = False) -> None:
-        """After a while; a host without drives has nothing to run."""
+        """Restart a host's node after a random delay, unless it has no drives, and release the
+        host.
+        """
         if not at_once:
             await asyncio.sleep(self._random.choice([0.05, 1.0, 5.0, 15.0]) * self._random.random())
         if not self._world.mounts[host]:
@@ -146,7 +148,7 @@ class Nemesis:
         self.free_host(host)
 
     async def kill_node(self) -> None:
-        """The process ends; what the kernel has is kept."""
+        """Kill a node process and restart it. The page cache survives."""
         host = self.take_host()
         if host is not None:
             self.note("node killed", host)
@@ -154,7 +156,7 @@ class Nemesis:
             await self.restart(host)
 
     async def cut_power(self) -> None:
-        """What was not flushed may be lost or torn."""
+        """Cut the power of one host and restart it. Unflushed writes may be lost or torn."""
         host = self.take_host()
         if host is not None:
             self.note("power cut", host)
@@ -163,7 +165,7 @@ class Nemesis:
             await self.restart(host)
 
     async def tear(self) -> None:
-        """The power goes between two file operations, also while the node starts."""
+        """Cut the power of one host between two file operations, possibly during startup."""
         host = self.take_host()
         if host is None:
             return
@@ -183,13 +185,13 @@ class Nemesis:
         except TimeoutError:
             life.files.operations_left = None
             life.process.kill()
-        self.note("power cut within", host)
+        self.note("power cut during I/O", host)
         life.die(power=True)
         self._world.boots[host] += 1
         await self.restart(host)
 
     async def blackout(self) -> None:
-        """The power of all nodes goes at once: whatever was acknowledged must have been stored."""
+        """Cut the power of all hosts at once. Every acknowledged write must survive."""
         world = self._world
         if not await self.alone():
             return
@@ -204,8 +206,10 @@ class Nemesis:
         self.not_alone()
 
     async def alone(self) -> bool:
-        """Wait until everybody is up; nobody else is struck until `not_alone`. False: somebody else
-        waits so already."""
+        """Wait until all hosts and disks are healthy, and block their faults until `end_exclusive`.
+
+        Return False if another fault is already exclusive.
+        """
         if self._dark:
             return False
         self._dark = True
@@ -214,13 +218,13 @@ class Nemesis:
         return True
 
     def not_alone(self) -> None:
-        """Others may strike again."""
+        """Allow other host and disk faults again."""
         self._dark = False
 
     # -- the network -----------------------------------------------------------------------------
 
     async def partition(self) -> None:
-        """One process and some others do not reach each other."""
+        """Temporarily disconnect one random process from some of the others."""
         world = self._world
         names = [*world.nodes, *(f"gateway{n}" for n in range(len(world.gateways)))]
         names += [ETCD, "keeper0", "keeper1"]
@@ -248,7 +252,7 @@ class Nemesis:
     # -- etcd ------------------------------------------------------------------------------------
 
     async def lose_answers(self) -> None:
-        self.note("answers lost")
+        self.note("responses lost")
         self._world.etcd.lost_responses = self._random.choice([0.05, 0.2, 0.5])
         await asyncio.sleep(self._random.uniform(0.5, 5.0))
         self._world.etcd.lost_responses = 0.0
@@ -284,16 +288,18 @@ class Nemesis:
             self._world.keepers[number] = self._world.keeper(number)
 
     async def stand_still(self) -> None:
-        """The machine of a gateway or keeper is paused, wherever it was, and then goes on."""
+        """Pause a random gateway or keeper at an arbitrary point in its work."""
         world = self._world
         processes = [gateway.process for gateway in world.gateways]
         processes += [keeper.process for keeper in world.keepers]
         process = self._random.choice(processes)
-        self.note("stands still", process.name)
+        self.note("process paused", process.name)
         process.stand_still(self._random.choice([1.0, 8.0, 40.0]) * self._random.random())
 
     async def ambush(self) -> None:
-        """Strike at the next one who is just about to do something."""
+        """Set a random trap from the seed's profile, and run its follow-up action if it
+        triggers.
+        """
         world = self._world
         if world.etcd.ambushes:
             return
@@ -316,7 +322,9 @@ class Nemesis:
             self._replace_dead()
 
     async def _meanwhile(self, what: str, besides: str) -> None:
-        """What makes the ambush dangerous, through the other gateways."""
+        """Run the drive fault or client call named `action`. Client calls avoid the trapped
+        gateway.
+        """
         strike = getattr(self.drives, what, None)
         if strike is not None:
             await strike()

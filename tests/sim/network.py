@@ -1,8 +1,8 @@
-"""A simulated network: delays, partitions and lost connections.
+"""A simulated network with delays, partitions and broken connections.
 
-It takes the place of the RPC sockets: `Link` has the calls of `RpcClient`, and serving processes get
-`Call`s that look like the RPC server's requests. Messages of one connection arrive in order; a
-connection that breaks leaves the caller not knowing whether the call was carried out.
+It replaces the RPC sockets: `Link` has the interface of `RpcClient`, and handlers receive `Call`
+objects in place of the RPC server's requests. Messages on one connection arrive in order. If a
+connection breaks, the caller does not know whether the call was executed.
 """
 
 import asyncio
@@ -19,53 +19,53 @@ from tests.sim.loop import Process, VirtualLoop
 log = logging.getLogger("sim.network")
 
 NOTICE_SECONDS = 4.0
-"""After so long without an answer to pings a connection is given up."""
+"""Time without a response to pings after which a connection counts as broken."""
 
 Handlers = Mapping[int, Callable[[Any], Awaitable[None] | None]]
 
 
 class Late:
-    """The next call of a verb that a process makes is on its way until it is let arrive."""
+    """Holds back the next call with `verb` from process `sender` until `arrive` is called."""
 
     def __init__(self, verb: int, sender: str) -> None:
         self.verb = verb
         self.sender = sender
         self.arrive: Callable[[], None] | None = None
-        """Lets it: known once it was sent."""
+        """Delivers the call. None until the call has been sent."""
 
 
 class Network:
-    """Who reaches whom, and how fast."""
+    """The reachability and latency between simulated processes."""
 
     def __init__(self, loop: VirtualLoop) -> None:
         self.loop = loop
         self.servers: dict[str, Server] = {}
         self.cut: set[frozenset[str]] = set()
         self.loss = 0.0
-        """Share of calls whose connection breaks."""
+        """Fraction of calls whose connection breaks."""
         self.slow = 0.0
-        """Share of messages that take up to seconds."""
+        """Fraction of messages that are delayed by up to a few seconds."""
         self.late: list[Late] = []
 
     def reaches(self, one: str, other: str) -> bool:
         return frozenset((one, other)) not in self.cut
 
     def makes_late(self, verb: int, sender: Process) -> Late | None:
-        """Whether that call is one that was waited for."""
+        """Return the unused `DelayedCall` that matches this call, if there is one."""
         for late in self.late:
             if late.verb == verb and late.sender == sender.name and late.arrive is None:
                 return late
         return None
 
     def delay(self, sender: Process) -> float:
-        """Of one message, drawn from the sender's stream."""
+        """Return one message's latency in seconds, drawn from the sender's random stream."""
         if self.slow and sender.random.random() < self.slow:
             return sender.random.uniform(0.0, 2.5)
         return sender.random.uniform(0.0001, 0.003)
 
 
 class Server:
-    """One life of a serving process at an address."""
+    """An RPC server that listens on an address until it is closed or its process dies."""
 
     def __init__(self, network: Network, process: Process, address: str, handlers: Handlers):
         self.network = network
@@ -83,11 +83,11 @@ class Server:
     def _died(self) -> None:
         self.close()
         for link in list(self.links):
-            link.broken("the peer went")
+            link.broken("the peer died")
 
 
 class Connection:
-    """What the server's handlers keep of a connection."""
+    """The per-connection state of a server's handlers."""
 
     def __init__(self) -> None:
         self.state: dict[str, Any] = {}
@@ -95,7 +95,7 @@ class Connection:
 
 
 class Call:
-    """One request as a handler sees it."""
+    """An RPC request, as passed to a handler."""
 
     def __init__(
         self, connection: Connection, verb: int, header: bytes, payload: bytes, answer: Any
@@ -120,7 +120,7 @@ class Call:
 
 
 class Link:
-    """A client's connection to an address, dialled again when it broke. The calls of RpcClient."""
+    """A simulated `RpcClient`: a connection to one address that reconnects after it breaks."""
 
     def __init__(self, network: Network, process: Process, address: str) -> None:
         self._network = network
@@ -131,7 +131,7 @@ class Link:
         self._waiting: set[asyncio.Future[Any]] = set()
         self._sent_until = 0.0
         self._answered_until = 0.0
-        process.on_death.append(lambda: self.broken("we went"))
+        process.on_death.append(lambda: self.broken("the client died"))
 
     async def call(
         self,
@@ -142,7 +142,7 @@ class Link:
         timeout_seconds: float | None = 30.0,
         background: bool = False,
     ) -> Reply:
-        """Raises PeerUnavailable, RemoteError."""
+        """Send a request and return the reply. Raise PeerUnavailable or RemoteError on failure."""
         network, process = self._network, self._process
         loop = network.loop
         server = network.servers.get(self._address)
@@ -175,17 +175,18 @@ class Link:
             async with asyncio.timeout(patience):
                 got = await answer
         except TimeoutError:
-            raise PeerUnavailable(f"{self._address} does not answer") from None
+            raise PeerUnavailable(f"{self._address} does not respond") from None
         if isinstance(got, Exception):
             raise got
         return Reply(memoryview(got[0]), memoryview(got[1]))
 
     async def close(self) -> None:
-        """Give it up."""
         self.broken("closed")
 
     def broken(self, why: str) -> None:
-        """Callers learn of it; the server drops what the connection had staged."""
+        """Break the connection: fail the pending calls, and let the server drop its staged
+        state.
+        """
         for answer in sorted(self._waiting, key=hash):
             if not answer.done() and self._process.alive:
                 answer.set_result(PeerUnavailable(f"{self._address}: {why}"))
@@ -208,7 +209,7 @@ class Link:
         payload: bytes,
         answer: "asyncio.Future[Any]",
     ) -> None:
-        """Runs in the server's context."""
+        """Pass a request to its handler. This runs in the context of the server's process."""
         network, process = self._network, server.process
 
         def back(head: bytes, body: bytes, error: Exception | None) -> None:
@@ -228,7 +229,7 @@ class Link:
 async def _served(working: Awaitable[None], call: Call) -> None:
     try:
         await working
-    except Exception as error:  # the RPC server answers so too
+    except Exception as error:  # the real RPC server also replies with an error
         log.exception("a handler of verb %d failed", call.verb)
         if call.open:
             call.fail(1, f"internal error: {error!r}")

@@ -1,9 +1,10 @@
-"""A simulated bucket with a quota, and the check that it holds.
+"""Simulated client calls on a bucket with a quota, and the checks that the quota holds.
 
-A process never exceeds it by its own writes; what others wrote since the keeper last published it does
-not know, and what it was not answered counts once the keeper has seen it (`ops/decisions/0024-quotas.md`).
-So each process that lives, or lived a moment ago, may have filled the quota on its own, and beyond that
-there is at most what nobody was answered. In quiet times what is published is what there is.
+A process never exceeds the quota by its own writes. It does not know what others wrote since the
+keeper last published the usage, and its writes with an unknown outcome count only once the keeper
+has seen them (`ops/decisions/0024-quotas.md`). So the usage is bounded by one quota per recently
+running process, plus the writes with an unknown outcome. Without faults, the published usage is
+exact.
 """
 
 import asyncio
@@ -27,12 +28,12 @@ SIZE_BYTES_MAX, OBJECTS_MAX = 40_000, 8
 KEYS = tuple(f"l{number}" for number in range(12))
 SIZES = (0, 500, 3_000, 9_000)
 REMEMBERED_SECONDS = 120.0
-"""Who wrote longer ago was counted: keepers are away, and watches late, for less."""
+"""Older writes must have been counted, because keeper outages and watch delays are shorter."""
 _UNSURE = (0, 409, 503)
 
 
 async def make_limited(client: "Client") -> None:
-    """The bucket and its quota."""
+    """Create the bucket that has a quota."""
     await client.send("PUT", f"/{LIMITED}")
     store = client.world.etcd.store
     bucket_id = await _bucket_id(client.world)
@@ -41,7 +42,7 @@ async def make_limited(client: "Client") -> None:
 
 
 async def put_limited(client: "Client") -> None:
-    """An object there, or a copy of one from elsewhere."""
+    """Write or copy a random object into the bucket that has a quota."""
     if client.random.random() < 0.2:
         await copy_limited(client, client.random.choice(KEYS))
     else:
@@ -50,7 +51,7 @@ async def put_limited(client: "Client") -> None:
 
 
 async def put_sized(client: "Client", key: str, size_bytes: int) -> Answer:
-    """That many bytes; what is known of the quota then is checked."""
+    """Write `size_bytes` bytes to the bucket that has a quota, and check the usage bound."""
     body = client.random.randbytes(size_bytes)
     answer = await client.send("PUT", f"/{LIMITED}/{key}", body)
     await _took(client.world, answer, size_bytes)
@@ -58,7 +59,7 @@ async def put_sized(client: "Client", key: str, size_bytes: int) -> Answer:
 
 
 async def copy_limited(client: "Client", key: str) -> None:
-    """Of an object without a quota: it counts in full."""
+    """Copy an object from the bucket without a quota. The copy counts with its full size."""
     source = f"/{client.bucket}/{client.key()}"
     headers = {"x-amz-copy-source": source}
     answer = await client.send("PUT", f"/{LIMITED}/{key}", headers=headers)
@@ -67,22 +68,25 @@ async def copy_limited(client: "Client", key: str) -> None:
 
 
 async def end_limited(client: "Client") -> None:
-    """Make room."""
+    """Delete a random object from the bucket that has a quota."""
     answer = await client.send("DELETE", f"/{LIMITED}/{client.random.choice(KEYS)}")
     if answer.status not in (204, *_UNSURE):
-        raise Wrong(f"a delete beside a quota was answered {answer.status} {answer.code}")
+        raise Wrong(f"a delete in the bucket with a quota returned {answer.status} {answer.code}")
 
 
 async def _took(world: "World", answer: Answer, size_bytes: int) -> None:
     if answer.status in _UNSURE:
         world.unsure_of_quota.append((world.loop.time(), size_bytes))
     elif answer.status != 200 and answer.code != "QuotaExceeded":
-        raise Wrong(f"a write under a quota was answered {answer.status} {answer.code}")
+        raise Wrong(f"a write under a quota returned {answer.status} {answer.code}")
     await check_quota(world)
 
 
 async def check_quota(world: "World", processes: int | None = None) -> None:
-    """No more is there than so many processes may have written (those of the last while)."""
+    """Check that the usage is at most one quota per process, plus writes with an unknown outcome.
+
+    `processes` defaults to the number of gateways that ran recently.
+    """
     since = world.loop.time() - REMEMBERED_SECONDS
     begun = sum(at > since for at in world.gateway_starts)
     processes = processes or len(world.gateways) + begun
@@ -97,7 +101,7 @@ async def check_quota(world: "World", processes: int | None = None) -> None:
 
 
 async def held_by_limited(world: "World") -> UsageAmount:
-    """What records say."""
+    """Return the bucket's real usage, computed from its object records."""
     objects = keys.objects_of(await _bucket_id(world))
     found = await world.etcd.store.range(Range(objects, prefix_end(objects)))
     held = ZERO_USAGE
@@ -107,16 +111,17 @@ async def held_by_limited(world: "World") -> UsageAmount:
 
 
 async def miscounted(world: "World") -> str | None:
-    """Why what is published of the bucket is not what there is."""
+    """Describe how the published usage differs from the real usage, or return None if they
+    match.
+    """
     (found,) = await world.etcd.store.get_many([keys.usage(await _bucket_id(world))])
     told = ZERO_USAGE if found is None else decode(UsageRecord, found.value).amount
     held = await held_by_limited(world)
-    return None if told == held else f"{told} is published, {held} is there"
+    return None if told == held else f"the published usage is {told}, but the real usage is {held}"
 
 
 async def check_limits(world: "World", client: "Client") -> None:
-    """In quiet times: every gateway knows what is there, refuses what does not fit, and takes what
-    does."""
+    """Check that, without faults, every gateway accepts exactly the writes that fit the quota."""
     await _counted(world)
     held, everywhere = await held_by_limited(world), client.goes_to
     for gateway in list(world.gateways):
@@ -136,7 +141,7 @@ async def check_limits(world: "World", client: "Client") -> None:
 
 
 async def _counted(world: "World") -> None:
-    """Until what is published is what there is, and everybody was told."""
+    """Wait until the published usage is correct and has reached every gateway."""
     await world.until("the quota's usage is counted", lambda: miscounted(world), 60.0)
     await asyncio.sleep(1.0)
 
@@ -149,11 +154,14 @@ async def _keys_there(world: "World") -> list[str]:
 
 async def _demand(answer: Answer, status: int) -> None:
     if answer.status != status:
-        raise Wrong(f"under a quota in quiet times: {answer.status} {answer.code}, not {status}")
+        raise Wrong(
+            f"a write under a quota returned {answer.status} {answer.code} without faults; "
+            f"expected {status}"
+        )
 
 
 async def _bucket_id(world: "World") -> BucketId:
     (found,) = await world.etcd.store.get_many([keys.bucket(LIMITED)])
     if found is None:
-        raise Wrong("the bucket with a quota is not there")
+        raise Wrong("the bucket with a quota does not exist")
     return BucketId(decode(BucketRecord, found.value).bucket_id)

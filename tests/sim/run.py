@@ -1,4 +1,4 @@
-"""Runs one seed and judges it."""
+"""Runs one seed or scenario and checks the result."""
 
 import asyncio
 import hashlib
@@ -26,20 +26,20 @@ from tests.sim.workload import Client
 from tests.sim.world import World, prepare
 
 OPERATIONS = 520
-"""Requests of clients."""
+"""The default minimum number of client requests per seed."""
 CALM_SECONDS = 12.0
-"""After the last fault everybody answers again within so long."""
+"""Time after the last fault by which every gateway must serve requests again."""
 QUIET_SECONDS = 900.0
 BROKEN_QUIET_SECONDS = 260.0
-"""For the cluster to come to rest; whoever waits for a failure waits less."""
+"""Time limit for the cluster to settle. Runs with a mutation expect to fail, and wait less."""
 SWEEP_SECONDS = 4.0
 SWEEPLESS_SECONDS = 1e6
-"""Between two sweeps of a scenario."""
+"""The sweep interval of scenarios that disable the sweep."""
 
 
 @dataclass
 class Verdict:
-    """What came of a seed. `digest` names the whole course of events."""
+    """The result of one run. `digest` is a hash of all its events, for checking determinism."""
 
     seed: int
     operations: int
@@ -60,8 +60,11 @@ def run_seed(
     *,
     patient: bool = False,
 ) -> Verdict:
-    """Run it; `broken` may take a rule away first, or, where one is `patient`, change what else is to
-    come to rest. In a process of its own: what is frozen there is never freed."""
+    """Run one seed, after applying `broken` to the world if it is given.
+
+    `patient` keeps the full time limit for settling, for patches that are not expected to fail. Use
+    a separate process, because the tasks of killed processes are never freed.
+    """
     with tempfile.TemporaryDirectory(prefix="ostraka-sim-", dir=_shared()) as folder:
         loop = VirtualLoop()
         asyncio.set_event_loop(loop)
@@ -75,7 +78,7 @@ def run_seed(
 
 
 def run_scenario(name: str, broken: Callable[[World], None] | None = None) -> Verdict:
-    """A script in the place of chance; see `run_seed`."""
+    """Run a scripted scenario instead of a random workload. Use a separate process."""
     script = SCENARIOS[name]
     with tempfile.TemporaryDirectory(prefix="ostraka-sim-", dir=_shared()) as folder:
         loop = VirtualLoop()
@@ -99,7 +102,7 @@ def _verdict(world: World, life: Coroutine[Any, Any, None]) -> Verdict:
     error = ""
     try:
         world.loop.run_until_complete(life)
-    except Exception as caught:  # whatever it is, it is this seed's verdict
+    except Exception as caught:  # any exception fails the run
         cause: BaseException = caught
         while isinstance(cause, BaseExceptionGroup):
             cause = cause.exceptions[0]
@@ -120,7 +123,7 @@ def _verdict(world: World, life: Coroutine[Any, Any, None]) -> Verdict:
 
 
 def run_drive_seed(seed: int, broken: Callable[[], None] | None = None) -> Verdict:
-    """The life of a single drive instead: its operations and faults are not counted."""
+    """Run one seed of the single-drive simulation, which does not count operations or faults."""
     with tempfile.TemporaryDirectory(prefix="ostraka-sim-", dir=_shared()) as folder:
         if broken is not None:
             broken()
@@ -152,10 +155,12 @@ async def _live(world: World, *, checks_health: bool) -> None:
     await health.stop()
     await final_reads(world)
     check_history(world)
-    await world.until("the cluster comes to rest", lambda: unfinished(world), world.quiet_seconds)
+    await world.until("the cluster settles", lambda: unfinished(world), world.quiet_seconds)
     if checks_health:
         await health.check_at_rest()
-    await world.until("the drives tell the metadata", lambda: untold(world), world.quiet_seconds)
+    await world.until(
+        "the metadata can be rebuilt from the drives", lambda: untold(world), world.quiet_seconds
+    )
     await check_all_versions(world, Client(world, world.process("archivist")))
     await check_limits(world, Client(world, world.process("cellarer")))
     await final_reads(world)
@@ -171,9 +176,7 @@ async def _play(world: World, script: Scenario) -> None:
     await final_reads(world)
     check_history(world)
     if script.rests:
-        await world.until(
-            "the cluster comes to rest", lambda: unfinished(world), world.quiet_seconds
-        )
+        await world.until("the cluster settles", lambda: unfinished(world), world.quiet_seconds)
         await final_reads(world)
         check_history(world)
     _complain(world)

@@ -1,4 +1,4 @@
-"""Mutation tests: a scenario or seed fails for every rule that is removed."""
+"""Mutation tests: a scenario or seed must fail for every rule that is disabled."""
 
 import ast
 import importlib

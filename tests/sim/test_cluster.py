@@ -1,4 +1,4 @@
-"""A fixed set of simulation seeds. `make sim` runs new ones."""
+"""Runs fixed and random seeds of the cluster simulation. `make sim` runs more."""
 
 import os
 import re
@@ -13,7 +13,10 @@ ROOT = Path(__file__).parents[2]
 
 
 def simulate(*arguments: str) -> str:
-    """What the simulator prints. Its own process: it replaces the loop, threads and logging."""
+    """Run the simulator and return its output.
+
+    It needs a subprocess because it replaces the event loop, threads and logging.
+    """
     done = subprocess.run(
         [sys.executable, "-m", "tests.sim", *arguments],
         cwd=ROOT,
@@ -45,7 +48,9 @@ def test_the_cluster_keeps_its_promises_under_faults_and_a_seed_takes_the_same_c
 @pytest.mark.soak
 @pytest.mark.timeout(1800)
 def test_it_does_so_whatever_the_seed() -> None:
-    """Fresh seeds each time; one that fails is named, and `make sim SEED=` repeats it."""
+    """Each run uses new seeds. The output names any failing seed, which `make sim SEED=`
+    repeats.
+    """
     said = simulate("--seeds", "40")
     print(said)
     check(said, 40)

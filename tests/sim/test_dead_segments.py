@@ -1,4 +1,4 @@
-"""Segments of which much is dead give their space back, and are not copied again and again."""
+"""Compaction reclaims dead space in segments, and does not copy the same records repeatedly."""
 
 import asyncio
 import logging
@@ -13,7 +13,9 @@ from tests.sim.drive_life import World, lose_indexes
 def test_deletes_that_must_be_kept_are_not_compacted_again_and_again(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A third of the shards goes, so no segment with shards is worth it, and one holds nothing but deletes."""
+    """A third of the shards is deleted. Only the segment that holds just tombstones is
+    compacted.
+    """
     caplog.set_level(logging.INFO)
 
     async def scene() -> None:
@@ -45,7 +47,7 @@ def test_deletes_that_must_be_kept_are_not_compacted_again_and_again(
 def test_a_full_drive_gets_room_back_when_a_third_of_its_small_shards_is_deleted(
     tmp_path: Path,
 ) -> None:
-    """No segment is mostly dead then."""
+    """Space must be reclaimed although no segment is mostly dead."""
 
     async def scene() -> None:
         world = World(tmp_path, 6)

@@ -1,6 +1,6 @@
-"""Random work on a simulated drive with crashes loses nothing acknowledged.
+"""A simulated drive loses no acknowledged shard in a crash.
 
-And the proof that the proof is worth something: taking any one flush out of the code loses a shard.
+To show that the simulation is sensitive enough, skipping any required flush must lose a shard.
 """
 
 import asyncio
@@ -32,7 +32,7 @@ def test_nothing_acknowledged_is_lost(tmp_path: Path, seed: int) -> None:
     [(1, 6), pytest.param(7, 60, marks=[pytest.mark.soak, pytest.mark.timeout(600)])],
 )
 def test_nothing_is_lost_or_left_when_all_happens_at_once(first: int, count: int) -> None:
-    """Work of the disk is late, and the process dies in between."""
+    """Disk threads are slow, and the process can die between their system calls."""
     command = [sys.executable, "-m", "tests.sim.late_life", str(first), str(count)]
     root, names = Path(__file__).parents[2], {**os.environ, "PYTHONHASHSEED": "0"}
     done = subprocess.run(
@@ -56,22 +56,22 @@ LOSING = {
     "_enable_ordered_writes fdatasync drive/index.sqlite",
     "_enable_ordered_writes fdatasync drive/index.sqlite-wal",
 }
-"""Every flush that holds up a promise."""
+"""Flushes that durability depends on."""
 HASTENING = {
-    "_prewrite fdatasync drive/segments/*.seg",  # so that later flushes find sizes settled
-    "mark_clean fsync drive",  # without it the next start counts the index
+    "_prewrite fdatasync drive/segments/*.seg",  # later flushes need not update the file size
+    "mark_clean fsync drive",  # without it the next start recounts the index
     "after_write_back fdatasync drive/index.sqlite-wal",  # the next start reads less
     "remove_segment fsync drive/segments",  # without it the next start may rebuild the index
-    "_remove_index fsync drive",  # what was not believed would not be believed again
+    "_remove_index fsync drive",  # without it the next start rejects the index again
 }
-"""Flushes that only save time; nothing depends on them."""
+"""Flushes that only save time."""
 APART = {
-    "__init__ fsync drive/files",  # see the process that dies while it makes a folder, below
-    "remove_files fsync drive/files/xx",  # see the power cuts after a stop, below
+    "__init__ fsync drive/files",  # see the test for a half-created directory below
+    "remove_files fsync drive/files/xx",  # see the tests for power cuts after a stop below
     "remove_files fsync drive/quarantine",
     "open_index fsync drive",  # see test_index_after_power_cuts
 }
-"""What they hold up random lives do not look for."""
+"""Required flushes that dedicated tests cover, because the random runs do not."""
 
 
 SOONEST = {
@@ -79,7 +79,7 @@ SOONEST = {
     "_enable_ordered_writes fdatasync drive/index.sqlite-wal": 19,
     "_reconcile_file fsync drive/files/xx": 33,
 }
-"""The first seeds that lose something by flushes that few seeds need. Changes of the code may move them."""
+"""The first seed that detects the omission of a rarely needed flush. Code changes can shift it."""
 
 
 @pytest.mark.parametrize("label", sorted(LOSING))
@@ -225,7 +225,7 @@ def test_mostly_dead_segments_are_compacted_and_deletes_outlive_it(tmp_path: Pat
 def test_a_decayed_file_that_a_power_cut_brings_back_is_not_taken_for_the_shard(
     tmp_path: Path, repaired: bool
 ) -> None:
-    """Files are put aside without a flush; a repair may store the shard in a segment meanwhile."""
+    """Quarantining a file is not flushed, and a repair may have stored the shard in a segment."""
 
     async def life(seed: int) -> None:
         folder = tmp_path / str(seed)
@@ -242,7 +242,7 @@ def test_a_decayed_file_that_a_power_cut_brings_back_is_not_taken_for_the_shard(
             await world.put_all([(shard, body, envelope_of(shard, body))])
         else:
             world.kept.clear()
-            await world.put_all([world.make(10)])  # which flushes the log
+            await world.put_all([world.make(10)])  # this flushes the log
         await world.die()
         world.files.crash()
         world.boot += 1
@@ -300,7 +300,7 @@ def test_a_shard_whose_header_had_decayed_when_its_segment_was_compacted_fails_n
 def test_a_file_in_the_place_of_which_a_segment_holds_the_shard_goes_whenever_the_process_dies(
     tmp_path: Path, decayed: bool
 ) -> None:
-    """Put aside before, or passed over while the index was made anew: the next process removes it."""
+    """The file was quarantined, or skipped by an index rebuild. The next process must remove it."""
 
     async def scene() -> None:
         world = World(tmp_path, 5)
@@ -331,7 +331,7 @@ def test_a_file_in_the_place_of_which_a_segment_holds_the_shard_goes_whenever_th
 
 
 def test_a_power_cut_after_a_stop_brings_no_compacted_segment_back(tmp_path: Path) -> None:
-    """The delete in it would be carried out on the file that was stored again since."""
+    """The segment's tombstone would delete the shard file that was stored again later."""
 
     async def life(seed: int) -> None:
         folder = tmp_path / str(seed)
@@ -363,7 +363,7 @@ def test_a_power_cut_after_a_stop_brings_no_compacted_segment_back(tmp_path: Pat
 
 
 def test_a_shard_that_is_missed_while_it_is_stored_stays(tmp_path: Path) -> None:
-    """A reader complains that it is not there, and a repair stores it at the same moment."""
+    """A reader reports the shard as missing while a repair is storing it."""
 
     async def scene() -> None:
         world = World(tmp_path, 5)
@@ -420,7 +420,7 @@ def test_a_delete_while_a_file_gets_its_name_leaves_no_file(tmp_path: Path) -> N
 
 
 async def fill_and_empty(world: World, puts: int) -> None:
-    """Segments that are to be compacted."""
+    """Store and delete `puts` shards, which leaves segments for compaction."""
     assert world.expected is not None
     before = set(world.kept)
     for _ in range(puts):
@@ -434,7 +434,7 @@ async def fill_and_empty(world: World, puts: int) -> None:
 def test_a_shard_that_is_deleted_while_it_is_compacted_does_not_come_back(
     tmp_path: Path, overtaken: bool
 ) -> None:
-    """Its delete may be written before the copy, or after it and know of the old place only."""
+    """The tombstone may be written before the copy, or after it with only the old location."""
 
     async def scene() -> None:
         world = World(tmp_path, 5)
@@ -476,7 +476,7 @@ def test_a_shard_that_is_deleted_while_it_is_compacted_does_not_come_back(
 
 
 def test_a_shard_that_is_stored_again_while_its_delete_is_compacted_stays(tmp_path: Path) -> None:
-    """The delete had come while the index was made anew, and was aimed at every place."""
+    """The tombstone was written during an index rebuild, so it applies to every location."""
 
     async def scene() -> None:
         world = World(tmp_path, 5)
@@ -584,7 +584,7 @@ def test_a_deleted_file_goes_though_its_shard_is_in_a_segment_when_the_process_d
 
 @pytest.mark.parametrize("decayed", [True, False])
 def test_a_power_cut_after_a_stop_brings_no_file_back(tmp_path: Path, decayed: bool) -> None:
-    """The next process trusts the index, and nobody would know of the file."""
+    """The next process trusts the index, so it would never find the file."""
 
     async def life(seed: int) -> None:
         folder = tmp_path / str(seed)

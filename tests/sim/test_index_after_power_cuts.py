@@ -1,4 +1,4 @@
-"""After a power cut a drive's index is believed as far as it was stored; the segments tell the rest."""
+"""After a power cut, a drive trusts its flushed index and replays only newer segment records."""
 
 import asyncio
 import contextlib
@@ -19,7 +19,7 @@ LOSE = "DELETE FROM shards WHERE key = (SELECT max(key) FROM shards)"
 
 
 def in_worlds(folder: Path, scene: Callable[[World], Coroutine[Any, Any, None]]) -> None:
-    """Play it with several fates of what was not flushed."""
+    """Run a test body with several seeds, each of which loses different unflushed writes."""
 
     async def play(seed: int) -> None:
         (folder / str(seed)).mkdir()
@@ -89,7 +89,7 @@ def test_only_what_came_since_is_read(tmp_path: Path) -> None:
 
 
 def test_an_index_that_lacks_entries_is_made_anew(tmp_path: Path) -> None:
-    """A disk may lose what it said was stored."""
+    """A disk can lose data that it reported as flushed."""
 
     async def scene(world: World) -> None:
         await fill(world, 2)
@@ -133,7 +133,7 @@ def test_the_index_of_another_drive_is_not_believed(tmp_path: Path, stopped: boo
 
 
 def test_no_new_segment_has_the_number_of_one_that_the_index_condemns(tmp_path: Path) -> None:
-    """Nothing in the only segment was wanted, and it was compacted."""
+    """The only segment held no live records, and compaction removed it."""
 
     async def scene(world: World) -> None:
         await world.put_file()
@@ -155,7 +155,7 @@ def test_no_new_segment_has_the_number_of_one_that_the_index_condemns(tmp_path: 
 
 @pytest.mark.parametrize("skipped", ["", "open_index fsync drive"])
 def test_an_index_that_an_earlier_program_left_is_made_anew(tmp_path: Path, skipped: str) -> None:
-    """It was closed whole, and may be anything since it was opened again."""
+    """The index was closed cleanly, but may be corrupt once it has been reopened."""
 
     def tear(world: World) -> None:
         with contextlib.suppress(sqlite3.Error):

@@ -1,5 +1,7 @@
-"""Random lives of the storage process lose no acknowledged transaction, and notice each rule that is taken
-out of the log of the metadata."""
+"""The storage process loses no acknowledged transaction in random crashes.
+
+The simulation must also detect every mutation of the metadata log.
+"""
 
 import asyncio
 from collections.abc import Callable
@@ -65,7 +67,7 @@ def test_a_power_cut_while_a_store_gets_its_log_loses_nothing(
 
 
 def test_the_log_does_without_a_drive_that_is_being_emptied(tmp_path: Path) -> None:
-    """So what it holds of the log is not needed any more, soon after."""
+    """As a result, the log records on the drive soon become unnecessary."""
 
     async def scene() -> None:
         world = World(tmp_path, 1)
@@ -97,7 +99,7 @@ def test_what_the_drives_have_and_sqlite_refuses_never_happened(tmp_path: Path) 
             await owner.txn(Txn((), (Put(b"refused", b""),)))
         await owner.txn(Txn((), (Put(b"taken", b""),)))
         await world.die()
-        world.put_back({}, cut=False)  # so the drives alone tell
+        world.put_back({}, cut=False)  # forces recovery from the drives alone
         await world.open()
         refused, taken = await world.owner.get_many([b"refused", b"taken"])
         assert refused is None
@@ -109,7 +111,7 @@ def test_what_the_drives_have_and_sqlite_refuses_never_happened(tmp_path: Path) 
 
 
 def test_what_a_start_changes_outlives_the_torn_batch_before_it(tmp_path: Path) -> None:
-    """Both begin at the same revision."""
+    """The startup change and the torn batch begin at the same revision."""
 
     async def scene() -> None:
         world = World(tmp_path, 1)
@@ -124,12 +126,12 @@ def test_what_a_start_changes_outlives_the_torn_batch_before_it(tmp_path: Path) 
             (),
             told.set_result,
         )
-        assert not await told, "one drive has it"
+        assert not await told, "only one drive has the record"
         await world.die()
         await world.open(first=Txn((), (Put(b"early", b""),)))
         await world.owner.txn(Txn((), (Put(b"later", b""),)))
         await world.die()
-        world.put_back({}, cut=False)  # so the drives alone tell
+        world.put_back({}, cut=False)  # forces recovery from the drives alone
         await world.open()
         found = await world.owner.get_many([b"before", b"torn", b"early", b"later"])
         assert [kv is not None for kv in found] == [True, False, True, True]
@@ -140,7 +142,7 @@ def test_what_a_start_changes_outlives_the_torn_batch_before_it(tmp_path: Path) 
 
 
 def unflushed(patch: Patch) -> None:
-    """The group is answered before it is flushed."""
+    """Acknowledge a group commit without flushing it."""
 
     async def nothing(self: Committer, drives: Any) -> None:
         pass
@@ -149,7 +151,7 @@ def unflushed(patch: Patch) -> None:
 
 
 def terms_mean_nothing(patch: Patch) -> None:
-    """What was decided after a crash is decided anew."""
+    """Ignore log terms, so that recovery can overturn the result of an earlier recovery."""
     follow = log_recovery.follow_log  # type: ignore[attr-defined]
 
     def flat(found: Any, revision: int, place: Any, *rest: Any) -> Any:
@@ -163,17 +165,17 @@ def terms_mean_nothing(patch: Patch) -> None:
 
 
 def blobs_are_not_looked_for(patch: Patch) -> None:
-    """The last batch counts without its shards."""
+    """Accept the last batch even if its shards are missing."""
     patch.setattr(log_recovery.LogTail, "_is_whole", lambda self, record: True)
 
 
 def nothing_is_taken_back(patch: Patch) -> None:
-    """A batch one of whose shards failed stays in the log."""
+    """Leave a batch in the log although one of its shards failed."""
     patch.setattr(DriveLogWriter, "void_last_record", lambda self, revision, then: then())
 
 
 def one_copy(patch: Patch) -> None:
-    """A record counts once a single drive has it."""
+    """Acknowledge a record as soon as a single drive has it."""
     parts = metadata_log._LogAppend._make_log_records
     patch.setattr(
         metadata_log._LogAppend,
@@ -184,7 +186,7 @@ def one_copy(patch: Patch) -> None:
 
 
 def kept_records_are_forgotten(patch: Patch) -> None:
-    """What too few drives took they never get."""
+    """Never resend records that too few drives have stored."""
     patch.setattr(LogState, "add_to_backlog", lambda self, record: None)
 
 
@@ -196,7 +198,7 @@ RULES: dict[Callable[[Patch], None], int] = {
     one_copy: 1000,
     kept_records_are_forgotten: 1002,
 }
-"""With a seed that notices."""
+"""Mutations of the metadata log, each with a seed that detects it."""
 
 
 @pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.__name__)

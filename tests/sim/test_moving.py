@@ -1,4 +1,4 @@
-"""Fixed seeds of `tests.sim.moving`."""
+"""Runs fixed seeds of the storage class simulation, `tests.sim.moving`."""
 
 import os
 import re
@@ -17,7 +17,7 @@ ROOT = Path(__file__).parents[2]
 
 
 def simulate(*arguments: str) -> tuple[int, str]:
-    """Exit status and output of some seeds."""
+    """Run the simulation, and return its exit status and output."""
     done = subprocess.run(
         [sys.executable, "-m", "tests.sim.moving", *arguments],
         cwd=ROOT,
@@ -37,7 +37,7 @@ def test_objects_that_move_are_neither_lost_nor_brought_back(seeds: int) -> None
     assert status == 0, said
     counts = [int(count) for count in re.findall(r"^  (\d+) moves$", said, re.MULTILINE)]
     assert len(counts) == seeds, said
-    # Any change of the code may change a seed's course, and leave it without moves.
+    # Any code change can alter a seed's run so that it moves no object.
     assert sum(count > 0 for count in counts) > seeds // 2, said
 
 

@@ -1,7 +1,7 @@
-"""Biases of a seed: preferred calls and faults.
+"""Profiles, which bias a seed toward particular client calls and faults.
 
-A fair mixture of everything seldom meets an interleaving that needs three things in a row. A tilted
-seed draws from the same calls and faults, but often those that belong together.
+A uniform mix rarely produces an interleaving that needs three specific events in a row. A profile
+draws from the same calls and faults, but favors those that interact.
 """
 
 from collections.abc import Mapping
@@ -56,7 +56,7 @@ GATEWAY, KEEPER = "gateway", "keeper"
 
 @dataclass(frozen=True, slots=True)
 class Lure:
-    """An ambush that may be laid: see `etcd.Ambush`. It lasts from `least` to `most` seconds."""
+    """A template for an `etcd.Trap` that lasts between `seconds_min` and `seconds_max`."""
 
     label: str
     fate: str
@@ -64,7 +64,7 @@ class Lure:
     most: float
     whose: str = GATEWAY
     then: str = ""
-    """What somebody else does in the meantime: a call of clients, or a strike."""
+    """The name of a client call or drive fault to run once the trap is triggered."""
 
 
 _ANY = (
@@ -78,12 +78,12 @@ _ANY = (
     Lure("claim", "still", 0.5, 20.0, KEEPER),
     Lure("marks", "still after", 0.5, 5.0, KEEPER),
 )
-_LATE = 30.0, 48.0, "gateway0"  # the others go on meanwhile
+_LATE = 30.0, 48.0, "gateway0"  # the other gateways keep running
 
 
 @dataclass(frozen=True, slots=True)
 class Tilt:
-    """Weights in the place of the usual ones."""
+    """Overrides of the default call weights, fault weights and timings."""
 
     name: str
     acts: Mapping[str, int] = field(default_factory=dict)
@@ -93,7 +93,7 @@ class Tilt:
     quiet_seconds_max: float = 2.6
     sweep_seconds: float = 30.0
     garbage_seconds: float = 30.0
-    """How long garbage waits before it is deleted."""
+    """The grace period before garbage is deleted."""
     watch_lag_seconds: float = 3.0
 
 
@@ -256,5 +256,5 @@ TILTS = (
 
 
 def tilt_of(seed: int) -> Tilt:
-    """Seeds in a row lean to everything in turn."""
+    """Return a seed's profile. Consecutive seeds cycle through all profiles."""
     return TILTS[seed % len(TILTS)]

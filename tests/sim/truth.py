@@ -1,4 +1,4 @@
-"""Checks of a quiet, repaired cluster: full redundancy, no orphans, consistent records."""
+"""Checks of the operation history, and of a settled cluster's redundancy, orphans and records."""
 
 import dataclasses
 from contextlib import suppress
@@ -34,12 +34,12 @@ if TYPE_CHECKING:
 
 STORY_SECONDS = 15.0
 UNSEEN = "?"
-"""A value that nobody read or asked for: one is as good as another."""
+"""Stands for any value that no read or precondition observed. Such values are interchangeable."""
 Held = dict[bytes, dict[int, list[DriveId]]]
 
 
 async def used_blobs(world: "World") -> dict[bytes, BlobRef]:
-    """Every blob that the metadata names; read beside the network."""
+    """Return every blob that the metadata refers to, reading etcd without the simulated network."""
     found: dict[bytes, BlobRef] = {}
     async for refs in scan_blobs(world.etcd.store, world.observer.objects):
         found.update({ref.blob: ref for ref in refs})
@@ -47,7 +47,9 @@ async def used_blobs(world: "World") -> dict[bytes, BlobRef]:
 
 
 def held_shards(world: "World") -> Held:
-    """Good shards on the drives in use, by blob and index; each is read and checked."""
+    """Verify every shard on the running nodes. Return the drives of intact ones by blob and
+    index.
+    """
     held: Held = {}
     for life in world.nodes.values():
         if life.node is None or not life.process.alive:
@@ -56,7 +58,7 @@ def held_shards(world: "World") -> Held:
             for key, entry in all_entries(drive):
                 shard = parse_shard_key(key)
                 good = False
-                with Looking(), suppress(FileNotFoundError):  # it is just being stored, or removed
+                with Looking(), suppress(FileNotFoundError):  # being stored or removed right now
                     good = verify_shard(drive, shard, decode_entry(entry))
                 if good:
                     held.setdefault(shard.blob, {}).setdefault(shard.index, []).append(drive.id)
@@ -64,17 +66,17 @@ def held_shards(world: "World") -> Held:
 
 
 def all_entries(drive: object) -> list[tuple[bytes, bytes]]:
-    """Every index entry of a drive that was written back."""
+    """Return all index entries that the drive has written back."""
     return list(drive.index.list_after(b"", 1 << 20))  # type: ignore[attr-defined]
 
 
 async def unfinished(world: "World") -> str | None:
-    """Why the cluster is not at rest yet."""
+    """Return why the cluster has not settled yet, or None if it has."""
     etcd = world.etcd.store
     for prefix, what in (
         (keys.GARBAGE, "garbage"),
         (keys.DAMAGE, "damage marks"),
-        (keys.REDUCED_WIDTH, "narrow objects"),
+        (keys.REDUCED_WIDTH, "reduced-width objects"),
     ):
         found = await etcd.range(Range(prefix, prefix_end(prefix), keys_only=True))
         if found.kvs and (prefix != keys.GARBAGE or world.waits_for_tombstones):
@@ -96,7 +98,7 @@ async def unfinished(world: "World") -> str | None:
     if topology.map.open_epochs:
         return "an epoch is still open"
     if out := [d.drive_id.hex() for d in topology.map.drives if d.state is DriveState.OUT]:
-        return f"these drives are there, and out: {', '.join(out)}"
+        return f"these drives are online but marked out: {', '.join(out)}"
     placement = topology.placement
     for blob, ref in used.items():
         why = _incomplete(placement, ref, held.get(blob, {}))
@@ -109,7 +111,7 @@ async def unfinished(world: "World") -> str | None:
 
 
 async def _part_of_nothing(world: "World") -> str | None:
-    """A part whose upload has ended: nobody would ever delete it."""
+    """Describe a part whose upload has ended, if there is one. Nothing would ever delete it."""
     etcd = world.etcd.store
     uploads = await etcd.range(Range(keys.UPLOADS, prefix_end(keys.UPLOADS)))
     alive = {
@@ -123,8 +125,10 @@ async def _part_of_nothing(world: "World") -> str | None:
 
 
 async def _narrow_for_good(world: "World") -> str | None:
-    """An object on fewer drives than its record asks for, of which nothing tells: nobody would ever
-    store it again."""
+    """Describe a reduced-width object, if there is one.
+
+    The re-encoding queue is empty at this point, so the object would never be restored.
+    """
     etcd, default = world.etcd.store, world.observer.topology.map.scheme
     for prefix in (keys.OBJECTS, keys.VERSIONS):
         found = await etcd.range(Range(prefix, prefix_end(prefix)))
@@ -133,7 +137,9 @@ async def _narrow_for_good(world: "World") -> str | None:
             wanted = scheme_from_record(record.scheme) or default
             for ref in refs_in(kv.key, kv.value):
                 if ref.k < scheme_for(wanted, ref.size_bytes).k:
-                    return f"blob {ref.blob.hex()} of {kv.key!r} is {ref.k}+{ref.m} and stays so"
+                    return (
+                        f"blob {ref.blob.hex()} of {kv.key!r} is {ref.k}+{ref.m} and is not queued"
+                    )
     return None
 
 
@@ -142,18 +148,21 @@ def _incomplete(placement: Placement, ref: BlobRef, held: dict[int, list[DriveId
     for index in range(ref.k + ref.m):
         drives = held.get(index, [])
         if not drives:
-            return f"shard {index} of blob {ref.blob.hex()} ({ref.k}+{ref.m}) is not there"
-        # A second one may lie elsewhere until the next inventory: deletes are not flushed, and what
-        # moved away comes back with the power of a node that nobody saw go.
+            return f"shard {index} of blob {ref.blob.hex()} ({ref.k}+{ref.m}) is missing"
+        # Another drive may hold a surplus copy until the next shard scan. Deletes are not flushed,
+        # so a moved shard can reappear after a power cut that the keeper did not notice.
         if order[index].drive_id not in drives:
             places = {i: [d.hex()[:6] for d in at] for i, at in sorted(held.items())}
             homes = [drive.drive_id.hex()[:6] for drive in order]
-            return f"shard {index} of blob {ref.blob.hex()} is not at home: {places}, not {homes}"
+            return (
+                f"shard {index} of blob {ref.blob.hex()} is not on its preferred drive: {places}, "
+                f"expected {homes}"
+            )
     return None
 
 
 async def untold(world: "World") -> str | None:
-    """Why the drives alone do not tell the metadata yet."""
+    """Rebuild the metadata from the drives. Describe how it differs from etcd, or return None."""
     etcd, rebuilt = world.etcd.store, MemoryMetastore(world.observer.clock)
     (cluster,) = await etcd.get_many([CLUSTER])
     assert cluster is not None
@@ -165,7 +174,7 @@ async def untold(world: "World") -> str | None:
         return str(error)
     there, told = await _copied(etcd), await _copied(rebuilt)
     wrong = sorted(key for key in there.keys() | told.keys() if there.get(key) != told.get(key))
-    return f"{len(wrong)} keys are not told: {wrong[:3]}" if wrong else None
+    return f"{len(wrong)} keys differ after a rebuild: {wrong[:3]}" if wrong else None
 
 
 async def _copied(metastore: MemoryMetastore) -> dict[bytes, bytes]:
@@ -175,19 +184,19 @@ async def _copied(metastore: MemoryMetastore) -> dict[bytes, bytes]:
 
 
 def check_history(world: "World") -> None:
-    """Every key's acts fit one register, as far as they have come. Raises Wrong with the acts."""
+    """Check that each key's history so far is linearizable. Raise InvariantViolation otherwise."""
     for key in world.history.keys:
         acts = _resolved(_so_far(world.history.of_key(key)))
         try:
             order = linearize(acts)
         except TooHard as error:
-            raise Wrong(f"{key}: no order was found ({error})") from error
+            raise Wrong(f"{key}: the search for a valid order hit its limit ({error})") from error
         if order is None:
-            raise Wrong(f"{key}: no order of these acts is one of a register:\n{_story(acts)}")
+            raise Wrong(f"{key}: these operations are not linearizable:\n{_story(acts)}")
 
 
 def _so_far(acts: list[Act]) -> list[Act]:
-    """What is under way may come about, or not; a read of it has seen nothing yet."""
+    """Mark pending writes and deletes as uncertain, and drop pending reads."""
     return [
         dataclasses.replace(act, unsure=True) if act.returned == FOREVER else act
         for act in acts
@@ -196,7 +205,9 @@ def _so_far(acts: list[Act]) -> list[Act]:
 
 
 def _story(acts: list[Act]) -> str:
-    """The acts before the first one that no order has room for, and that one."""
+    """Format the first operation that cannot be linearized, with the operations shortly before
+    it.
+    """
     ends = sorted(act.returned for act in acts if not act.unsure)
     for end in ends:
         begun = [
@@ -211,8 +222,9 @@ def _story(acts: list[Act]) -> str:
 
 
 def _resolved(acts: list[Act]) -> list[Act]:
-    """Copies of which nobody knows what they wrote, or that are under way, may have written whatever
-    was seen."""
+    """Prepare uncertain writes for the search. A copy with an unknown value may have written any
+    observed value.
+    """
     acts = [
         dataclasses.replace(act, choices=(UNSEEN,))
         if act.kind == "write" and act.unsure and act.value is None
@@ -230,7 +242,7 @@ def _resolved(acts: list[Act]) -> list[Act]:
         for act in acts
     ]
     if not any(act.refused or act.needs for act in acts):
-        # What nobody saw and nobody had to heed need not be placed.
+        # Without preconditions, an uncertain write that no read observed can be left out.
         acts = [
             a for a in acts if a.kind != "write" or not a.unsure or a.choices or a.value in seen
         ]
@@ -241,7 +253,9 @@ def _resolved(acts: list[Act]) -> list[Act]:
 
 
 async def final_reads(world: "World") -> None:
-    """Every key through every gateway, and a listing; all must answer."""
+    """Read and list every key through every gateway, and write once. Reads and the write must
+    succeed.
+    """
     reader = Client(world, world.process("reader"))
     everyone = world.gateways
     for gateway in list(everyone):
@@ -249,10 +263,10 @@ async def final_reads(world: "World") -> None:
         for key in world.keys:
             answer = await reader.get(key)
             if answer.status not in (200, 404):
-                raise Wrong(f"{key}: answered {answer.status} {answer.code} in quiet times")
+                raise Wrong(f"{key}: a read returned {answer.status} {answer.code} without faults")
         await reader.list()
     world.gateways = everyone
     answer = await reader.send("PUT", f"/{BUCKET}/last", b"last")
     if answer.status != 200:
-        raise Wrong(f"a write was answered {answer.status} {answer.code} in quiet times")
+        raise Wrong(f"a write returned {answer.status} {answer.code} without faults")
     await reader.send("DELETE", f"/{BUCKET}/last")

@@ -1,7 +1,7 @@
-"""Simulated multipart uploads, by one client or several.
+"""Simulated multipart uploads, by one client or shared between several.
 
-Who is alone with an upload may demand more: a completion that he asks for until it is answered is
-carried out once and says so each time, whatever died meanwhile.
+Uploads of a single client are checked more strictly: a completion that is retried until it gets a
+response must be applied once and report success every time, whichever processes die.
 """
 
 import asyncio
@@ -22,18 +22,19 @@ REFUSALS_MAX = 6
 
 @dataclass(eq=False)
 class Upload:
-    """One upload and what its parts may be: the ETag of each number that was answered last."""
+    """A multipart upload. `parts` holds the most recently acknowledged ETag of each part number."""
 
     key: str
     upload_id: str
     bucket: str
     began: float
     unsure: bool = False
-    """Some part was not answered: whether and when it is taken nobody knows."""
+    """Whether a part got no response, and so may still be applied at any time."""
     parts: dict[int, str] = field(default_factory=dict)
     asked: set[str] = field(default_factory=set)
-    """ETags of parts for which somebody asked for the completion: who asks again may be told what
-    was done before."""
+    """ETags of parts whose completion was requested. A repeated request may get the earlier
+    result.
+    """
 
     @property
     def path(self) -> str:
@@ -41,7 +42,7 @@ class Upload:
 
 
 async def begin(client: "Client", key: str) -> Upload | None:
-    """A new upload."""
+    """Create an upload, or return None if the request fails."""
     began = client.world.loop.time()
     answer = await client.send("POST", f"/{client.bucket}/{key}?uploads")
     found = re.search(rb"<UploadId>([^<]+)</UploadId>", answer.body)
@@ -49,7 +50,7 @@ async def begin(client: "Client", key: str) -> Upload | None:
 
 
 async def put_part(client: "Client", upload: Upload, number: int = 1) -> Answer:
-    """A new body for one part."""
+    """Upload a new body for one part."""
     body = client.body()
     etag = etag_of(body)
     client.world.bodies[etag] = body
@@ -66,7 +67,9 @@ async def put_part(client: "Client", upload: Upload, number: int = 1) -> Answer:
 async def complete(
     client: "Client", upload: Upload, number: int, needs: str = ""
 ) -> tuple[Answer, Act]:
-    """Ask for the object of that part alone; the act is not ended yet."""
+    """Complete the upload with a single part. The caller records the returned operation's
+    outcome.
+    """
     etag = upload.parts[number]
     act = client.begin(
         upload.key, "write", value=etag_of_parts([client.world.bodies[etag]]), needs=needs
@@ -75,7 +78,7 @@ async def complete(
 
 
 async def send_completion(client: "Client", upload: Upload, number: int, needs: str = "") -> Answer:
-    """The request alone."""
+    """Send the completion request without recording it in the history."""
     part = f'<Part><PartNumber>{number}</PartNumber><ETag>"{upload.parts[number]}"</ETag></Part>'
     body = f"<CompleteMultipartUpload>{part}</CompleteMultipartUpload>".encode()
     headers = {"if-none-match": "*"} if needs == "*" else {}
@@ -86,12 +89,14 @@ async def send_completion(client: "Client", upload: Upload, number: int, needs: 
 
 
 async def upload_alone(client: "Client") -> None:
-    """Begin, fill, sometimes abort; complete until it is answered, and perhaps once more."""
+    """Run a whole upload: write parts, then abort or retry the completion, and perhaps repeat
+    it.
+    """
     upload = await begin(client, client.key())
     if upload is None or (await put_part(client, upload)).status != 200:
-        return  # left to the keeper
+        return  # the keeper cleans it up
     if client.random.random() < 0.3:
-        await put_part(client, upload, 2)  # not used
+        await put_part(client, upload, 2)  # an unused part
     if client.random.random() < 0.15:
         await client.send("DELETE", upload.path)
         return
@@ -108,7 +113,7 @@ async def upload_alone(client: "Client") -> None:
             break
         refusals = refusals + 1 if answer.status == 409 else 0
         if refusals == REFUSALS_MAX and not client.remakes:
-            raise Wrong(f"{act}: asked for again and again, it is answered {answer.code}")
+            raise Wrong(f"{act}: the completion keeps returning {answer.code}")
         await asyncio.sleep(client.random.uniform(0.2, 3.0))
         answer = await send_completion(client, upload, 1)
     client.end_upload(act, answer, upload)
@@ -116,11 +121,11 @@ async def upload_alone(client: "Client") -> None:
         await asyncio.sleep(client.random.uniform(0.0, 2.0))
         again = await send_completion(client, upload, 1)
         if again.status == 404 and not client.may_be_gone(upload):
-            raise Wrong(f"{act}: the completion asked for again was answered {again.code}")
+            raise Wrong(f"{act}: the repeated completion returned {again.code}")
 
 
 async def _reopened(client: "Client", upload: Upload) -> None:
-    """A completion was refused: parts may come again."""
+    """Check that an upload accepts parts again after its completion was rejected."""
     refusals = 0
     for _ in range(TRIES):
         answer = await put_part(client, upload)
@@ -128,12 +133,12 @@ async def _reopened(client: "Client", upload: Upload) -> None:
             return
         refusals += answer.status in (404, 409)
         if refusals == REFUSALS_MAX and not client.remakes:
-            raise Wrong(f"{upload.path}: takes no part after a completion was refused")
+            raise Wrong(f"{upload.path}: accepts no parts after a rejected completion")
         await asyncio.sleep(client.random.uniform(0.2, 2.0))
 
 
 async def join_upload(client: "Client") -> None:
-    """Do something to an upload that others work at, too."""
+    """Perform one random step on an upload that several clients share."""
     shared = client.world.uploads
     if len(shared) < SHARED_MAX or client.random.random() < 0.1:
         upload = await begin(client, client.key())
@@ -153,7 +158,7 @@ async def join_upload(client: "Client") -> None:
 
 
 async def complete_shared(client: "Client", upload: Upload, number: int = 1) -> None:
-    """Ask for the object of one part, as others may do too."""
+    """Complete a shared upload with a single part, possibly racing with other clients."""
     shared = client.world.uploads
     if number not in upload.parts:
         return

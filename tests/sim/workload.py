@@ -1,4 +1,4 @@
-"""Random client calls on a few keys."""
+"""A simulated client that makes random calls on a few keys and records them in the history."""
 
 import asyncio
 import base64
@@ -19,13 +19,13 @@ if TYPE_CHECKING:
 BUCKET = "pots"
 SIZES = (0, 1, 700, 700, 5_000, 5_000, 17_000, 40_000, 90_000, 180_000)
 LONG_SIZE_BYTES = 5 << 20
-"""Read in several steps."""
+"""An object size that is read in several chunks."""
 LONG_KEY = "long"
 _NO_CHANGE = frozenset({"SlowDown", "ConditionalRequestConflict", "OperationAborted"})
 
 
 class Client:
-    """One caller, one call at a time."""
+    """A simulated S3 client that makes one call at a time."""
 
     bucket = BUCKET
 
@@ -36,42 +36,43 @@ class Client:
         self._process = process
         self._bodies = 0
         self.sizes: Sequence[int] = SIZES
-        """Of bodies."""
+        """The body sizes to choose from."""
         self.goes_to: Callable[[str], bool] = lambda gateway: True
-        """Which gateways this client uses."""
+        """A predicate on gateway names that selects the gateways that this client uses."""
         weights = {**ACTS, **world.tilt.acts}
         self._kinds, self._weights = list(weights), list(weights.values())
 
     async def act(self) -> None:
-        """One random call."""
+        """Make one random call, weighted by the seed's profile."""
         kind = self.random.choices(self._kinds, self._weights)[0]
         await getattr(self, kind)()
 
     @property
     def remakes(self) -> bool:
-        """Whether somebody deletes the bucket now and then."""
+        """Whether the bucket has been deleted and recreated in this run."""
         return bool(self.world.remade_at)
 
     def remade_since(self, began: float) -> bool:
-        """Whether the bucket was, or may have been, another since."""
+        """Return whether the bucket may have been recreated since the time `began`."""
         world = self.world
         return world.remaking or any(at > began for at in world.remade_at)
 
     def may_be_gone(self, upload: uploads.Upload) -> bool:
-        """Whether an upload that was completed may be found no more: its object was deleted since, or
-        the bucket."""
+        """Return whether a completed upload may be missing because its object or bucket was
+        deleted.
+        """
         return self.remade_since(upload.began) or any(
             act.key == upload.key and act.kind == "end" and act.returned > upload.began
             for act in self.world.history.acts
         )
 
-    # -- below -----------------------------------------------------------------------------------
+    # -- helpers ---------------------------------------------------------------------------------
 
     def key(self) -> str:
         return self.random.choice(self.world.keys)
 
     def body(self) -> bytes:
-        """One that was never written before; its first bytes say by whom."""
+        """Return a unique body, whose first bytes name the client that wrote it."""
         self._bodies += 1
         size = self.random.choice(self.sizes)
         head = f"{self._process.name}/{self._bodies}/".encode()
@@ -105,7 +106,7 @@ class Client:
         return act
 
     def end(self, act: Act, answer: Answer) -> None:
-        """Note how a write or end went."""
+        """Record the outcome of a write or delete in the history."""
         if answer.status in (200, 204):
             act.returned = self._process.loop.time()
         elif answer.code == "NoSuchBucket":
@@ -123,11 +124,14 @@ class Client:
             raise Wrong(f"{act}: answered {answer.status} {answer.code}")
 
     def end_upload(self, act: Act, answer: Answer, upload: uploads.Upload) -> None:
-        """Note how a completion that was asked for again and again went. An upload is gone with its
-        bucket or its object; a part that was not answered may still take another's place."""
+        """Record the outcome of a completion that may have been retried.
+
+        An upload disappears with its bucket or object, and a part without a response may still
+        replace another part.
+        """
         gone = answer.status == 404 and self.may_be_gone(upload)
         if answer.status == 409 or gone or (answer.code == "InvalidPart" and upload.unsure):
-            act.unsure = True  # an earlier try may have been carried out
+            act.unsure = True  # an earlier attempt may have been applied
         elif answer.status == 404:
             raise Wrong(f"{act}: a completion was forgotten: {answer.code}")
         else:
@@ -145,7 +149,7 @@ class Client:
         act = self.begin(key or self.key(), "write", value=etag, needs=needs)
         answer = await self.send("PUT", f"/{BUCKET}/{act.key}", body, headers)
         if answer.status == 200 and answer.etag != etag:
-            raise Wrong(f"{act}: the answer has ETag {answer.etag}")
+            raise Wrong(f"{act}: the response has ETag {answer.etag}")
         self.end(act, answer)
 
     async def put_if_absent(self) -> None:
@@ -160,7 +164,7 @@ class Client:
             await self.put(answer.etag, key)
 
     def seen(self, act: Act, answer: Answer) -> None:
-        """Note what a read saw."""
+        """Record the result of a read in the history."""
         if answer.status == 200:
             act.value, act.returned = answer.etag, self._process.loop.time()
         elif answer.status == 404:
@@ -190,7 +194,7 @@ class Client:
         await self.delete_keys(self.random.sample(self.world.keys, 2))
 
     async def delete_keys(self, keys: list[str]) -> None:
-        """All of them with one call."""
+        """Delete the keys with one DeleteObjects request."""
         acts = [self.begin(key, "end") for key in keys]
         listed = "".join(f"<Object><Key>{key}</Key></Object>" for key in keys)
         body = f"<Delete>{listed}</Delete>".encode()
@@ -204,7 +208,7 @@ class Client:
         await self.copy_of(source, target)
 
     async def copy_of(self, source: str, target: str) -> None:
-        """An object to another key."""
+        """Copy the object at `source` to `target`."""
         read, write = self.begin(source, "read"), self.begin(target, "write")
         answer = await self.send(
             "PUT", f"/{BUCKET}/{target}", headers={"x-amz-copy-source": f"/{BUCKET}/{source}"}
@@ -213,7 +217,7 @@ class Client:
             found = re.search(rb"<ETag>(?:&quot;|\")?([0-9a-f-]+)", answer.body)
             assert found is not None, answer.body
             read.value = write.value = etag = found[1].decode()
-            if etag in self.world.bodies:  # the copy of an upload is an object of one piece
+            if etag in self.world.bodies:  # a copy of a multipart object has a single-part ETag
                 read.choices = (etag_of_parts([self.world.bodies[etag]]),)
             read.returned = write.returned = self._process.loop.time()
             return
@@ -247,12 +251,14 @@ class Client:
             act.value, act.returned, act.said = found.get(act.key), now, act.said + " list"
 
     async def rename(self) -> None:
-        """An object to another key, if it is still what was seen."""
+        """Rename a random object to another random key."""
         source, target = self.random.sample(self.world.keys, 2)
         await self.rename_of(source, target)
 
     async def rename_of(self, source: str, target: str) -> None:
-        """That one to that key."""
+        """Rename `source` to `target`, on condition that it still has the ETag that a HEAD
+        returned.
+        """
         look = self.begin(source, "read")
         answer = await self.send("HEAD", f"/{BUCKET}/{source}")
         self.seen(look, answer)
@@ -273,7 +279,9 @@ class Client:
             self.end(write, answer)
 
     async def get_slowly(self) -> None:
-        """Read a long body, more slowly than it comes; somebody may replace it meanwhile."""
+        """Either replace the large object or read it slowly, so that reads race with
+        replacements.
+        """
         if self.random.random() < 0.4:
             body = self.body()[:100] + self.random.randbytes(LONG_SIZE_BYTES)
             self.world.bodies[etag_of(body)] = body
@@ -293,22 +301,22 @@ class Client:
         await buckets.remake_bucket(self)
 
     async def replace_same(self) -> None:
-        """Every key that holds something gets another value on that condition."""
+        """Overwrite every existing key, on condition that its ETag is unchanged."""
         for key in self.world.keys:
             await self.put_if_same(key)
 
     async def put_shared_parts(self) -> None:
-        """Every upload that is worked at by several gets its parts anew."""
+        """Replace the first part of every shared upload."""
         for upload in list(self.world.uploads):
             await uploads.put_part(self, upload)
 
     async def complete_shared(self) -> None:
-        """Every upload that is worked at by several is completed."""
+        """Complete every shared upload."""
         for upload in list(self.world.uploads):
             await uploads.complete_shared(self, upload)
 
     async def rewrite_all(self) -> None:
-        """Every key gets another value, or none."""
+        """Either delete or overwrite all keys."""
         if self.random.random() < 0.5:
             await self.delete_keys(self.world.keys)
             return
@@ -329,11 +337,11 @@ class Client:
 
     @staticmethod
     def digest_of(body: bytes) -> dict[str, str]:
-        """The header that some documents need."""
+        """Return the Content-MD5 header that some XML requests require."""
         digest = hashlib.md5(body, usedforsecurity=False).digest()
         return {"content-md5": base64.b64encode(digest).decode()}
 
 
 async def pause(process: Process, longest: float) -> None:
-    """Think a while."""
+    """Sleep for a random time of up to `longest` seconds."""
     await asyncio.sleep(process.random.uniform(0.0, longest))

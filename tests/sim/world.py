@@ -13,7 +13,7 @@ import gateway.objects.store
 import gateway.objects.topology
 import ops.keeper.gc.garbage
 import ops.keeper.gc.orphan_rules
-import placement.balance_tuning  # noqa: F401 - numpy, once for all seeds that are forked from here
+import placement.balance_tuning  # noqa: F401 - imports numpy once, before the seeds are forked
 import storage_node.drive.supervisor
 from gateway.metadata import keys
 from gateway.metadata.records import AccountRecord, encode
@@ -43,15 +43,14 @@ STRIPE_SIZE_BYTES = 64 << 10
 CHECK_OPERATIONS = 60
 POLL_SECONDS = 2.0
 TICK_SECONDS = 0.5
-"""How often nodes are asked how they are, and look after their drives: most of what a simulation
-does in quiet times is this."""
+"""The interval of the drives' write-back tick. Ticks and polls dominate the cost of idle time."""
 FAULTS_MIN = 22
-"""Work goes on until there were so many."""
+"""Clients keep working until at least this many faults have been injected."""
 
 
 @dataclass(frozen=True, slots=True)
 class Shape:
-    """How big the cluster is and how long it is worked."""
+    """The size of the cluster and of its workload."""
 
     nodes: int
     drives_per_node: int
@@ -63,7 +62,7 @@ class Shape:
 
 
 def shape_of(seed: int, operations: int) -> Shape:
-    """Drawn from the seed."""
+    """Choose a cluster shape from the seed."""
     chosen = random.Random(f"shape {seed}")
     nodes, drives, k, m = chosen.choice(
         [(4, 1, 2, 1), (4, 1, 2, 2), (5, 1, 2, 2), (6, 1, 4, 2), (3, 2, 2, 1), (4, 2, 3, 2)]
@@ -81,7 +80,9 @@ def shape_of(seed: int, operations: int) -> Shape:
 
 
 class World:
-    """The processes, the network between them, and what clients saw."""
+    """A simulated cluster: its processes, disks and network, and the history that clients
+    observed.
+    """
 
     def __init__(
         self,
@@ -104,34 +105,36 @@ class World:
         self.folder = folder
         self.disks: dict[str, Disk] = {}
         self.mounts: dict[str, list[str]] = {}
-        """Which disks each host has."""
+        """The names of the disks on each host."""
         self.boots: collections.Counter[str] = collections.Counter()
         self.nodes: dict[str, NodeLife] = {}
         self.gateways: list[GatewayLife] = []
         self.keepers: list[KeeperLife] = []
         self.keeper_count = 2
         self.observer: Clients
-        """Of a process that nothing befalls: looks at what is there."""
+        """The clients of a process that no fault affects. Checks use them to inspect the
+        cluster.
+        """
         self.grace_seconds = 40.0
         self.waits_for_tombstones = seed // len(TILTS) % 5 == 0
-        """Whether it stays until garbage is forgotten too, which takes as long as all else."""
+        """Whether the run also waits for garbage entries to expire, which doubles its duration."""
         self.presumes = seed // len(TILTS) % 4 == 2
-        """Whether gateways presume every key to be new, so that writes begin without a look."""
+        """Whether gateways assume that every key is new, so that writes start without a lookup."""
         self.quiet_seconds = 0.0
-        """How long the cluster may take to come to rest."""
+        """The time limit for the cluster to settle."""
         self.sweep_seconds = self.tilt.sweep_seconds
         self.keys = [f"k{number}" for number in range(self.shape.keys)]
         self.bodies: dict[str, bytes] = {}
         self.history = History()
         self.uploads: list[Upload] = []
-        """Those that several clients work at."""
+        """The uploads that several clients share."""
         self.versions: list[Version] = []
         self.gateway_starts: list[float] = []
         self.unsure_of_quota: list[tuple[float, int]] = []
-        """Bytes of writes under a quota of which nobody knows whether they were done, and when."""
+        """The time and size of each write under a quota whose outcome is unknown."""
         self.remaking = False
         self.remade_at: list[float] = []
-        """When the bucket was deleted and made again."""
+        """The times at which the bucket was deleted and recreated."""
         self.operations = 0
         self.answers: collections.Counter[int] = collections.Counter()
         self.faults: collections.Counter[str] = collections.Counter()
@@ -147,12 +150,14 @@ class World:
     def note_answer(self, method: str, path: str, answer: Answer) -> None:
         self.answers[answer.status] += 1
         if answer.status >= 500 and (answer.status != 503 or answer.is_lost):
-            self.problems.append(f"{method} {path} was answered {answer.status} {answer.code}")
+            self.problems.append(f"{method} {path} returned {answer.status} {answer.code}")
 
-    # -- making it -------------------------------------------------------------------------------
+    # -- setup -----------------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """Nodes, the first map, gateways, keepers, a bucket."""
+        """Start the nodes, write the first map, start gateways and keepers, and create the
+        buckets.
+        """
         shape = self.shape
         for number in range(shape.nodes):
             host = f"node{number}"
@@ -173,7 +178,7 @@ class World:
         for life in self.gateways:
             await life.ready
         self.observer = await connect(self.process("observer"), self.network, self.etcd)
-        self.observer.topology._tasks[1].cancel()  # it asks no node how it is
+        self.observer.topology._tasks[1].cancel()  # the observer does not poll nodes
         maker = Client(self, self.process("maker"))
         await make_bucket(maker)
         await make_versioned(maker)
@@ -190,7 +195,7 @@ class World:
         return name
 
     def start_node(self, host: str) -> None:
-        """Begin a new run of it; the kernel goes on unless its power went."""
+        """Start a new node process on `host`. The boot ID changes only after a power cut."""
         run = f"{host} run {self.random.randrange(1 << 30)}".encode()
         self.nodes[host] = NodeLife(
             self.process(host),
@@ -224,10 +229,12 @@ class World:
                 return self.disks[life.node._drives[drive].root.strip("/")]
         return None
 
-    # -- working it ------------------------------------------------------------------------------
+    # -- workload --------------------------------------------------------------------------------
 
     async def work(self, check: "Callable[[World], None]") -> None:
-        """Clients until the operations are done, with a look at the history now and then."""
+        """Run clients until there were enough requests and faults, and call `check`
+        periodically.
+        """
 
         self.checked_at = 0
 
@@ -246,11 +253,11 @@ class World:
                 group.create_task(client(number))
 
     async def until(self, what: str, test: object, seconds: float) -> None:
-        """Wait for something that must come about."""
+        """Poll `test` until it returns None, and fail with its last reason after `seconds`."""
         end = self.loop.time() + seconds
         while (why := await test()) is not None:  # type: ignore[operator]
             if self.loop.time() > end:
-                raise Wrong(f"{what}: not after {seconds:.0f} s: {why}")
+                raise Wrong(f"timed out after {seconds:.0f} s waiting until {what}: {why}")
             await asyncio.sleep(2.0)
 
 
@@ -265,7 +272,7 @@ def _account() -> AccountRecord:
 
 
 class _Complaints(logging.Handler):
-    """Exceptions that the code logs as unexpected are failures of the run."""
+    """A log handler that fails the run for every exception that is logged as an error."""
 
     def __init__(self, world: World) -> None:
         super().__init__(logging.ERROR)
@@ -278,8 +285,10 @@ class _Complaints(logging.Handler):
 
 
 def prepare(world: World) -> None:
-    """What must be in place before anything runs."""
-    gc.disable()  # the process ends with the seed
+    """Patch thread pools, intervals and logging for the simulation. Call this before
+    `World.start`.
+    """
+    gc.disable()  # the process exits after the seed
     gateway.objects.store.ThreadPoolExecutor = InlineExecutor  # type: ignore[attr-defined,assignment]
     gateway.objects.topology.POLL_SECONDS = POLL_SECONDS
     ops.keeper.gc.garbage.GRACE_SECONDS = world.tilt.garbage_seconds

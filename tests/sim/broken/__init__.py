@@ -1,4 +1,4 @@
-"""Rules taken out of the code on purpose, one at a time: some seed must notice each of them."""
+"""Mutations that each disable one correctness rule. A scenario or seed must detect every one."""
 
 from tests.sim.broken import drives, health, metadata, quotas, shards, uploads
 from tests.sim.broken.registry import DRIVE, RULES, Rule

@@ -1,6 +1,6 @@
-"""Rules of a single drive that mutation tests remove."""
+"""Mutations of the rules that protect a single drive."""
 
-# What is taken out is a name inside a module: mypy cannot know that on purpose.
+# Mutations replace attributes of modules and classes, which mypy rejects.
 # mypy: disable-error-code="attr-defined,assignment,misc,method-assign,arg-type"
 
 import dataclasses
@@ -18,15 +18,15 @@ from storage_node.formats.segment_record import ALIGNMENT, ScannedRecord
 from tests.sim.broken.registry import DRIVE, rule
 
 
-@rule("a drive proves that it is itself before it answers", DRIVE)
+@rule("a drive verifies its identity before it acknowledges a write", DRIVE)
 def drives_are_not_proven(world: object) -> None:
-    """What is written into a folder that was removed is acknowledged."""
+    """Acknowledge writes to a drive whose directory has been removed."""
     DriveProbe.verify = lambda self: not self._health.has_failed
 
 
 @rule("a failed flush is never retried", DRIVE)
 def failed_flushes_are_retried(world: object) -> None:
-    """The second flush succeeds, and has stored nothing."""
+    """Retry a failed flush. The retry succeeds although the data is lost."""
     flush_all = Committer._flush_all
 
     async def again(self: Committer, drives: Any) -> None:
@@ -42,9 +42,9 @@ def failed_flushes_are_retried(world: object) -> None:
     Committer._flush_all = again
 
 
-@rule("recovery skips past bad records and goes on", DRIVE)
+@rule("recovery continues after a corrupt record", DRIVE)
 def recovery_stops_at_bad_records(world: object) -> None:
-    """What comes after a damaged record is not looked for."""
+    """Stop scanning a segment at the first corrupt record."""
     scan = storage_node.drive.recovery.scan_segment
 
     def until_bad(
@@ -61,9 +61,9 @@ def recovery_stops_at_bad_records(world: object) -> None:
     storage_node.drive.segment_replay.scan_segment = until_bad
 
 
-@rule("only folders of --drives are adopted empty", DRIVE)
+@rule("only directories under --drives are adopted when empty", DRIVE)
 def empty_folders_are_adopted(world: object) -> None:
-    """A given drive that comes back empty gets a new identity by itself."""
+    """Give a new identity to an explicitly configured drive that comes back empty."""
     identify = storage_node.drive.supervisor.identify
 
     def adopt(files: Any, randomness: Any, folder: Any) -> Any:

@@ -1,6 +1,8 @@
-"""Mutations that make the health function lie. The health oracle must notice each of them."""
+"""Mutations that make the health function report false claims, which the health oracle must
+detect.
+"""
 
-# What is taken out is a name inside a module: mypy cannot know that on purpose.
+# Mutations replace attributes of modules and classes, which mypy rejects.
 # mypy: disable-error-code="attr-defined,assignment,misc,method-assign,arg-type"
 
 from ops.canary.canary import Canary
@@ -11,7 +13,7 @@ from tests.sim.broken.registry import rule
 
 @rule("the claimed tolerance is not above the real one", "fair")
 def tolerance_ignores_offline_drives(world):
-    """The tolerance is always the scheme's."""
+    """Always report the scheme's full tolerance."""
     tolerance_of = assess.tolerance_of
 
     def promised(inputs, cluster, *rest):
@@ -21,13 +23,13 @@ def tolerance_ignores_offline_drives(world):
     assess.tolerance_of = promised
 
 
-@rule("reads are said to work only while every object can be read", "fair")
+@rule("health reports working reads only while every object is readable", "fair")
 def unreadable_objects_are_ignored(world):
-    """Neither offline drives nor the keeper's count of unreadable objects are reported."""
+    """Report neither offline drives nor the keeper's count of unreadable objects."""
     assess.readability_problems = lambda *_, **__: ()
 
 
 @rule("a failing canary means that the state is not ok", "fair")
 def the_canary_is_ignored(world):
-    """Health relies on what etcd, the nodes and the keeper report."""
+    """Base health only on what etcd, the nodes and the keeper report."""
     Canary.result = lambda self: CanaryResult()

@@ -1,6 +1,6 @@
-"""Rules of buckets, blob groups and unknown outcomes that mutation tests remove."""
+"""Mutations of the rules for buckets, blob groups and transactions with unknown outcomes."""
 
-# What is taken out is a name inside a module: mypy cannot know that on purpose.
+# Mutations replace attributes of modules and classes, which mypy rejects.
 # mypy: disable-error-code="attr-defined,assignment,misc,method-assign,arg-type"
 
 import contextvars
@@ -46,7 +46,7 @@ from tests.sim.world import World
 
 @rule("GET and HEAD read the bucket's key with the object", "buckets")
 def stale_buckets_are_read(world: World) -> None:
-    """Readers trust the bucket that they remember."""
+    """Make reads trust the cached bucket."""
 
     async def lookup(self: Any, bucket: str, key: str, principal: Any) -> Any:
         entry = await self.buckets.get_cached_or_read(bucket)
@@ -59,7 +59,7 @@ def stale_buckets_are_read(world: World) -> None:
 
 @rule("LIST reads the bucket's key with its page", "buckets")
 def stale_buckets_are_listed(world: World) -> None:
-    """A listing trusts the bucket that is remembered."""
+    """Make listings trust the cached bucket."""
 
     async def bucket(self: Any, name: str, principal: Any) -> BucketEntry:
         entry: BucketEntry = await self.buckets.get_cached_or_read(name)
@@ -71,9 +71,9 @@ def stale_buckets_are_listed(world: World) -> None:
     Metadata.bucket, Metadata.snapshot = bucket, snapshot
 
 
-@rule("nothing absent is cached", "buckets")
+@rule("the absence of a bucket is never cached", "buckets")
 def absent_buckets_are_remembered(world: World) -> None:
-    """That there is no such bucket is believed until the watch tells otherwise."""
+    """Cache that a bucket does not exist until the watch reports a change."""
     remember, changed, read = Buckets.cache_entry, Buckets.invalidate, Buckets.read_unchecked
     absent: dict[int, set[str]] = {}
 
@@ -104,27 +104,27 @@ def absent_buckets_are_remembered(world: World) -> None:
     )
 
 
-@rule("a commit compares the bucket", "buckets")
+@rule("a commit requires that its bucket is unchanged", "buckets")
 def commits_ignore_the_bucket(world: World) -> None:
-    """Writes go into whatever bucket had that id."""
+    """Commit objects to a bucket that may have been deleted."""
     BucketEntry.unchanged = property(always)
 
 
-# -- what is replaced ----------------------------------------------------------------------------
+# -- replaced records ----------------------------------------------------------------------------
 
 
-@rule("a commit compares the record that it replaces", "lost answers")
+@rule("a commit requires that the record it replaces is unchanged", "lost answers")
 def commits_ignore_what_they_replace(world: World) -> None:
-    """Of two racing conditional writes both win."""
+    """Let both of two racing conditional writes succeed."""
     gateway.metadata.objects.commits.unchanged = always
 
 
 # -- groups, references, garbage -----------------------------------------------------------------
 
 
-@rule("a copy puts its reference in its own transaction", "copies")
+@rule("a copy writes its group reference in the transaction that commits it", "copies")
 def copies_leave_no_references(world: World) -> None:
-    """Whoever reclaims does not see that a copy uses the group."""
+    """Omit the reference that shows the garbage collector that a copy uses the group."""
     replace = gateway.metadata.transactions.blob_groups.replace_writes
 
     def unreferenced(*arguments: Any) -> Any:
@@ -137,9 +137,9 @@ def copies_leave_no_references(world: World) -> None:
     gateway.metadata.transactions.blob_groups.replace_writes = unreferenced
 
 
-@rule("a copy compares its source's revision", "copies")
+@rule("a copy requires that its source is unchanged", "copies")
 def copies_ignore_their_source(world: World) -> None:
-    """A copy is committed though its source ended, and its group was claimed, meanwhile."""
+    """Commit a copy even if its source was deleted and its group claimed in the meantime."""
     commit, unchanged = Commits.commit, gateway.metadata.objects.commits.unchanged
     sources: contextvars.ContextVar[bytes] = contextvars.ContextVar("source", default=b"")
 
@@ -169,7 +169,7 @@ def _claim_by(claim: Any) -> None:
 
 @rule("a group is claimed before it is deleted", "copies")
 def garbage_is_not_claimed(world: World) -> None:
-    """A queued group is deleted without asking whether a copy uses it."""
+    """Delete a queued group without checking whether a copy uses it."""
 
     async def grab(metastore: Any, group: bytes, owner_key: bytes, *, now_ms: int) -> Txn:
         entry = GarbageRecord(
@@ -182,7 +182,7 @@ def garbage_is_not_claimed(world: World) -> None:
 
 @rule("the sweep claims a group before it deletes it", "late commits")
 def the_sweep_does_not_claim(world: World) -> None:
-    """What has no record goes, whoever may be about to commit it."""
+    """Make the sweep delete groups without a record, even if their commit is in flight."""
 
     async def nothing(metastore: Any, group: bytes, owner_key: bytes, *, now_ms: int) -> Txn | None:
         txn = await claim(metastore, group, owner_key, now_ms=now_ms)
@@ -192,15 +192,15 @@ def the_sweep_does_not_claim(world: World) -> None:
     ops.keeper.gc.orphan_search.claim = nothing
 
 
-@rule("the transaction that ends a record queues its group", "power")
+@rule("the transaction that removes a record queues its group as garbage", "power")
 def nothing_is_queued(world: World) -> None:
-    """What was replaced or deleted is left to the sweep."""
+    """Leave the shards of replaced and deleted objects to the sweep."""
     gateway.metadata.transactions.blob_groups.release_writes = lambda *ignored: ()
 
 
 @rule("a shard's header names its group and owner record", "fair")
 def shards_name_no_owner(world: World) -> None:
-    """Whoever finds a shard does not know whose it is."""
+    """Write shards whose header names an owner record that does not exist."""
     envelopes = ObjectStore._envelopes
 
     def unowned(self: ObjectStore, blob: Any, owner_key: bytes, record: bytes) -> Any:
@@ -209,9 +209,9 @@ def shards_name_no_owner(world: World) -> None:
     ObjectStore._envelopes = unowned
 
 
-@rule("the sweep knows snapshots", "power")
+@rule("the sweep keeps metadata snapshots", "power")
 def snapshots_are_swept(world: World) -> None:
-    """What no object names is an orphan, also a copy of the metadata."""
+    """Treat every blob that no object refers to as an orphan, including metadata snapshots."""
     is_named = OrphanSearch._refers_to_blob
 
     async def only_objects_name(
@@ -231,9 +231,9 @@ def snapshots_are_swept(world: World) -> None:
     ops.keeper.gc.orphan_search.claim_snapshot_part = claimed
 
 
-@rule("a claim looks for references", "copies")
+@rule("a claim checks that the group has no references", "copies")
 def claims_ignore_references(world: World) -> None:
-    """A group is free when its first owner is done with it."""
+    """Treat a group as unused as soon as its original owner record is removed."""
     claim = gateway.metadata.transactions.blob_groups.claim
 
     class Unreferenced:
@@ -259,9 +259,9 @@ def claims_ignore_references(world: World) -> None:
     _claim_by(blind)
 
 
-@rule("a claim compares what it saw", "late commits")
+@rule("a claim requires that the records it read are unchanged", "late commits")
 def claims_compare_nothing(world: World) -> None:
-    """A claim succeeds though the group came into use after it looked."""
+    """Let a claim succeed although the group came into use after the claim read its records."""
     claim = gateway.metadata.transactions.blob_groups.claim
 
     async def bold(metastore: Any, group: bytes, owner_key: bytes, *, now_ms: int) -> Txn | None:
@@ -271,24 +271,27 @@ def claims_compare_nothing(world: World) -> None:
     _claim_by(bold)
 
 
-@rule("a group's first commit compares that nobody claimed it", "late commits")
+@rule("a group's first commit requires that the group is unclaimed", "late commits")
 def first_commits_ignore_claims(world: World) -> None:
-    """A slow upload commits though the sweep has claimed its group."""
+    """Let a slow write commit although the sweep has claimed its group."""
     gateway.metadata.transactions.blob_groups.first_commit_compare = always
 
 
 # -- restored metadata ---------------------------------------------------------------------------
 
 
-@rule("garbage and sweep stay off until an operator confirms restored metadata", "power")
+@rule(
+    "garbage collection and the sweep stay off until an operator confirms restored metadata",
+    "power",
+)
 def reclaiming_does_not_wait_for_an_operator(world: World) -> None:
-    """What metadata of yesterday does not name is deleted."""
+    """Delete blobs that restored metadata does not refer to, without waiting for confirmation."""
     BackgroundJobs._once_confirmed = lambda self, work: work
 
 
-@rule("older metadata than was seen before deletes nothing", "power")
+@rule("nothing is deleted if the metadata is older than metadata seen earlier", "power")
 def the_age_of_the_metadata_is_not_compared(world: World) -> None:
-    """What an etcd that was put back does not name any more is deleted."""
+    """Ignore that etcd was rolled back, and delete the blobs that it no longer refers to."""
     MetadataMark.is_newer_than = lambda self, present: False
 
 
@@ -297,14 +300,14 @@ def the_age_of_the_metadata_is_not_compared(world: World) -> None:
 
 @rule("after an unknown outcome a gateway deletes no shard", "lost answers")
 def shards_are_discarded_after_unknown_outcomes(world: World) -> None:
-    """A gateway that does not know whether it committed deletes the shards."""
+    """Delete the shards of a write that may have been committed."""
     gateway.objects.commit.OutcomeUnknown = Nothing
     gateway.metadata.transactions.retry.UNKNOWN_TRIES = 2
 
 
-@rule("a refusal after a lost answer says nothing", "lost answers")
+@rule("a retry that fails after a lost response leaves the outcome unknown", "lost answers")
 def refusals_after_lost_answers_are_believed(world: World) -> None:
-    """A retry that is refused counts as a lost race, though the first try may have been applied."""
+    """Treat a failed retry as a lost race, although the first attempt may have been applied."""
     run = Transactions.run
 
     async def certain(self: Transactions, *arguments: Any) -> TxnOutcome:
@@ -314,9 +317,9 @@ def refusals_after_lost_answers_are_believed(world: World) -> None:
     Transactions.run = certain
 
 
-@rule("only the identical transaction is tried again", "lost answers")
+@rule("only the identical transaction is retried", "lost answers")
 def lost_answers_count_as_refusals(world: World) -> None:
-    """What was not answered is built anew from what is there then."""
+    """Treat a lost response as a failure, so that the transaction is rebuilt from current state."""
 
     async def once(self: Transactions, txn: Txn, carrier: Any = None) -> TxnOutcome:
         try:
@@ -328,9 +331,11 @@ def lost_answers_count_as_refusals(world: World) -> None:
     Transactions.run = once
 
 
-@rule("garbage that bears one's own commit id means success", "lost answers")
+@rule(
+    "a garbage entry with the write's commit ID proves that the write was committed", "lost answers"
+)
 def ended_commits_are_not_recognised(world: World) -> None:
-    """A first try that was applied, and replaced since, counts as one that was not."""
+    """Treat a first attempt that was applied and then replaced as not applied."""
 
     async def was_committed(
         self: VersionCommits, record_key: bytes, record: ObjectRecord, **ignored: Any
@@ -341,9 +346,9 @@ def ended_commits_are_not_recognised(world: World) -> None:
     VersionCommits.was_committed = was_committed
 
 
-@rule("a group that is in use, or was ended by anybody, was committed", "lost answers")
+@rule("a group that is in use, or that any record has released, was committed", "lost answers")
 def groups_that_moved_on_are_not_recognised(world: World) -> None:
-    """Only the record itself, and the entry that ended it, tell of a first try, it says."""
+    """Accept only the record itself, or its own garbage entry, as proof of a commit."""
     gateway.metadata.transactions.blob_groups.proves_commit = lambda ended, record, is_new: (
         ended.commit_id == record.commit_id
     )
@@ -351,30 +356,30 @@ def groups_that_moved_on_are_not_recognised(world: World) -> None:
 
 @rule("garbage entries outlive the longest retry", "late commits")
 def garbage_is_forgotten_at_once(world: World) -> None:
-    """An entry goes with the shards."""
+    """Remove a garbage entry as soon as its shards are deleted."""
     ops.keeper.gc.garbage.RETENTION_SECONDS = 0.0
     WriteWindowTracker.closed_since = lambda self, revision: True
 
 
-@rule("a first commit compares the write window in which its shards were stored", "late commits")
+@rule("a first commit requires that the write window of its shards is still open", "late commits")
 def commits_ignore_their_window(world: World) -> None:
-    """What was swept, and its claim forgotten, is committed at last."""
+    """Let a write commit after the sweep has deleted its shards and its claim has expired."""
     Topology.window_compare = property(always)
     Topology.is_open = lambda self, window: True
 
 
 @rule(
-    "a claim stays until the write windows are closed that were open when it was made",
+    "a claim stays until all write windows that were open at its creation are closed",
     "late commits",
 )
 def claims_are_forgotten_in_open_windows(world: World) -> None:
-    """Ninety seconds are long enough, it says."""
+    """Remove a claim after the retention time, even if a write window is still open."""
     WriteWindowTracker.closed_since = lambda self, revision: True
 
 
-@rule("a copy to a new key compares the garbage entry of its group", "copies")
+@rule("a copy to a new key requires that its group's garbage entry is unchanged", "copies")
 def copies_may_come_twice(world: World) -> None:
-    """A copy holds whenever its source is as it was and there is nothing in its place."""
+    """Let a copy apply whenever its source is unchanged and its target does not exist."""
 
     async def nothing(*ignored: Any) -> tuple[()]:
         return ()
@@ -382,9 +387,11 @@ def copies_may_come_twice(world: World) -> None:
     gateway.metadata.transactions.blob_groups.replay_guard = nothing
 
 
-@rule("what begins at a key where there is none compares that it has not ended", "buckets")
+@rule(
+    "a transaction that creates a record cannot be replayed after the record is deleted", "buckets"
+)
 def what_ended_may_begin_again(world: World) -> None:
-    """A bucket, an upload or an account is made whenever there is none of that name."""
+    """Let a duplicate transaction recreate a deleted bucket, upload or account."""
 
     async def nothing(*ignored: Any) -> Any:
         return ALWAYS, ALWAYS
@@ -396,9 +403,9 @@ def what_ended_may_begin_again(world: World) -> None:
     )
 
 
-@rule("and the write window, as long as which that entry stays", "copies")
+@rule("a copy requires that its write window is open, because garbage entries expire", "copies")
 def copies_ignore_the_window(world: World) -> None:
-    """A copy that was ended, and its end forgotten, comes a second time."""
+    """Let a duplicate recreate a deleted copy once the copy's garbage entry has expired."""
     for_once = gateway.metadata.transactions.blob_groups.replay_guard
 
     async def whenever(*arguments: Any) -> Any:
@@ -407,15 +414,20 @@ def copies_ignore_the_window(world: World) -> None:
     gateway.metadata.transactions.blob_groups.replay_guard = whenever
 
 
-@rule("after a closed write window nobody knows that a commit did not come", "lost answers")
+@rule(
+    "after its write window closes, a commit that left no trace has an unknown outcome",
+    "lost answers",
+)
 def closed_windows_tell_all(world: World) -> None:
-    """What is not to be found was never applied, it says, and applies it once more."""
+    """Assume that a commit that left no trace was never applied, and apply it again."""
     gateway.metadata.transactions.blob_groups.is_window_open = lambda window, found: True
 
 
-@rule("a delete took effect when there was nothing", "lost answers")
+@rule(
+    "a delete with a lost response counts as applied only if the object is absent", "lost answers"
+)
 def deletes_are_settled_by_their_successors(world: World) -> None:
-    """A delete whose answer was lost counts as done when the object was overwritten."""
+    """Treat a delete with a lost response as applied if the object was overwritten."""
 
     async def settle(self: Any, ending: Any) -> bool:
         (found,) = await self._metastore.get_many([ending.record_key])
@@ -424,18 +436,18 @@ def deletes_are_settled_by_their_successors(world: World) -> None:
     Commits._was_deleted = settle
 
 
-@rule("after a lost answer a refusal is not told: that sending may come yet", "lost answers")
+@rule("a failure is not reported while an earlier attempt may still be applied", "lost answers")
 def refusals_are_told_though_a_sending_is_on_its_way(world: World) -> None:
-    """What was not carried out is refused, though it may be carried out later."""
+    """Report a write as rejected although its first attempt may still be applied."""
     gateway.metadata.transactions.retry._is_permanent = always
 
 
 # -- identities ----------------------------------------------------------------------------------
 
 
-@rule("how stale an identity may be is bounded", "buckets")
+@rule("cached identities expire", "buckets")
 def identities_do_not_age(world: World) -> None:
-    """An identity is remembered until the watch tells otherwise."""
+    """Cache an identity until the watch reports a change."""
     gateway.metadata.identities.accounts.IDENTITY_AGE_SECONDS_MAX = float("inf")
 
 
@@ -444,7 +456,7 @@ def identities_do_not_age(world: World) -> None:
 
 @rule("versions of a key are ordered by sequence, not by clock", "versions")
 def versions_are_ordered_by_the_clock(world: World) -> None:
-    """The newest version is the one whose gateway's clock is ahead."""
+    """Order versions by the wall clocks of the gateways that wrote them."""
     stamp = gateway.metadata.objects.version_commits.new_stamp
 
     def by_clock(versioning: str, *, above: int, now_ns: int, random: bytes) -> Any:
@@ -456,5 +468,5 @@ def versions_are_ordered_by_the_clock(world: World) -> None:
 
 @rule("the backlog of garbage is bounded", "copies")
 def garbage_grows_without_bound(world: World) -> None:
-    """Whatever waits, more is queued at once."""
+    """Never throttle overwrites, however long the garbage backlog is."""
     gateway.domain.storage.garbage_backlog.delay_seconds = lambda waiting, slowed, most: 0.0

@@ -1,12 +1,23 @@
-"""The rules of the design, and the mutation that shows each is needed."""
+"""The correctness rules of the store, each with the mutations that prove it necessary.
+
+The rules implement the invariants in `ops/docs/architecture.md`. These terms are used below:
+
+A *group* is the set of blobs that one write stored; copies share it through *references*. A *claim*
+is a garbage entry that reserves a group for deletion. A *write window* bounds the time between
+storing shards and committing them. A *damage mark* records that a drive lacks shards of a
+partition. An *epoch* is one version of the cluster map.
+"""
 
 from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)
 class Promise:
-    """A sentence of the design, in short; the rules of the registry that take it out. Where there is
-    none, or not for all of it, `otherwise` says why, or what holds it."""
+    """A correctness rule, and the names of the mutations that disable it.
+
+    If no mutation covers the rule or a part of it, `exemption` gives the reason, or names the test
+    that covers it instead.
+    """
 
     sentence: str
     rules: tuple[str, ...] = ()
@@ -16,37 +27,37 @@ class Promise:
 PROMISES = (
     # Reads check the bucket
     Promise(
-        "GET, HEAD and LIST read the bucket's key with the object",
+        "GET, HEAD, LIST and commits check the bucket's key together with the object",
         ("stale_buckets_are_read", "stale_buckets_are_listed", "commits_ignore_the_bucket"),
     ),
-    Promise("nothing absent is cached", ("absent_buckets_are_remembered",)),
-    Promise("how stale an identity may be is bounded", ("identities_do_not_age",)),
+    Promise("the absence of a bucket is never cached", ("absent_buckets_are_remembered",)),
+    Promise("cached identities expire", ("identities_do_not_age",)),
     # Groups, references, garbage
     Promise("a shard's header names its group and owner record", ("shards_name_no_owner",)),
     Promise(
-        "a further record that uses a group puts its reference in its own transaction",
+        "a record that shares a group writes its reference in the transaction that commits it",
         ("copies_leave_no_references",),
     ),
-    Promise("and compares the source's revision", ("copies_ignore_their_source",)),
+    Promise("a copy requires that its source is unchanged", ("copies_ignore_their_source",)),
     Promise(
-        "a transaction that ends a record queues its groups",
+        "a transaction that removes a record queues its groups as garbage",
         ("nothing_is_queued", "unused_parts_are_not_queued"),
     ),
     Promise(
-        "but not those that its successor uses",
-        otherwise="redundant: whoever reclaims claims first, and a claim sees that the owner record"
-        " uses the group; queueing it costs a look and loses nothing",
+        "groups that the replacing record uses are not queued as garbage",
+        otherwise="an optimization: a group is claimed before it is deleted, and the claim sees that "
+        "the owner record uses it, so queueing it costs one read and loses nothing",
     ),
     Promise(
-        "deleting a group, by garbage or by sweep, first claims it",
+        "garbage collection and the sweep claim a group before they delete it",
         ("garbage_is_not_claimed", "the_sweep_does_not_claim"),
     ),
     Promise(
-        "the claim compares the owner record and that there is no reference",
+        "a claim requires an unchanged owner record and no references",
         ("claims_compare_nothing", "claims_ignore_references"),
     ),
     Promise(
-        "a group's first commit compares that nobody claimed it",
+        "a group's first commit requires that the group is unclaimed",
         ("first_commits_ignore_claims", "parts_ignore_claims"),
     ),
     # Unknown outcomes
@@ -55,7 +66,7 @@ PROMISES = (
         ("lost_answers_count_as_refusals", "refusals_after_lost_answers_are_believed"),
     ),
     Promise(
-        "both sendings may arrive: what was carried out and ended is not carried out again",
+        "a duplicate transaction does not recreate a record that has since been deleted",
         (
             "copies_may_come_twice",
             "copies_ignore_the_window",
@@ -63,7 +74,7 @@ PROMISES = (
         ),
     ),
     Promise(
-        "garbage that bears one's own commit id means success",
+        "a garbage entry with the write's commit ID proves that the write was committed",
         ("ended_commits_are_not_recognised", "groups_that_moved_on_are_not_recognised"),
     ),
     Promise(
@@ -84,21 +95,22 @@ PROMISES = (
     ),
     # Epochs
     Promise(
-        "commits compare the map that they were placed under",
+        "a commit requires that the map that placed its shards is still current",
         ("commits_ignore_the_epoch", "plans_outlive_their_map"),
     ),
     Promise(
-        "only when placement mattered; each epoch's map is a key of its own",
-        otherwise="costs, not promises: a compare too many refuses what would be right",
+        "a commit checks the map only if placement matters, and each epoch's map has its own key",
+        otherwise="an optimization: an unnecessary check only rejects a commit that would have been "
+        "valid",
     ),
     Promise(
-        "what was placed under an older epoch is re-committed only where the order is the same",
+        "shards placed under an older epoch are committed only if their drive order is unchanged",
         ("renewed_wherever_they_lie",),
     ),
     Promise(
-        "nodes refuse puts of old epochs, and confirm new ones before a mover lists them",
-        otherwise="not built so: movers list the metadata, fenced by the commits' compare"
-        " (ops/decisions/0014-moves-by-shard-scan.md); see commits_ignore_the_epoch",
+        "a move misses no shard that was written under an older epoch",
+        otherwise="moves scan the metadata, and the map check in every commit fences late writes "
+        "(ops/decisions/0014-moves-by-shard-scan.md); see commits_ignore_the_epoch",
     ),
     Promise(
         "an epoch closes only when its moves are verified",
@@ -108,14 +120,14 @@ PROMISES = (
             "delete_before_a_move_is_verified",
         ),
     ),
-    Promise("one planned move at a time", ("moves_do_not_wait_for_each_other",)),
+    Promise("only one planned move runs at a time", ("moves_do_not_wait_for_each_other",)),
     # Damage marks
     Promise(
-        "a commit that left a drive out compares that its mark exists",
+        "a commit that skipped a drive requires that the drive's damage mark exists",
         ("commits_ignore_the_marks", "writes_leave_no_marks"),
     ),
     Promise(
-        "the keeper removes marks before it takes inventory",
+        "the keeper removes damage marks before it starts a shard scan",
         ("marks_forgotten_after_the_inventory",),
     ),
     Promise(
@@ -124,57 +136,73 @@ PROMISES = (
     ),
     # Uploads
     Promise(
-        "UploadPart compares that the upload is open",
+        "UploadPart requires an open upload, and a completion requires unchanged parts",
         ("parts_ignore_the_upload", "completions_ignore_the_parts"),
     ),
-    Promise("the same token gets the same answer", ("completions_are_not_kept",)),
-    Promise("a failed precondition reopens", ("refused_completions_stay",)),
-    Promise("a crash resumes by token", ("cut_off_completions_block",)),
+    Promise(
+        "a repeated completion with the same token gets the same response",
+        ("completions_are_not_kept",),
+    ),
+    Promise(
+        "a completion whose precondition fails reopens the upload", ("refused_completions_stay",)
+    ),
+    Promise("an interrupted completion is resumed by its token", ("cut_off_completions_block",)),
     Promise(
         "the keeper reclaims parts that were not used",
         ("unused_parts_are_not_queued", "copies_keep_whole_uploads"),
     ),
     # Drives
-    Promise("a drive proves that it is still itself", ("drives_are_not_proven",)),
-    Promise("only folders of --drives are adopted empty", ("empty_folders_are_adopted",)),
+    Promise(
+        "a drive verifies its identity before it acknowledges a write", ("drives_are_not_proven",)
+    ),
+    Promise(
+        "only directories under --drives are adopted when empty", ("empty_folders_are_adopted",)
+    ),
     Promise("a failed flush is never retried", ("failed_flushes_are_retried",)),
-    Promise("recovery skips past bad records", ("recovery_stops_at_bad_records",)),
+    Promise("recovery continues after a corrupt record", ("recovery_stops_at_bad_records",)),
     Promise(
-        "checksums cover segment and offset",
-        otherwise="bytes of another life of a place: tests/unit/storage_node/formats/test_segments.py",
+        "a record's checksum covers its segment and offset",
+        otherwise="stale bytes at a reused location are tested in "
+        "tests/unit/storage_node/formats/test_segments.py",
     ),
-    # Leaving
+    # Offline drives, clocks and long reads
     Promise(
-        "nobody is put out while more than one failure domain is missing", ("put_out_in_twos",)
+        "no drive is marked out while more than one failure domain is offline", ("put_out_in_twos",)
     ),
     Promise(
-        "nor while etcd is unwell; grace counts only while it is healthy",
+        "the grace period of an offline drive runs only while etcd is healthy",
         ("absences_are_counted_unseen",),
     ),
-    Promise("who was put out for an absence is taken in again", ("absent_drives_stay_out",)),
+    Promise(
+        "a drive that was marked out for being offline is marked in when it returns",
+        ("absent_drives_stay_out",),
+    ),
     Promise("ages come from one process's monotonic clock", ("ages_by_the_wall_clock",)),
     Promise("versions are ordered by sequence", ("versions_are_ordered_by_the_clock",)),
-    Promise("garbage waits longer than a GET", ("garbage_does_not_wait", "long_reads_are_silent")),
-    Promise("a GET that misses shards reads its record again", ("records_are_not_read_again",)),
+    Promise(
+        "garbage collection waits for running GETs",
+        ("garbage_does_not_wait", "long_reads_are_silent"),
+    ),
+    Promise("a GET that finds no shards reads its record again", ("records_are_not_read_again",)),
     # Restore and rebuild
     Promise(
-        "drives store the cluster's id and incarnation; restoring raises the incarnation",
-        otherwise="held without a simulation: tests/unit/storage_node/drive/test_incarnations.py",
+        "drives store the cluster's ID and incarnation, and a restore increments the incarnation",
+        otherwise="tested without simulation in tests/unit/storage_node/drive/test_incarnations.py",
     ),
     Promise(
-        "garbage and sweep stay off until the operator confirms",
+        "garbage collection and the sweep stay off until an operator confirms restored metadata",
         ("reclaiming_does_not_wait_for_an_operator",),
     ),
     Promise(
-        "metadata that is older than what was seen of it is restored metadata",
+        "metadata that is older than metadata seen earlier is treated as restored",
         ("the_age_of_the_metadata_is_not_compared",),
     ),
     Promise(
-        "a rebuild is the last snapshot; later shards are reported apart",
-        otherwise="that the drives tell the metadata is asked at the end of every seed"
-        " (tests/sim/truth.py, untold); later shards: tests/functional/test_rebuild.py",
+        "a rebuild restores the latest snapshot, and reports newer shards separately",
+        otherwise="every seed ends by rebuilding the metadata from the drives (rebuild_mismatch in "
+        "tests/sim/checks.py); newer shards are tested in tests/functional/test_rebuild.py",
     ),
-    Promise("the sweep knows snapshots", ("snapshots_are_swept",)),
+    Promise("the sweep keeps metadata snapshots", ("snapshots_are_swept",)),
     # SQLite, sockets
     Promise(
         "one connection writes, no read transaction spans an await, old revisions are compacted",
@@ -187,22 +215,25 @@ PROMISES = (
     ),
     # Invariants
     Promise(
-        "shards are on stable storage before the commit, all or at least k + 1",
+        "all shards, or at least k + 1, are on stable storage before the commit",
         ("commit_before_the_quorum", "skip_one_flush", "too_few_shards_suffice"),
     ),
     Promise("of two racing conditional writes one wins", ("commits_ignore_what_they_replace",)),
     Promise(
-        "a delete took effect when there was nothing",
+        "a delete with a lost response counts as applied only if the object is absent",
         ("deletes_are_settled_by_their_successors",),
     ),
     Promise("bytes are checked end to end", ("answers_unchecked",)),
-    Promise("what is read says whose it is", ("places_are_believed",)),
+    Promise(
+        "a read verifies that the stored record belongs to the requested shard",
+        ("places_are_believed",),
+    ),
     Promise(
         "a blob is deleted only when all its shards name the same owner", ("one_shard_decides",)
     ),
-    # What was stored on too few drives
+    # Objects written at reduced width
     Promise(
-        "what was stored on too few drives gets its full width back",
+        "an object written at reduced width is restored to full width",
         ("nothing_ever_fits_again", "copies_stay_narrow"),
     ),
     # Health
@@ -216,7 +247,7 @@ PROMISES = (
     ),
     # Quotas (ops/decisions/0024-quotas.md)
     Promise(
-        "a quota is exceeded by what others wrote since the keeper last published, and no more",
+        "a quota is exceeded by at most what other processes wrote since usage was last published",
         ("quotas_are_not_checked", "own_writes_do_not_count", "usage_is_not_published"),
     ),
 )

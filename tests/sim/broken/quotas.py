@@ -1,6 +1,6 @@
-"""Rules of quotas that mutation tests remove."""
+"""Mutations of the rules that enforce quotas."""
 
-# What is taken out is a name inside a module: mypy cannot know that on purpose.
+# Mutations replace attributes of modules and classes, which mypy rejects.
 # mypy: disable-error-code="attr-defined,assignment,misc,method-assign,arg-type"
 
 from typing import Any
@@ -12,15 +12,15 @@ from tests.sim.broken.registry import rule
 from tests.sim.world import World
 
 
-@rule("a write that does not fit into a quota is refused", "fair")
+@rule("a write that exceeds a quota is rejected", "fair")
 def quotas_are_not_checked(world: World) -> None:
-    """Whatever is held, there is room."""
+    """Accept every write, whatever the bucket's usage."""
     Quotas.require_room = lambda self, entry, growth: None
 
 
 @rule("a process never exceeds a quota by its own writes", "fair")
 def own_writes_do_not_count(world: World) -> None:
-    """Only what the keeper has published counts."""
+    """Count only the usage that the keeper has published."""
 
     def settle(
         self: Any, bucket_id: bytes, owner: str, under_way: UsageAmount, done: Any, revision: int
@@ -30,9 +30,9 @@ def own_writes_do_not_count(world: World) -> None:
     Quotas._finish_write = settle
 
 
-@rule("what buckets hold is published to all who write", "fair")
+@rule("the keeper publishes bucket usage to all gateways", "fair")
 def usage_is_not_published(world: World) -> None:
-    """The keeper keeps it to itself."""
+    """Stop the keeper from publishing the usage that it counts."""
 
     async def publish(self: Any) -> None:
         return None

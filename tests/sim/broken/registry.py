@@ -1,4 +1,4 @@
-"""The registry of removable rules, with seeds that are likely to notice."""
+"""The registry of mutations, and helpers for writing them."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -8,18 +8,22 @@ from placement.membership.records import CLUSTER
 from placement.metastore.interface import exists
 
 ALWAYS = exists(CLUSTER)
-"""A compare that holds."""
+"""A transaction condition that is always true."""
 DRIVE = "one drive"
-"""The tilt of rules that the simulation of a single drive notices."""
+"""The profile name of mutations that the single-drive simulation detects."""
 
 
 class Nothing(Exception):
-    """Never raised: who catches it catches nothing."""
+    """An exception that is never raised. Substituting it disables an `except` clause."""
 
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """`take_out` changes modules of the process that it runs in, which ends with the seed."""
+    """A patch that disables the correctness rule that `rule` states.
+
+    `profile` names the kind of seed most likely to detect the mutation. `apply` patches modules and
+    is never undone, so each run needs its own process.
+    """
 
     name: str
     promise: str
@@ -31,11 +35,11 @@ RULES: dict[str, Rule] = {}
 
 
 TakeOut = Callable[[Any], None]
-"""Told the world that is about to run."""
+"""A function that applies a mutation. It receives the world that is about to run."""
 
 
 def rule(promise: str, tilt: str) -> Callable[[TakeOut], TakeOut]:
-    """Register what takes a rule out. `promise` is the rule in the design's words, in short."""
+    """Return a decorator that registers a function, under its name, as a mutation of `rule`."""
 
     def register(take_out: TakeOut) -> TakeOut:
         name = take_out.__name__
@@ -46,5 +50,5 @@ def rule(promise: str, tilt: str) -> Callable[[TakeOut], TakeOut]:
 
 
 def always(*ignored: Any) -> Any:
-    """In the place of what makes a compare."""
+    """Return an always-true condition. Replaces functions that build a transaction condition."""
     return ALWAYS

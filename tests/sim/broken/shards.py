@@ -1,6 +1,6 @@
-"""Rules of shards, the map, damage marks and departures that mutation tests remove."""
+"""Mutations of the rules for shards, the cluster map, damage marks and offline drives."""
 
-# What is taken out is a name inside a module: mypy cannot know that on purpose.
+# Mutations replace attributes of modules and classes, which mypy rejects.
 # mypy: disable-error-code="attr-defined,assignment,misc,method-assign,arg-type"
 
 import asyncio
@@ -47,9 +47,9 @@ from tests.sim.broken.registry import Nothing, always, rule
 from tests.sim.world import World
 
 
-@rule("shards are stable before the commit", "fair")
+@rule("shards are on stable storage before the commit", "fair")
 def commit_before_the_quorum(world: World) -> None:
-    """A small write is acknowledged while its shards are still on their way."""
+    """Acknowledge a small write while its shards are still in flight."""
     put_small = gateway.objects.store.put_small
     under_way: list[Any] = []
 
@@ -63,7 +63,7 @@ def commit_before_the_quorum(world: World) -> None:
 
 @rule("no flush is skipped", "power")
 def skip_one_flush(world: World) -> None:
-    """The group committer answers without having flushed."""
+    """Make the group committer acknowledge writes without flushing them."""
 
     async def unflushed(self: Any, drives: Any) -> None:
         return None
@@ -71,9 +71,9 @@ def skip_one_flush(world: World) -> None:
     storage_node.drive.committer.Committer._flush_all = unflushed
 
 
-@rule("what moves is deleted when it is stored", "moves")
+@rule("a moved shard is deleted only after its new copy is stored", "moves")
 def delete_before_a_move_is_verified(world: World) -> None:
-    """What moves is deleted in its former place before it is stored in the new one."""
+    """Delete a shard from its old drive before storing it on the new drive."""
     rebuild = Repair._rebuild
 
     async def hasty(self: Any, blob: LocatedBlob, index: int, drive: MapDrive) -> int:
@@ -87,16 +87,16 @@ def delete_before_a_move_is_verified(world: World) -> None:
 
 @rule("bytes are checked end to end", "power")
 def answers_unchecked(world: World) -> None:
-    """Readers trust the bytes that come."""
+    """Make readers accept fragments without verifying their checksums."""
     gateway.objects.reader.has_valid_checksums = lambda geometry, step, run, place: True
     gateway.objects.local_small_reads.verify_fragment = lambda stored: memoryview(stored)[
         CHECKSUM_SIZE_BYTES:
     ]
 
 
-@rule("what is read says whose it is", "power")
+@rule("a read verifies that the stored record belongs to the requested shard", "power")
 def places_are_believed(world: World) -> None:
-    """Whatever lies where the index says is taken for the shard."""
+    """Return the bytes that the index points to without checking the record's header."""
 
     def believed(self: ShardSpan, pread: Any) -> Any:
         return pread(self.length, self.offset + self.skip)
@@ -106,7 +106,7 @@ def places_are_believed(world: World) -> None:
 
 @rule("a blob is deleted only when all its shards name the same owner", "power")
 def one_shard_decides(world: World) -> None:
-    """The sweep believes each envelope, as it lies there."""
+    """Make the sweep trust a single, unverified shard envelope."""
 
     def unverified(shard: Any, entry: Any, pread: Any) -> Any:
         data = pread(entry.envelope_length, entry.offset + HEADER_SIZE_BYTES)
@@ -128,15 +128,15 @@ def one_shard_decides(world: World) -> None:
     ops.keeper.gc.orphan_search.read_blob_envelopes = the_one
 
 
-@rule("a commit compares the map that it was placed by", "moves")
+@rule("a commit requires that the map that placed its shards is still current", "moves")
 def commits_ignore_the_epoch(world: World) -> None:
-    """What was placed under an older map is committed all the same."""
+    """Commit shards that were placed under an older map."""
     Topology.map_compare = property(always)
 
 
-@rule("a commit compares the map that its shards were placed by, not the present one", "moves")
+@rule("a commit checks the map that placed its shards, not the map at commit time", "moves")
 def plans_outlive_their_map(world: World) -> None:
-    """What was placed under an older map is committed under the present one."""
+    """Check the current map instead of the map under which the shards were placed."""
     judged = ObjectStore._require_quorum
 
     async def misplaced(self: ObjectStore, blob: Any, *rest: Any, **named: Any) -> Any:
@@ -146,9 +146,9 @@ def plans_outlive_their_map(world: World) -> None:
     ObjectStore._require_quorum = misplaced
 
 
-@rule("marks are removed before an inventory", "absent drives")
+@rule("damage marks are removed before a shard scan", "absent drives")
 def marks_forgotten_after_the_inventory(world: World) -> None:
-    """Damage marks are removed when an inventory ends, those put meanwhile too."""
+    """Remove damage marks after a shard scan, including marks that were added during the scan."""
     forget, take = Repair._delete_damage_marks, Repair._scan_all_shards
 
     async def nothing(self: Repair) -> None:
@@ -162,9 +162,9 @@ def marks_forgotten_after_the_inventory(world: World) -> None:
     Repair._scan_all_shards = then_forget
 
 
-@rule("a drive that was left out is marked", "absent drives")
+@rule("a write that skips a drive leaves a damage mark", "absent drives")
 def writes_leave_no_marks(world: World) -> None:
-    """A drive that was left out of a write is not marked."""
+    """Write no damage mark for a drive that a write skipped."""
 
     async def unmarked(self: Topology, *ignored: Any) -> list[bytes]:
         return []
@@ -174,7 +174,7 @@ def writes_leave_no_marks(world: World) -> None:
 
 @rule("an epoch closes when its moves are verified", "moves")
 def epochs_closed_unverified(world: World) -> None:
-    """An epoch is closed at once, while its moves are still running; then drives are forgotten."""
+    """Close an epoch while its moves are still running, which allows drives to be removed."""
 
     async def work(self: EpochClosing) -> None:
         await self._maps.change(close_epochs)
@@ -182,17 +182,18 @@ def epochs_closed_unverified(world: World) -> None:
     EpochClosing.work = work
 
 
-@rule("an epoch closes when an inventory counted on every drive that shards belong on", "moves")
+@rule(
+    "an epoch closes only after a shard scan has covered every drive that should hold shards",
+    "moves",
+)
 def epochs_closed_before_homes_are_known(world: World) -> None:
-    """A new drive that the keeper has not asked yet is passed over."""
+    """Close an epoch although the keeper has not yet polled a new drive."""
     ops.keeper.repair.epoch_closing.uncovered_drives = lambda *_: frozenset()
 
 
-@rule(
-    "a keeper that leads anew begins with the newest map, and with nothing it saw before", "moves"
-)
+@rule("a keeper starts each leadership term with the newest map and no earlier state", "moves")
 def terms_are_not_told_apart(world: World) -> None:
-    """It goes on with what it knows, whoever led meanwhile."""
+    """Let a keeper continue with its old state after another keeper has been the leader."""
 
     async def begin(self: ClusterJobs, name: str) -> bool:
         term = self._terms[name] = self._leadership.term(name)
@@ -202,9 +203,9 @@ def terms_are_not_told_apart(world: World) -> None:
     ClusterJobs._repair_leader_preconditions = lambda self: ()
 
 
-@rule("nodes refuse what comes late from a term that is over", "moves")
+@rule("nodes reject late requests from an expired leadership term", "moves")
 def late_deletes_count(world: World) -> None:
-    """Whoever sent it, and whenever."""
+    """Make nodes accept requests from any leadership term."""
 
     @asynccontextmanager
     async def within(self: FencingTerms, term: int) -> AsyncIterator[None]:
@@ -213,23 +214,25 @@ def late_deletes_count(world: World) -> None:
     FencingTerms.within = within
 
 
-@rule("k + 1 shards are the least", "absent drives")
+@rule("a write needs at least k + 1 shards", "absent drives")
 def too_few_shards_suffice(world: World) -> None:
-    """A write is acknowledged with one shard fewer than can be read."""
+    """Acknowledge a write with one shard fewer than a read needs."""
     plan_type = gateway.objects.store.WritePlan
     plan_type.min_shards = property(lambda self: max(self.scheme.k - 1, 1))
 
 
-@rule("a commit that left a drive out compares its mark", "absent drives")
+@rule("a commit that skipped a drive requires that the drive's damage mark exists", "absent drives")
 def commits_ignore_the_marks(world: World) -> None:
-    """That a mark was there once is enough."""
+    """Commit even if the damage mark has been removed since the write created it."""
     gateway.objects.store.exists = always
 
 
-@rule("that nothing fitted is believed of what was there, and of no more", "absent drives")
+@rule(
+    "a futile pass of width restoration does not delay objects that are queued later",
+    "absent drives",
+)
 def nothing_ever_fits_again(world: World) -> None:
-    """Where nothing that was queued could be stored again, whatever is queued later waits for other
-    drives."""
+    """After a pass that restored no object's width, make later objects wait for other drives."""
     reencode = WidthRestoration._reencode
 
     async def waiting(self: WidthRestoration, entry: Any, walk: Any) -> None:
@@ -240,9 +243,9 @@ def nothing_ever_fits_again(world: World) -> None:
     ops.keeper.repair.width_restoration.FUTILE_SECONDS = float("inf")
 
 
-@rule("a copy is queued for re-encoding as its source is", "copies")
+@rule("a copy of a reduced-width object is queued for re-encoding too", "copies")
 def copies_stay_narrow(world: World) -> None:
-    """Only what was written on too few drives is queued, not what shares its bytes."""
+    """Queue only the original reduced-width object, not the copies that share its blobs."""
 
     async def never(self: Commits, source_key: bytes) -> bool:
         return False
@@ -250,9 +253,9 @@ def copies_stay_narrow(world: World) -> None:
     Commits._has_reduced_width = never
 
 
-@rule("what was placed by another map is placed anew", "moves")
+@rule("shards that a newer map would place differently are written again", "moves")
 def renewed_wherever_they_lie(world: World) -> None:
-    """A commit that another map refused is tried again under it, wherever the shards are."""
+    """Retry a commit under the new map without checking where its shards are stored."""
 
     async def renew(self: ObjectStore, staged: Any) -> Any:
         partition = self._topology.partition(BlobId(staged.ref.blob))
@@ -266,21 +269,21 @@ def renewed_wherever_they_lie(world: World) -> None:
     ObjectStore.renew = renew
 
 
-@rule("one planned move at a time", "moves")
+@rule("only one planned move runs at a time", "moves")
 def moves_do_not_wait_for_each_other(world: World) -> None:
-    """A drive may be removed while it is still being emptied."""
+    """Allow a drive to be removed while it is still being drained."""
     placement.map_changes._require_no_open_epochs = lambda now: None
 
 
-@rule("nobody is put out while two failure domains are missing", "absent drives")
+@rule("no drive is marked out while two failure domains are offline", "absent drives")
 def put_out_in_twos(world: World) -> None:
-    """Whoever is away for long is put out."""
+    """Mark out every drive that is offline for longer than the grace period."""
     ops.keeper.repair.absent_drives.auto_out_blocker = lambda now, lost: None
 
 
-@rule("grace counts only while etcd is well", "absent drives")
+@rule("the grace period runs only while etcd is healthy", "absent drives")
 def absences_are_counted_unseen(world: World) -> None:
-    """Whoever is away after an outage was away all the time."""
+    """Count an etcd outage toward the grace period of drives that are offline afterwards."""
 
     def see(self: DriveStateTimer, now: float, away: Iterable[DriveId]) -> None:
         step = 0.0 if self._seen_at is None else now - self._seen_at
@@ -291,27 +294,27 @@ def absences_are_counted_unseen(world: World) -> None:
     DriveStateTimer.record_gap = lambda self: None
 
 
-@rule("who was put out for an absence is taken in again", "absent drives")
+@rule("a drive that was marked out for being offline is marked in when it returns", "absent drives")
 def absent_drives_stay_out(world: World) -> None:
-    """An operator has to say so."""
+    """Leave a returned drive out until an operator marks it in."""
     ops.keeper.repair.absent_drives._returned_drives = lambda now, there: []
 
 
-@rule("a GET that misses shards reads its record again", "copies")
+@rule("a GET that finds no shards reads its record again", "copies")
 def records_are_not_read_again(world: World) -> None:
-    """Shards that are not there are lost, it says."""
+    """Report missing shards as lost without checking whether the object was replaced."""
     gateway.operations.objects.get_object.BlobDamaged = Nothing
 
 
-@rule("garbage waits longer than a GET", "power")
+@rule("garbage collection waits for running GETs", "power")
 def garbage_does_not_wait(world: World) -> None:
-    """What was replaced is deleted under its readers."""
+    """Delete the shards of a replaced object while clients are still reading them."""
     ops.keeper.gc.garbage.GRACE_SECONDS = 0.0
 
 
-@rule("who reads for long says so, and gets all", "power")
+@rule("a long read takes a lease that protects its blobs", "power")
 def long_reads_are_silent(world: World) -> None:
-    """Garbage waits for nobody who takes longer than it does."""
+    """Take no lease for reads that outlast the grace period of garbage collection."""
 
     async def announce(self: LongReads, sizes: dict[bytes, int]) -> None:
         return
@@ -321,7 +324,7 @@ def long_reads_are_silent(world: World) -> None:
 
 @rule("ages come from a monotonic clock", "late commits")
 def ages_by_the_wall_clock(world: World) -> None:
-    """Garbage is as old as the clock on the wall says."""
+    """Measure the age of garbage entries with the wall clock."""
 
     class Wall:
         def __init__(self, clock: Any) -> None:

@@ -1,6 +1,6 @@
-"""Rules of multipart uploads that mutation tests remove."""
+"""Mutations of the rules for multipart uploads."""
 
-# What is taken out is a name inside a module: mypy cannot know that on purpose.
+# Mutations replace attributes of modules and classes, which mypy rejects.
 # mypy: disable-error-code="attr-defined,assignment,misc,method-assign,arg-type"
 
 import contextvars
@@ -19,9 +19,9 @@ from tests.sim.broken.registry import ALWAYS, always, rule
 from tests.sim.world import World
 
 
-@rule("UploadPart compares that the upload is open", "uploads")
+@rule("UploadPart requires that the upload is open", "uploads")
 def parts_ignore_the_upload(world: World) -> None:
-    """A part is committed to an upload that is being completed, or has ended."""
+    """Commit a part to an upload that is being completed or has ended."""
     module = gateway.metadata.multipart.upload_commits
     commit_part, unchanged = module.commit_part, module.unchanged
     within: contextvars.ContextVar[bool] = contextvars.ContextVar("part", default=False)
@@ -39,23 +39,23 @@ def parts_ignore_the_upload(world: World) -> None:
     )
 
 
-@rule("a part compares that nobody claimed its blob", "uploads")
+@rule("a part's commit requires that its blob is unclaimed", "uploads")
 def parts_ignore_claims(world: World) -> None:
-    """A slow part commits though the sweep has claimed its blob."""
+    """Let a slow part commit although the sweep has claimed its blob."""
     module = gateway.metadata.multipart.upload_commits
     absent = module.absent
     module.absent = lambda key: ALWAYS if key.startswith(keys.GARBAGE) else absent(key)
 
 
-@rule("what a completion does not use is queued", "uploads")
+@rule("a completion queues the unused parts as garbage", "uploads")
 def unused_parts_are_not_queued(world: World) -> None:
-    """Parts that are not in the object are left to the sweep."""
+    """Leave the parts that a completion did not use to the sweep."""
     gateway.metadata.multipart.upload_commits._garbage_of_unused = lambda *ignored: ()
 
 
-@rule("of an upload's blobs a copy keeps those that it names", "uploads")
+@rule("a copy keeps only the blobs of an upload that it refers to", "uploads")
 def copies_keep_whole_uploads(world: World) -> None:
-    """Whatever was sent for an object counts as used while there is a copy of it."""
+    """Treat every blob that was uploaded for an object as used while a copy exists."""
 
     async def named(*ignored: Any) -> bool:
         return True
@@ -63,15 +63,15 @@ def copies_keep_whole_uploads(world: World) -> None:
     gateway.metadata.multipart.uploads._any_copy_uses = named
 
 
-@rule("a completion compares that the parts are as it read them", "uploads")
+@rule("a completion requires that the parts it read are unchanged", "uploads")
 def completions_ignore_the_parts(world: World) -> None:
-    """A part that was replaced meanwhile goes into the object, and to the garbage."""
+    """Complete an upload with a part that has been replaced and queued as garbage."""
     gateway.metadata.multipart.upload_commits.unchanged_parts = always
 
 
-@rule("a completion is kept: the same token gets the same answer", "uploads")
+@rule("a repeated completion with the same token gets the same response", "uploads")
 def completions_are_not_kept(world: World) -> None:
-    """Nothing tells afterwards what an upload became."""
+    """Discard the token and the result of a completed upload."""
     done = gateway.metadata.multipart.upload_commits._completed_record
 
     def forgotten(*arguments: Any) -> UploadRecord:
@@ -80,9 +80,9 @@ def completions_are_not_kept(world: World) -> None:
     gateway.metadata.multipart.upload_commits._completed_record = forgotten
 
 
-@rule("a refused completion opens the upload again", "uploads")
+@rule("a rejected completion reopens the upload", "uploads")
 def refused_completions_stay(world: World) -> None:
-    """After a failed precondition the upload is still being completed."""
+    """Leave an upload in the completing state after a failed precondition."""
 
     async def nothing(*ignored: Any) -> None:
         return None
@@ -90,9 +90,9 @@ def refused_completions_stay(world: World) -> None:
     gateway.metadata.multipart.upload_commits.reopen = nothing
 
 
-@rule("a completion that was cut off is resumed by its token", "uploads")
+@rule("an interrupted completion is resumed by its token", "uploads")
 def cut_off_completions_block(world: World) -> None:
-    """Whoever finds an upload being completed leaves it to him who began."""
+    """Reject a completion if another request has already started one."""
     find = gateway.operations.multipart.complete._find_upload
 
     async def wary(*arguments: Any) -> Any:

@@ -1,4 +1,4 @@
-"""Scripted interleavings, each of which needs a rule that a seed would seldom miss."""
+"""Scripted interleavings that test rules on which random seeds rarely depend."""
 
 from tests.sim.scenarios import (
     buckets,

@@ -7,7 +7,7 @@ LATE_SECONDS = 10_000.0
 
 
 async def make_anew(scene: Scene, late: Client, quick: Client) -> None:
-    """One gateway remembers a bucket, another has another."""
+    """Recreate the bucket through one gateway while another still caches the old bucket."""
     await late.put()
     await late.get()
     scene.world.etcd.watch_lag = LATE_SECONDS
@@ -17,7 +17,7 @@ async def make_anew(scene: Scene, late: Client, quick: Client) -> None:
 
 @scenario("stale_buckets_are_read", keys=1, keepers=0)
 async def a_gateway_that_has_not_heard_of_the_new_bucket_reads(scene: Scene) -> None:
-    """It reads what was written into the new one."""
+    """The read must return the object that was written to the new bucket."""
     late, quick = scene.client(0), scene.client(1)
     await make_anew(scene, late, quick)
     await late.get()
@@ -26,7 +26,7 @@ async def a_gateway_that_has_not_heard_of_the_new_bucket_reads(scene: Scene) -> 
 
 @scenario("stale_buckets_are_listed", keys=1, keepers=0)
 async def a_gateway_that_has_not_heard_of_the_new_bucket_lists(scene: Scene) -> None:
-    """It lists what was written into the new one."""
+    """The listing must show the object that was written to the new bucket."""
     late, quick = scene.client(0), scene.client(1)
     await make_anew(scene, late, quick)
     await late.list()
@@ -35,7 +35,7 @@ async def a_gateway_that_has_not_heard_of_the_new_bucket_lists(scene: Scene) -> 
 
 @scenario("absent_buckets_are_remembered", keys=1, keepers=0)
 async def a_gateway_saw_the_moment_without_the_bucket(scene: Scene) -> None:
-    """It does not go on saying so."""
+    """The gateway must stop returning NoSuchBucket once the bucket exists again."""
     late, quick = scene.client(0), scene.client(1)
     scene.world.etcd.watch_lag = LATE_SECONDS
     await scene.send(quick, "DELETE", "")
@@ -49,7 +49,7 @@ async def a_gateway_saw_the_moment_without_the_bucket(scene: Scene) -> None:
 
 @scenario("commits_ignore_the_bucket", keys=1, keepers=0)
 async def a_commit_comes_to_the_new_bucket(scene: Scene) -> None:
-    """It was meant for the one before, and nobody would find its object."""
+    """The write must not be committed to the old bucket, where no read would find it."""
     slow, quick = scene.client(0), scene.client(1)
     laid = scene.ambush("object", "held")
     writing = scene.begin(slow.put())

@@ -11,9 +11,9 @@ from tests.sim.scenarios.scene import Scene, scenario
 from tests.sim.truth import untold
 
 SWEPT_SECONDS = 50.0
-"""By then what has no record was swept."""
+"""Time after which the sweep has deleted shards that have no record."""
 WRITTEN_SINCE = 30
-"""More changes than members make when they register again."""
+"""A number of writes that exceeds the revisions that members create when they register again."""
 
 
 @scenario(
@@ -23,7 +23,7 @@ WRITTEN_SINCE = 30
     sweeps=False,
 )
 async def a_copy_outlives_its_source(scene: Scene) -> None:
-    """Its shards were the source's."""
+    """The copy shares the source's shards, which must not be deleted."""
     client = scene.client()
     await client.put(key="k0")
     await client.copy_of("k0", "k1")
@@ -34,7 +34,7 @@ async def a_copy_outlives_its_source(scene: Scene) -> None:
 
 @scenario("copies_ignore_their_source")
 async def a_source_was_reclaimed_before_its_copy_is_committed(scene: Scene) -> None:
-    """The copy is on its way for longer than garbage waits."""
+    """The copy's commit is delayed for longer than the grace period of garbage collection."""
     slow, quick = scene.client(0), scene.client(1)
     await quick.put(key="k0")
     laid = scene.ambush("object", "held")
@@ -49,19 +49,19 @@ async def a_source_was_reclaimed_before_its_copy_is_committed(scene: Scene) -> N
 
 @scenario("nothing_is_queued", sweeps=False)
 async def what_was_replaced_goes_without_a_sweep(scene: Scene) -> None:
-    """The transaction that ended it has queued it."""
+    """The transaction that replaces an object must queue its blob as garbage."""
     client = scene.client()
     await client.put(key="k0")
     (before,) = await scene.blobs_of()
     await client.put(key="k0")
     await scene.pause(10.0)
     if scene.drives_of(before.blob):
-        raise Wrong(f"blob {before.blob.hex()} was replaced, and is still there")
+        raise Wrong(f"blob {before.blob.hex()} was replaced but still has shards")
 
 
 @scenario("claims_compare_nothing")
 async def a_commit_comes_between_a_look_and_its_claim(scene: Scene) -> None:
-    """The sweep found nobody who uses the group; then a slow write committed it."""
+    """A slow write commits a group after the sweep has found it unused. The claim must fail."""
     slow, quick = scene.client(0), scene.client(1)
     writing_held = scene.ambush("object", "held")
     claim_held = scene.ambush("claim", "held", whose="keeper")
@@ -77,7 +77,7 @@ async def a_commit_comes_between_a_look_and_its_claim(scene: Scene) -> None:
 
 @scenario("first_commits_ignore_claims", "the_sweep_does_not_claim")
 async def a_commit_comes_after_the_sweep(scene: Scene) -> None:
-    """Its shards are gone: it is refused, and they are stored anew."""
+    """The commit must fail because its shards were swept, and the shards must be written again."""
     slow, quick = scene.client(0), scene.client(1)
     laid = scene.ambush("object", "held")
     writing = scene.begin(slow.put(key="k0"))
@@ -90,7 +90,7 @@ async def a_commit_comes_after_the_sweep(scene: Scene) -> None:
 
 @scenario("claims_are_forgotten_in_open_windows", window_seconds=2 * SWEPT_SECONDS)
 async def a_commit_comes_after_the_sweep_in_its_window(scene: Scene) -> None:
-    """The claim is there still, and tells it."""
+    """The claim must remain while the write window is open, so that the commit fails."""
     slow, quick = scene.client(0), scene.client(1)
     laid = scene.ambush("object", "held")
     writing = scene.begin(slow.put(key="k0"))
@@ -103,7 +103,7 @@ async def a_commit_comes_after_the_sweep_in_its_window(scene: Scene) -> None:
 
 @scenario("commits_ignore_their_window", window_seconds=2.0)
 async def a_machine_stands_still_until_its_shards_are_forgotten(scene: Scene) -> None:
-    """They were swept, and the claim that said so has gone: the commit comes too late all the same."""
+    """The shards were swept and their claim has expired. The closed window must stop the commit."""
     slow, quick = scene.client(0), scene.client(1)
     laid = scene.ambush("object", "still", 2 * SWEPT_SECONDS)
     writing = scene.begin(slow.put(key="k0"))
@@ -115,7 +115,7 @@ async def a_machine_stands_still_until_its_shards_are_forgotten(scene: Scene) ->
 
 @scenario("shards_name_no_owner")
 async def the_sweep_looks_at_what_is_in_use(scene: Scene) -> None:
-    """What lies on the drives says whose it is."""
+    """Each shard names its owner record, so the sweep can see that the shard is in use."""
     client = scene.client()
     await client.put(key="k0")
     await scene.pause(SWEPT_SECONDS)
@@ -124,29 +124,31 @@ async def the_sweep_looks_at_what_is_in_use(scene: Scene) -> None:
 
 @scenario("snapshots_are_swept")
 async def the_sweep_finds_a_snapshot(scene: Scene) -> None:
-    """No object names its parts: with them the drives tell the metadata."""
+    """No object refers to a snapshot's parts, but a rebuild of the metadata needs them."""
     client = scene.client()
     await client.put(key="k0")
     await scene.pause(1.5 * SWEPT_SECONDS)
-    await scene.world.until("the drives tell the metadata", lambda: untold(scene.world), 60.0)
+    await scene.world.until(
+        "the metadata can be rebuilt from the drives", lambda: untold(scene.world), 60.0
+    )
 
 
 @scenario("reclaiming_does_not_wait_for_an_operator")
 async def metadata_of_yesterday_does_not_name_the_shards_of_today(scene: Scene) -> None:
-    """They may be all that is left: nothing is deleted until somebody has looked."""
+    """The shards may be the only remaining copy, so they must stay until an operator confirms."""
     client = scene.client()
     await client.put(key="k0")
     (ref,) = await scene.blobs_of()
     await scene.forget_today()
     await scene.pause(SWEPT_SECONDS)
     if len(scene.drives_of(ref.blob)) < ref.k + ref.m:
-        raise Wrong(f"blob {ref.blob.hex()} was deleted before anybody had looked at the metadata")
+        raise Wrong(f"blob {ref.blob.hex()} was deleted before the restored metadata was confirmed")
     await scene.confirm()
 
 
 @scenario("the_age_of_the_metadata_is_not_compared")
 async def etcd_is_put_back_to_an_earlier_state(scene: Scene) -> None:
-    """While all goes on, and without a word to anybody."""
+    """The cluster keeps running and is not notified. Blobs newer than the backup must stay."""
     client = scene.client()
     await client.put(key="k0")
     backup, acts = scene.world.etcd.backup(), list(scene.world.history.acts)
@@ -159,17 +161,19 @@ async def etcd_is_put_back_to_an_earlier_state(scene: Scene) -> None:
     await scene.pause(1.5 * SWEPT_SECONDS)
     for ref in refs:
         if len(scene.drives_of(ref.blob)) < ref.k + ref.m:
-            raise Wrong(f"blob {ref.blob.hex()} was deleted by metadata from before it")
+            raise Wrong(f"blob {ref.blob.hex()} was deleted on the basis of older metadata")
     await scene.confirm()
 
 
 SLOWED, MOST, OVERWRITES = 16, 24, 60
-"""Entries of garbage that may wait in the scene below, and what each of two clients overwrites."""
+"""The backlog limits for the scenario below, and the number of overwrites per client."""
 
 
 @scenario("garbage_grows_without_bound", sweeps=False, garbage_seconds=15.0)
 async def overwrites_come_faster_than_garbage_goes(scene: Scene) -> None:
-    """They are slowed down, then refused, until there is less of it; new objects are not."""
+    """Overwrites must be throttled and then rejected until the backlog shrinks; new keys must
+    not.
+    """
     garbage_backlog.ENTRIES_BEFORE_SLOWDOWN, garbage_backlog.ENTRIES_MAX = SLOWED, MOST
     worst = 0
 
@@ -182,18 +186,18 @@ async def overwrites_come_faster_than_garbage_goes(scene: Scene) -> None:
             await scene.pause(0.05)
 
     await asyncio.gather(overwrite(0), overwrite(1))
-    # Two gateways, each of which knows what it queued itself.
+    # There are two gateways, and each knows only the entries that it queued itself.
     if worst > 2 * MOST:
-        raise Wrong(f"{worst} entries of garbage waited at once")
+        raise Wrong(f"the garbage backlog reached {worst} entries")
     if worst <= SLOWED:
-        raise Wrong(f"only {worst} entries of garbage waited: nothing was shown")
+        raise Wrong(f"the garbage backlog reached only {worst} entries, too few to test the limit")
     answer = await scene.send(scene.client(), "PUT", "new-key")
     if answer.status != 200:
-        raise Wrong(f"a new object was answered {answer.status} {answer.code}")
+        raise Wrong(f"a write to a new key returned {answer.status} {answer.code}")
     await scene.pause(30.0)
     answer = await scene.send(scene.client(), "PUT", "new-key")
     if answer.status != 200:
-        raise Wrong(f"with its garbage collected an overwrite was {answer.status} {answer.code}")
+        raise Wrong(f"an overwrite after garbage collection returned {answer.status} {answer.code}")
     await scene.send(scene.client(), "DELETE", "new-key")
 
 

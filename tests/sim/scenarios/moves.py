@@ -1,4 +1,4 @@
-"""Scenarios: map changes, and drives that leave."""
+"""Scenarios: map changes and offline drives."""
 
 import asyncio
 
@@ -12,14 +12,14 @@ from tests.sim.scenarios.writes import MEDIUM
 
 AWAY_SECONDS = 5.0
 STILL_SECONDS = 25.0
-"""Long enough for another keeper to lead, and to go through all shards."""
+"""A pause long enough for another keeper to become the leader and scan all shards."""
 LARGE = (700_000,)
-"""Sizes of bodies that go to files as they come."""
+"""Body sizes that are streamed to shard files."""
 
 
 @scenario("commits_ignore_the_epoch", "renewed_wherever_they_lie", nodes=5, sweeps=False)
 async def a_drive_is_emptied_before_a_commit(scene: Scene) -> None:
-    """The commit's shards lie there, and no mover saw them."""
+    """The write's shards are on the drained drive, and no move has seen them."""
     client = scene.client(0)
     client.sizes = MEDIUM
     laid = scene.ambush("object", "held")
@@ -36,7 +36,7 @@ async def a_drive_is_emptied_before_a_commit(scene: Scene) -> None:
 
 @scenario("plans_outlive_their_map", nodes=5, partitions=1, sweeps=False, rests=True)
 async def a_drive_is_emptied_while_a_body_comes(scene: Scene) -> None:
-    """The write was planned before, and is committed after."""
+    """The write is placed before the drain and committed after it."""
     client = scene.client(0)
     client.sizes = LARGE
     gate = scene.hold_bodies(client)
@@ -54,7 +54,7 @@ async def a_drive_is_emptied_while_a_body_comes(scene: Scene) -> None:
 
 @scenario("epochs_closed_unverified", "moves_do_not_wait_for_each_other", nodes=5, sweeps=False)
 async def an_impatient_operator_removes_a_drive(scene: Scene) -> None:
-    """While the keeper does not reach a node, and so cannot have emptied it."""
+    """The keeper cannot reach one node, so it cannot have finished draining the drive."""
     client = scene.client(0)
     client.sizes = MEDIUM
     await client.put()
@@ -71,8 +71,11 @@ async def an_impatient_operator_removes_a_drive(scene: Scene) -> None:
 
 @scenario("epochs_closed_before_homes_are_known", nodes=5, keys=12, sweeps=False)
 async def a_drive_is_added_that_the_keeper_has_not_asked_yet(scene: Scene) -> None:
-    """It sees nothing out of place, since nothing could be moved there; readers soon know the newest map
-    alone."""
+    """The epoch must stay open until the keeper has polled the new drive.
+
+    Until then no shard appears misplaced, because none can be moved there. Once the epoch closes,
+    readers use only the newest map.
+    """
     client = scene.client(0)
     client.sizes = MEDIUM
     await client.put(key="k0")
@@ -82,26 +85,30 @@ async def a_drive_is_added_that_the_keeper_has_not_asked_yet(scene: Scene) -> No
     assert await scene.remove(drive)
     for number in range(12):
         await client.put(key=f"k{number}")
-    await scene.pause(AWAY_SECONDS)  # the keeper forgets how the drive was
+    await scene.pause(AWAY_SECONDS)  # the keeper forgets the drive's last report
     (record,) = [record for record in await scene.world.registered() if record.drive == drive]
     topology = scene.world.observer.topology
     with scene.without_polls(0):
         assert await scene.faults.change(lambda now, new: add_drives(now, [record]))
         await scene.pause(AWAY_SECONDS)
         if not topology.map.open_epochs:
-            raise Wrong("an epoch is closed, and the keeper has not asked the new drive")
+            raise Wrong("the epoch was closed before the keeper polled the new drive")
     await scene.until("the epoch is closed", lambda: not topology.map.open_epochs)
     await scene.written_back()
     for ref in await scene.blobs_of():
         shards = scene.drives_of(ref.blob)
         for index, home in enumerate(topology.write_order(BlobId(ref.blob), ref.k + ref.m)):
             if index in shards and home.drive_id not in shards[index]:
-                raise Wrong(f"an epoch is closed, and shard {index} of a blob was not moved home")
+                raise Wrong(
+                    f"the epoch was closed before shard {index} reached its preferred drive"
+                )
 
 
 async def _beside_a_blind_keeper(scene: Scene) -> tuple[DriveId, int]:
-    """A drive that holds a shard, and the number of the keeper that leads; the other one hears of no
-    newer map."""
+    """Store an object, and stop map updates to the keeper that is not the leader.
+
+    Return a drive that holds a shard, and the number of the leader.
+    """
     client = scene.client(0)
     client.sizes = MEDIUM
     await client.put()
@@ -113,7 +120,9 @@ async def _beside_a_blind_keeper(scene: Scene) -> tuple[DriveId, int]:
 
 @scenario("terms_are_not_told_apart", nodes=5, sweeps=False, keepers=2)
 async def another_keeper_leads_for_a_while(scene: Scene) -> None:
-    """It has an old map, and so takes back what was moved. The first has all but closed the epoch."""
+    """The second keeper has a stale map and undoes the moves, just as the first closes the
+    epoch.
+    """
     drive, first = await _beside_a_blind_keeper(scene)
     laid = scene.ambush("cluster map", "late", whose=f"keeper{first}")
     await scene.drain(drive)
@@ -127,8 +136,9 @@ async def another_keeper_leads_for_a_while(scene: Scene) -> None:
 
 @scenario("late_deletes_count", nodes=5, sweeps=False, keepers=2)
 async def a_delete_comes_late(scene: Scene) -> None:
-    """Its sender moved a shard, and leads no more. Another keeper, which has an old map, took the
-    shard back meanwhile."""
+    """A former leader's delete of a moved shard arrives after a stale keeper moved the shard
+    back.
+    """
     drive, first = await _beside_a_blind_keeper(scene)
     late = scene.late(NodeVerb.DELETE_SURPLUS, f"keeper{first}")
     await scene.drain(drive)
@@ -142,7 +152,7 @@ async def a_delete_comes_late(scene: Scene) -> None:
 
 @scenario("absences_are_counted_unseen", sweeps=False)
 async def a_host_is_away_while_etcd_is_unwell(scene: Scene) -> None:
-    """For how long, nobody saw."""
+    """The etcd outage must not count toward the host's grace period."""
     world = scene.world
     host = "node3"
     world.nodes[host].die(power=False)
@@ -156,7 +166,7 @@ async def a_host_is_away_while_etcd_is_unwell(scene: Scene) -> None:
 
 @scenario("absent_drives_stay_out", nodes=6, sweeps=False, rests=True)
 async def a_host_is_away_for_long(scene: Scene) -> None:
-    """It is put out, and nobody does anything when it is back."""
+    """The host is marked out, and must be marked in again without an operator."""
     world = scene.world
     await scene.client(0).put()
     world.ledger.may_go_out.update(scene.faults.of_host("node3"))
@@ -168,7 +178,7 @@ async def a_host_is_away_for_long(scene: Scene) -> None:
 
 @scenario("put_out_in_twos", nodes=6, sweeps=False)
 async def two_hosts_are_away(scene: Scene) -> None:
-    """The fault may be another than theirs."""
+    """Neither host may be marked out, because the fault may be elsewhere."""
     world = scene.world
     hosts = ["node4", "node5"]
     for host in hosts:
@@ -179,7 +189,7 @@ async def two_hosts_are_away(scene: Scene) -> None:
 
 @scenario("delete_before_a_move_is_verified", nodes=5, sweeps=False)
 async def a_shard_moves(scene: Scene) -> None:
-    """It is there all the time."""
+    """The shard must exist on at least one drive throughout the move."""
     client = scene.client(0)
     client.sizes = MEDIUM
     await client.put()

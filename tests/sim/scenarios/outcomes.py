@@ -5,12 +5,12 @@ from tests.sim.model import Wrong
 from tests.sim.scenarios.scene import Scene, scenario
 
 LOST_SECONDS = 25.0
-"""Longer than a transaction is tried."""
+"""A time longer than the retry limit of a transaction."""
 
 
 @scenario("ended_commits_are_not_recognised", "refusals_after_lost_answers_are_believed", keepers=0)
 async def a_commit_whose_answer_was_lost_was_replaced_since(scene: Scene) -> None:
-    """Its writer, who asked for nothing to be there, must not hear that he lost."""
+    """The writer used If-None-Match and succeeded, so it must not get PreconditionFailed."""
     slow, quick = scene.client(0), scene.client(1)
     laid = scene.ambush("object", "lost", 3.0)
     writing = scene.begin(slow.put("*", "k0"))
@@ -23,7 +23,7 @@ async def a_commit_whose_answer_was_lost_was_replaced_since(scene: Scene) -> Non
 
 @scenario("lost_answers_count_as_refusals", keepers=0)
 async def a_commit_whose_answer_was_lost_was_applied(scene: Scene) -> None:
-    """Its writer must not hear that he lost to himself."""
+    """The retry must not fail because of the writer's own first attempt."""
     slow, quick = scene.client(0), scene.client(1)
     laid = scene.ambush("object", "lost", 1.0)
     writing = scene.begin(slow.put("*", "k0"))
@@ -35,7 +35,7 @@ async def a_commit_whose_answer_was_lost_was_applied(scene: Scene) -> None:
 
 @scenario("shards_are_discarded_after_unknown_outcomes", keepers=0)
 async def a_commit_is_never_answered(scene: Scene) -> None:
-    """It was applied; its shards are an object's."""
+    """The commit was applied, so the gateway must not delete its shards."""
     slow, quick = scene.client(0), scene.client(1)
     laid = scene.ambush("object", "unanswered", LOST_SECONDS)
     writing = scene.begin(slow.put(key="k0"))
@@ -47,7 +47,7 @@ async def a_commit_is_never_answered(scene: Scene) -> None:
 
 @scenario("garbage_is_forgotten_at_once", sweeps=False)
 async def a_commit_is_tried_again_when_its_shards_are_gone(scene: Scene) -> None:
-    """It had been applied, and its object was deleted since."""
+    """The first attempt was applied and the object deleted. The retry must not bring it back."""
     slow, quick = scene.client(0), scene.client(1)
     laid = scene.ambush("object", "lost", 14.0)
     writing = scene.begin(slow.put(key="k0"))
@@ -60,7 +60,7 @@ async def a_commit_is_tried_again_when_its_shards_are_gone(scene: Scene) -> None
 
 @scenario("groups_that_moved_on_are_not_recognised", keepers=0)
 async def a_commit_whose_answer_was_lost_was_renamed_and_ended_since(scene: Scene) -> None:
-    """Its object was another key's: it must not come a second time."""
+    """The object was deleted under another key. The retry must not bring it back."""
     slow, quick = scene.client(0), scene.client(1)
     laid = scene.ambush("object", "lost", 3.0)
     writing = scene.begin(slow.put(key="k0"))
@@ -77,7 +77,7 @@ async def a_commit_whose_answer_was_lost_was_renamed_and_ended_since(scene: Scen
 
 @scenario("groups_that_moved_on_are_not_recognised", keepers=0)
 async def a_commit_whose_answer_was_lost_was_copied_and_ended_since(scene: Scene) -> None:
-    """What was queued last of its group is the copy."""
+    """The group's latest garbage entry belongs to the copy, but must still prove the commit."""
     slow, quick = scene.client(0), scene.client(1)
     laid = scene.ambush("object", "lost", 3.0)
     writing = scene.begin(slow.put(key="k0"))
@@ -95,9 +95,9 @@ async def a_commit_whose_answer_was_lost_was_copied_and_ended_since(scene: Scene
 
 @scenario("closed_windows_tell_all", sweeps=False, window_seconds=2.0)
 async def a_commit_is_tried_again_when_all_of_it_is_forgotten(scene: Scene) -> None:
-    """It had been applied, read and replaced: it must not come a second time."""
+    """The first attempt was applied, read and replaced. The retry must not apply it again."""
     slow, quick = scene.client(0), scene.client(1)
-    slow.sizes = (700,)  # in memory still when its shards are gone
+    slow.sizes = (700,)  # small enough to be still in memory after its shards are deleted
     laid = scene.ambush("object", "lost", 19.0)
     writing = scene.begin(slow.put(key="k0"))
     await scene.sprung(laid)
@@ -111,7 +111,7 @@ async def a_commit_is_tried_again_when_all_of_it_is_forgotten(scene: Scene) -> N
 
 @scenario("deletes_are_settled_by_their_successors", keepers=0)
 async def a_delete_that_never_came_meets_another_object(scene: Scene) -> None:
-    """One that was written on the condition that there was something."""
+    """A conditional overwrite replaces the object. That must not count as the delete."""
     slow, quick = scene.client(0), scene.client(1)
     await quick.put(key="k0")
     await scene.pause(0.1)
@@ -125,7 +125,7 @@ async def a_delete_that_never_came_meets_another_object(scene: Scene) -> None:
 
 @scenario("commits_ignore_what_they_replace", keepers=0)
 async def two_writers_each_want_to_be_the_first(scene: Scene) -> None:
-    """One of them is."""
+    """Exactly one of the writers must succeed."""
     slow, quick = scene.client(0), scene.client(1)
     laid = scene.ambush("object", "held")
     writing = scene.begin(slow.put("*", "k0"))
@@ -137,7 +137,7 @@ async def two_writers_each_want_to_be_the_first(scene: Scene) -> None:
 
 @scenario("copies_may_come_twice", keys=3, keepers=0)
 async def a_copy_that_was_tried_again_comes_once_more(scene: Scene) -> None:
-    """Its target was renamed meanwhile: then there is nothing again, as the copy found it."""
+    """The target was renamed, so the key is absent again, as it was when the copy read it."""
     slow, quick = scene.client(0), scene.client(1)
     await quick.put(key="k0")
     laid = scene.ambush("object", "astray")
@@ -151,7 +151,7 @@ async def a_copy_that_was_tried_again_comes_once_more(scene: Scene) -> None:
 
 @scenario("copies_ignore_the_window", sweeps=False, window_seconds=2.0)
 async def a_copy_comes_once_more_when_its_end_is_forgotten(scene: Scene) -> None:
-    """It was deleted, and the entry that told so has gone: the copy comes too late all the same."""
+    """The copy was deleted and its garbage entry has expired. The duplicate must still fail."""
     slow, quick = scene.client(0), scene.client(1)
     await quick.put(key="k0")
     laid = scene.ambush("object", "astray")
@@ -166,7 +166,7 @@ async def a_copy_comes_once_more_when_its_end_is_forgotten(scene: Scene) -> None
 
 @scenario("refusals_are_told_though_a_sending_is_on_its_way", keepers=0)
 async def a_write_that_was_refused_comes_at_last(scene: Scene) -> None:
-    """What stood in its way is gone, and its shards would be too."""
+    """The first attempt arrives after the conflicting object is deleted, and needs its shards."""
     slow, quick = scene.client(0), scene.client(1)
     first, second = scene.ambush("object", "astray"), scene.ambush("object", "held")
     writing = scene.begin(slow.put("*", "k0"))
@@ -184,7 +184,7 @@ async def a_write_that_was_refused_comes_at_last(scene: Scene) -> None:
 
 @scenario("refusals_are_told_though_a_sending_is_on_its_way", keys=3, keepers=0)
 async def a_rename_that_was_refused_comes_at_last(scene: Scene) -> None:
-    """To a key where there was something, by then."""
+    """The retry fails because the target exists. The first attempt arrives after it is deleted."""
     slow, quick = scene.client(0), scene.client(1)
     await quick.put(key="k0")
     etag = (await quick.get("k0")).etag
@@ -211,7 +211,7 @@ async def a_rename_that_was_refused_comes_at_last(scene: Scene) -> None:
 
 @scenario("what_ended_may_begin_again", keepers=0)
 async def a_bucket_that_was_deleted_is_made_once_more(scene: Scene) -> None:
-    """By a sending of which its maker heard nothing."""
+    """The delayed first attempt of CreateBucket must not recreate the bucket."""
     slow, quick = scene.client(0), scene.client(1)
     laid = scene.ambush("bucket", "astray")
     answers = [await slow.send("PUT", "/shards"), await quick.send("DELETE", "/shards")]
@@ -219,12 +219,12 @@ async def a_bucket_that_was_deleted_is_made_once_more(scene: Scene) -> None:
     await scene.pause(0.1)
     answers.append(await quick.send("HEAD", "/shards"))
     if [answer.status for answer in answers] != [200, 204, 404]:
-        raise Wrong(f"made, deleted and looked at: {[answer.status for answer in answers]}")
+        raise Wrong(f"create, delete and HEAD returned {[answer.status for answer in answers]}")
 
 
 @scenario("what_ended_may_begin_again", keepers=0)
 async def an_account_that_was_deleted_is_made_once_more(scene: Scene) -> None:
-    """Its access key would sign again."""
+    """The delayed first attempt must not make the account's access key valid again."""
     slow, quick = scene.metadata(0), scene.metadata(1)
     laid = scene.ambush("identity", "astray")
     made = await slow.accounts.create("visitor")
@@ -232,12 +232,12 @@ async def an_account_that_was_deleted_is_made_once_more(scene: Scene) -> None:
     laid.released.set()
     await scene.pause(0.1)
     if await quick.identity(made.access_key) is not None:
-        raise Wrong("the access key of a deleted account is taken")
+        raise Wrong("the access key of a deleted account is accepted")
 
 
 @scenario("what_ended_may_begin_again", keepers=0)
 async def an_upload_that_was_aborted_is_begun_once_more(scene: Scene) -> None:
-    """So it would be listed, and its parts taken."""
+    """The delayed first attempt must not make the upload accept parts again."""
     slow, quick = scene.client(0), scene.client(1)
     laid = scene.ambush("upload", "astray")
     upload = await uploads.begin(slow, "k0")
@@ -247,4 +247,6 @@ async def an_upload_that_was_aborted_is_begun_once_more(scene: Scene) -> None:
     await scene.pause(0.1)
     answer = await uploads.put_part(quick, upload)
     if (aborted.status, answer.status) != (204, 404):
-        raise Wrong(f"aborted with {aborted.status}, the upload answered {answer.status}")
+        raise Wrong(
+            f"the abort returned {aborted.status}, and a later part returned {answer.status}"
+        )

@@ -11,12 +11,12 @@ from tests.sim.quotas import (
 from tests.sim.scenarios.scene import Scene, scenario
 
 TOLD_SECONDS = 5.0
-"""By then every gateway knows of the quota, and of what was published."""
+"""Time after which every gateway knows the quota and the published usage."""
 
 
 @scenario("quotas_are_not_checked", "own_writes_do_not_count", keepers=0, sweeps=False)
 async def without_a_keeper_each_process_stops_at_the_quota(scene: Scene) -> None:
-    """Nobody counts: it knows what it wrote itself."""
+    """No keeper publishes the usage, so each gateway must count its own writes."""
     await scene.pause(TOLD_SECONDS)
     for number in (0, 1):
         client = scene.client(number)
@@ -27,21 +27,21 @@ async def without_a_keeper_each_process_stops_at_the_quota(scene: Scene) -> None
 
 @scenario("usage_is_not_published", sweeps=False)
 async def what_others_wrote_and_deleted_is_told(scene: Scene) -> None:
-    """A gateway that wrote nothing refuses what another has filled, and notices room."""
+    """A gateway must enforce the usage that another gateway created, and notice freed space."""
     await scene.pause(TOLD_SECONDS)
     answer = await put_sized(scene.client(0), KEYS[0], SIZE_BYTES_MAX)
     if answer.status != 200:
-        raise Wrong(f"what fits was answered {answer.status} {answer.code}")
+        raise Wrong(f"a write within the quota returned {answer.status} {answer.code}")
     await scene.pause(TOLD_SECONDS)
     answer = await put_sized(scene.client(1), KEYS[1], 1)
     if answer.code != "QuotaExceeded":
-        raise Wrong(f"what does not fit was answered {answer.status} {answer.code}")
+        raise Wrong(f"a write over the quota returned {answer.status} {answer.code}")
     await check_limits(scene.world, scene.client())
 
 
 @scenario("usage_is_not_published", sweeps=False)
 async def a_gateway_dies_in_the_middle_of_writes_under_a_quota(scene: Scene) -> None:
-    """What it had committed is counted; what it had not is not."""
+    """Exactly the committed writes must be counted."""
     await scene.pause(TOLD_SECONDS)
     laid = scene.ambush("object", "killed")
     await put_sized(scene.client(0), KEYS[0], SIZE_BYTES_MAX // 2)

@@ -8,7 +8,7 @@ from tests.sim.workload import LONG_KEY
 
 @scenario("answers_unchecked", keepers=0, keys=1)
 async def a_fragment_decayed(scene: Scene) -> None:
-    """The reader sees it, and takes another."""
+    """The reader must detect the corruption and use another shard."""
     client = scene.client()
     client.sizes = (90_000,)
     await client.put()
@@ -19,7 +19,7 @@ async def a_fragment_decayed(scene: Scene) -> None:
 
 @scenario("records_are_not_read_again", sweeps=False)
 async def an_object_is_replaced_between_its_record_and_its_shards(scene: Scene) -> None:
-    """The reader finds no shards, and looks who took the place."""
+    """The reader finds no shards, and must read the record again."""
     slow, quick = scene.client(0), scene.client(1)
     await quick.put(key="k0")
     laid = scene.ambush("look", "held after")
@@ -33,7 +33,7 @@ async def an_object_is_replaced_between_its_record_and_its_shards(scene: Scene) 
 
 @scenario("garbage_does_not_wait", "ages_by_the_wall_clock", sweeps=False, garbage_seconds=30.0)
 async def an_object_is_replaced_under_a_slow_reader(scene: Scene) -> None:
-    """He gets what he began to read, whatever a clock on a wall says."""
+    """The reader must receive the whole old object, even if the keeper's wall clock jumps."""
     slow, quick = scene.client(0), scene.client(1)
     await scene.put_long(quick)
     reading = scene.begin(scene.read_long(slow, pace=4.0))
@@ -48,7 +48,7 @@ async def an_object_is_replaced_under_a_slow_reader(scene: Scene) -> None:
 async def an_object_is_deleted_under_a_reader_who_takes_longer_than_garbage_waits(
     scene: Scene,
 ) -> None:
-    """Neither garbage nor sweep take anything from him; afterwards nothing of it is left."""
+    """The shards must stay until the read ends, and be deleted afterwards."""
     slow, quick = scene.client(0), scene.client(1)
     await scene.put_long(quick)
     (ref,) = await scene.blobs_of()
@@ -59,12 +59,12 @@ async def an_object_is_deleted_under_a_reader_who_takes_longer_than_garbage_wait
     await scene.pause(60.0)
     await scene.written_back()
     if scene.drives_of(ref.blob):
-        raise Wrong("what nobody reads any more is still there")
+        raise Wrong("the deleted object still has shards after the read has ended")
 
 
 @scenario("places_are_believed", keepers=0, partitions=1)
 async def an_index_leads_to_another_object(scene: Scene) -> None:
-    """Its bytes are whole, and not what was asked for."""
+    """The other object's bytes have valid checksums, but must not be returned."""
     client = scene.client()
     client.sizes = (30_000,)
     await client.put(key="k0")
@@ -78,7 +78,7 @@ async def an_index_leads_to_another_object(scene: Scene) -> None:
 
 @scenario("one_shard_decides", keys=1)
 async def a_shard_names_an_owner_that_is_not_there(scene: Scene) -> None:
-    """The sweep hears the others, too."""
+    """The sweep must check the other shards before it deletes the blob."""
     client = scene.client()
     client.sizes = (900,)
     await client.put(key="k0")

@@ -1,7 +1,8 @@
-"""The setting of a scenario: a scripted interleaving on a simulated cluster.
+"""The registry of scenarios, and the helpers that scenarios use to control the cluster.
 
-A seed meets an interleaving by chance; a scenario leads there. Clients, drives, metadata and checkers
-are those of the seeds. It passes, and fails when the rule that it is written for is taken out.
+A scenario scripts an interleaving that a seed reaches only by chance. It uses the same clients,
+drives, metadata and checks as the seeds. It must pass on unmodified code, and fail with each
+mutation that it names.
 """
 
 import asyncio
@@ -44,14 +45,17 @@ if TYPE_CHECKING:
     from tests.sim.world import World
 
 SPRING_SECONDS = 60.0
-"""An ambush that nobody walks into by then was laid in vain."""
+"""The default time limit for an expected event, such as a trap being triggered."""
 
 
 @dataclass(frozen=True, slots=True)
 class Scenario:
-    """`act` is the script. `sweeps`: the keepers sweep, every few seconds; `keepers`: how many there are;
-    `rests`: the cluster must come to rest afterwards; `window_seconds`: garbage entries wait for
-    nothing but write windows, and a window is the newest for so long."""
+    """A script, the cluster that it runs on, and the mutations that it must detect.
+
+    With `sweeps`, the keepers sweep every few seconds. With `settles`, the cluster must settle
+    after the script. `window_seconds` sets the interval between write windows, and makes garbage
+    entries expire as soon as their windows are closed.
+    """
 
     name: str
     rules: tuple[str, ...]
@@ -68,7 +72,7 @@ class Scenario:
 
     @property
     def shape(self) -> Shape:
-        """As a seed's."""
+        """The size of the scenario's cluster."""
         return Shape(
             nodes=self.nodes,
             drives_per_node=1,
@@ -81,7 +85,7 @@ class Scenario:
 
 
 SCENARIOS: dict[str, Scenario] = {}
-"""By name: that of the function."""
+"""All scenarios, by function name."""
 
 
 def scenario(
@@ -97,7 +101,7 @@ def scenario(
     garbage_seconds: float = 1.0,
     partitions: int = PARTITIONS,
 ) -> "Callable[[Callable[[Scene], Awaitable[None]]], Callable[[Scene], Awaitable[None]]]":
-    """Register what fails without any one of those rules."""
+    """Return a decorator that registers a scenario that must detect each of the named mutations."""
 
     def register(
         act: "Callable[[Scene], Awaitable[None]]",
@@ -124,7 +128,7 @@ def scenario(
 
 
 class Scene:
-    """The cluster, for the script."""
+    """A scenario's handle on the simulated cluster."""
 
     def __init__(self, world: "World") -> None:
         self.world = world
@@ -135,7 +139,7 @@ class Scene:
     # -- clients ---------------------------------------------------------------------------------
 
     def client(self, gateway: int | None = None) -> Client:
-        """A caller, of that gateway alone if one is named."""
+        """Create a client. If `gateway` is given, the client uses only that gateway."""
         self._clients += 1
         client = Client(self.world, self.world.process(f"client{self._clients}"))
         if gateway is not None:
@@ -143,110 +147,110 @@ class Scene:
         return client
 
     def gateway(self, number: int) -> "GatewayLife":
-        """A gateway's present life."""
+        """Return the current instance of a gateway."""
         return self.world.gateways[number]
 
     def hold_bodies(self, client: Client) -> asyncio.Event:
-        """What this client sends is long on its way: until that is set."""
+        """Hold back the client's request bodies until the returned event is set."""
         client._connection.gate = gate = asyncio.Event()
         return gate
 
     def metadata(self, number: int) -> Metadata:
-        """A gateway's metadata."""
+        """Return a gateway's metadata client."""
         clients = self.gateway(number).clients
         assert clients is not None
         return clients.metadata
 
     def begin(self, work: Awaitable[T]) -> "asyncio.Future[T]":
-        """Go on meanwhile."""
+        """Run `work` in the background."""
         return asyncio.ensure_future(work)
 
     async def send(
         self, client: Client, method: str, path: str, headers: dict[str, str] | None = None
     ) -> Answer:
-        """A request about the bucket."""
+        """Send a request for `path` within the default bucket."""
         return await client.send(method, f"/{BUCKET}/{path}", headers=headers)
 
     async def put_long(self, client: Client) -> None:
-        """What takes several steps to read."""
+        """Write an object that is large enough to be read in several chunks."""
         body = client.body()[:100] + client.random.randbytes(LONG_SIZE_BYTES)
         self.world.bodies[etag_of(body)] = body
         await client.send("PUT", f"/{BUCKET}/{LONG_KEY}", body)
 
     async def read_long(self, client: Client, pace: float) -> None:
-        """All of it, with a pause a step."""
+        """Read and verify the large object, pausing `pace` seconds after each chunk."""
         answer = await client.send("GET", f"/{BUCKET}/{LONG_KEY}", pace=pace)
         if self.world.bodies.get(answer.etag) != answer.body:
             raise Wrong(f"{LONG_KEY}: {answer.status}, {len(answer.body)} bytes that nobody wrote")
 
     async def parts(self) -> list[BlobRef]:
-        """Of all uploads."""
+        """Return the blobs of the parts of all uploads."""
         return await self.blobs_of(keys.PARTS)
 
     async def forget_today(self) -> None:
-        """The metadata is restored to before the first object, and nobody has looked at it yet."""
+        """Simulate an unconfirmed restore of the metadata from before the first object."""
         record = RebuiltRecord(running=False, incarnation=1)
         objects = DeleteRange(keys.OBJECTS, prefix_end(keys.OBJECTS))
         await self.world.etcd.store.txn(Txn((), (objects, Put(keys.REBUILT, encode(record)))))
         self.world.history.acts.clear()
 
     async def confirm(self) -> None:
-        """An operator has looked at it."""
+        """Confirm the restored metadata, as an operator would."""
         await self.world.etcd.store.txn(Txn((), (DeleteRange(keys.REBUILT),)))
 
     # -- drives ----------------------------------------------------------------------------------
 
     @property
     def faults(self) -> DriveFaults:
-        """What an operator does to drives and the map."""
+        """The drive faults and map changes that a scenario can apply."""
         if self._nemesis is None:
             self._nemesis = Nemesis(self.world)
         return self._nemesis.drives
 
     @property
     def nemesis(self) -> Nemesis:
-        """Strikes that are asked for, and no others."""
+        """A nemesis that injects only the faults that the scenario calls."""
         assert self.faults is not None
         assert self._nemesis is not None
         return self._nemesis
 
     async def blobs_of(self, prefix: bytes = keys.OBJECTS) -> list[BlobRef]:
-        """Those that records name, manifests aside."""
+        """Return the blobs that the records under `prefix` refer to directly."""
         found = await self.world.etcd.store.range(Range(prefix, prefix_end(prefix)))
         return [ref for kv in found.kvs for ref in refs_in(kv.key, kv.value)]
 
     def drives_of(self, blob: bytes) -> dict[int, list[DriveId]]:
-        """Where its shards are, by index, as far as they are whole."""
+        """Return the drives that hold intact shards of a blob, by shard index."""
         return held_shards(self.world).get(blob, {})
 
     def host_of(self, drive: DriveId) -> str:
-        """Where it is mounted."""
+        """Return the host on which a drive is mounted."""
         for host, life in self.world.nodes.items():
             if life.node is not None and drive in life.node._drives:
                 return host
-        raise Wrong(f"drive {drive.hex()} is nowhere")
+        raise Wrong(f"drive {drive.hex()} is not mounted on any host")
 
     async def written_back(self) -> None:
-        """What drives hold in memory of their indexes is on them."""
+        """Write back the in-memory index entries of all drives."""
         for life in self.world.nodes.values():
             if life.node is not None and life.process.alive:
                 for drive in list(life.node._drives.values()):
                     await drive.index_writer.write_back()
 
     def of_rank(self, rank: int) -> MapDrive:
-        """The drive of that rank, where all blobs are of one partition."""
+        """Return the drive at position `rank` in the write order. Requires a single partition."""
         assert self.world.partitions == 1
         width = self.world.shape.nodes
         return self.world.observer.topology.write_order(BlobId(bytes(16)), width)[rank]
 
     async def drive_of_some_shard(self) -> DriveId:
-        """Of whatever lies on a drive."""
+        """Return the drive that holds shard 0 of the blob with the lowest ID."""
         await self.written_back()
         _, shards = min(held_shards(self.world).items())
         return shards[0][0]
 
     async def decay(self, ref: BlobRef, index: int) -> None:
-        """A bit of that shard flips."""
+        """Flip a bit in a shard's data."""
         drive, entry = await self.entry_of(ref, index)
         at = entry.length // 2
         if entry.segment:
@@ -254,7 +258,7 @@ class Scene:
         self._flip(drive, ref, index, at)
 
     async def garble_owner(self, ref: BlobRef, index: int) -> None:
-        """A bit flips in the name that the shard was written for."""
+        """Flip a bit in the owner key in a shard's envelope."""
         drive, entry = await self.entry_of(ref, index)
         assert entry.segment
         disk, path = (
@@ -265,14 +269,14 @@ class Scene:
         self._flip(drive, ref, index, at)
 
     async def mislead(self, ref: BlobRef, other: BlobRef, index: int) -> None:
-        """The index says that the shard lies where that of another blob does."""
+        """Point a shard's index entry at the corresponding shard of another blob."""
         drive, _ = await self.entry_of(ref, index)
         beside, entry = await self.entry_of(other, index)
         assert drive is beside
         drive.index.move(shard_key(ref.blob, index), encode_entry(*entry))
 
     async def entry_of(self, ref: BlobRef, index: int) -> tuple[Drive, IndexEntry]:
-        """Where a shard lies."""
+        """Return the drive and the index entry of a shard."""
         await self.written_back()
         for life in self.world.nodes.values():
             assert life.node is not None
@@ -280,7 +284,7 @@ class Scene:
                 for key, data in all_entries(drive):
                     if parse_shard_key(key) == _shard(ref, index):
                         return drive, decode_entry(data)
-        raise Wrong(f"shard {index} is nowhere")
+        raise Wrong(f"shard {index} is not on any drive")
 
     def _flip(self, drive: Drive, ref: BlobRef, index: int, at: int) -> None:
         found = drive.find(shard_key(ref.blob, index))
@@ -290,35 +294,39 @@ class Scene:
         )
 
     def cut(self, one: str, other: str) -> None:
-        """They do not reach each other."""
+        """Disconnect two processes from each other."""
         self.world.network.cut.add(frozenset((one, other)))
 
     async def heal(self) -> None:
-        """Everybody reaches everybody, and has noticed."""
+        """End all network partitions, and give the processes time to reconnect."""
         self.world.network.cut.clear()
         await self.pause(5.0)
 
     async def drain(self, drive: DriveId) -> None:
-        """An operator has it emptied."""
+        """Start draining a drive, as an operator would."""
         if not await self.faults.change(lambda now, new: drain(now, [drive])):
             raise Wrong("the drive could not be drained")
 
     async def remove(self, drive: DriveId) -> bool:
-        """An operator has it forgotten, if that is let happen: then nothing may lie there alone."""
+        """Try to remove a drive from the map. If that succeeds, check that the drive is not
+        needed.
+        """
         if not await self.faults.change(lambda now, new: remove(now, [drive])):
             return False
         self.look_alone(drive)
         return True
 
     def look_alone(self, drive: DriveId) -> None:
-        """A drive that the map has forgotten may go at any time."""
+        """Check that a removed drive holds no shard's only copy, since it may be unplugged at any
+        time.
+        """
         if alone := self.world.ledger.only_on(drive):
-            raise Wrong(f"forgotten drive {drive.hex()} has alone: {', '.join(alone)}")
+            raise Wrong(f"removed drive {drive.hex()} holds the only copy of: {', '.join(alone)}")
 
     # -- keepers -----------------------------------------------------------------------------------
 
     async def leader(self) -> int:
-        """The number of the keeper that leads the repair."""
+        """Wait until a keeper leads the repair, and return its number."""
 
         def leading() -> list[int]:
             keepers = enumerate(self.world.keepers)
@@ -330,14 +338,14 @@ class Scene:
         return leading()[0]
 
     def blind(self, keeper: int) -> None:
-        """It hears of no newer cluster map."""
+        """Stop a keeper from receiving newer cluster maps."""
         topology = self._topology_of(keeper)
         following = topology._tasks[0]
         following.cancel()
         topology.refresh = _nothing_new  # type: ignore[method-assign]
 
     def without_polls(self, keeper: int) -> AbstractContextManager[object]:
-        """Meanwhile it asks no node how its drives are."""
+        """Return a context in which a keeper does not poll nodes for drive reports."""
         return mock.patch.object(self._topology_of(keeper), "poll", _nothing_new)
 
     def _topology_of(self, keeper: int) -> Topology:
@@ -348,7 +356,7 @@ class Scene:
     # -- interleavings ---------------------------------------------------------------------------
 
     def late(self, verb: int, whose: str) -> Late:
-        """See `Late`."""
+        """Hold back the next RPC call with `verb` from the named process."""
         late = Late(verb, whose)
         self.world.network.late.append(late)
         return late
@@ -356,33 +364,33 @@ class Scene:
     def ambush(
         self, label: str, fate: str, seconds: float = 0.0, *, whose: str = "gateway0"
     ) -> Ambush:
-        """See `Ambush`; a held one lasts until it is released."""
+        """Set a trap for an etcd request. `Trap` describes the effects."""
         laid = Ambush(label, fate, seconds, whose)
         self.world.etcd.ambushes.append(laid)
         return laid
 
     async def sprung(self, laid: Ambush) -> None:
-        """Somebody walked into it."""
-        await self.until(f"the ambush at {laid.label} is sprung", lambda: bool(laid.sprung))
+        """Wait until a request has triggered the trap."""
+        await self.until(f"the trap for {laid.label} is triggered", lambda: bool(laid.sprung))
 
     async def until(
         self, what: str, test: Callable[[], bool], seconds: float = SPRING_SECONDS
     ) -> None:
-        """Wait for what must come about."""
+        """Wait until `test` returns True, and fail the run if that takes more than `seconds`."""
         end = self.world.loop.time() + seconds
         while not test():
             if self.world.loop.time() > end:
-                raise Wrong(f"{what}: not after {seconds:.0f} s")
+                raise Wrong(f"timed out after {seconds:.0f} s waiting until {what}")
             await asyncio.sleep(0.05)
 
     async def nothing_waits(self) -> None:
-        """The keeper has gone through what was stored on too few drives, and left nothing."""
+        """Wait until the keeper has emptied the queue of reduced-width objects."""
         space = self.world.etcd.store._space
         queue = keys.REDUCED_WIDTH, prefix_end(keys.REDUCED_WIDTH)
         await self.until("nothing is queued for re-encoding", lambda: not space.count(*queue))
 
     async def pause(self, seconds: float) -> None:
-        """Let time go by."""
+        """Let `seconds` of virtual time pass."""
         await asyncio.sleep(seconds)
 
 
@@ -391,4 +399,4 @@ def _shard(ref: BlobRef, index: int) -> ShardId:
 
 
 async def _nothing_new() -> None:
-    """What there is is known."""
+    """Do nothing. Replaces a topology method that fetches updates."""

@@ -9,7 +9,7 @@ from tests.sim.workload import Client
 
 @scenario("completions_ignore_the_parts", sweeps=False)
 async def a_part_is_replaced_while_its_completion_begins(scene: Scene) -> None:
-    """What was replaced is garbage, and must not be in the object."""
+    """The replaced part is garbage, and must not become part of the object."""
     slow, quick = scene.client(0), scene.client(1)
     upload = await filled(quick)
     laid = scene.ambush("upload", "held")
@@ -24,7 +24,7 @@ async def a_part_is_replaced_while_its_completion_begins(scene: Scene) -> None:
 
 @scenario("parts_ignore_the_upload", rests=True, sweeps=False)
 async def a_part_comes_after_the_completion(scene: Scene) -> None:
-    """There is no upload any more that it could belong to."""
+    """The part must not be committed, because its upload has ended."""
     slow, quick = scene.client(0), scene.client(1)
     upload = await filled(quick)
     laid = scene.ambush("part", "held")
@@ -37,7 +37,7 @@ async def a_part_comes_after_the_completion(scene: Scene) -> None:
 
 @scenario("parts_ignore_claims")
 async def a_part_comes_after_the_sweep(scene: Scene) -> None:
-    """Its shards are gone: it is refused, and they are stored anew."""
+    """The commit must fail because its shards were swept, and the shards must be written again."""
     slow, quick = scene.client(0), scene.client(1)
     upload = await uploads.begin(quick, "k0")
     assert upload is not None
@@ -53,7 +53,7 @@ async def a_part_comes_after_the_sweep(scene: Scene) -> None:
 
 @scenario("unused_parts_are_not_queued", sweeps=False)
 async def parts_that_a_completion_did_not_use_go_without_a_sweep(scene: Scene) -> None:
-    """The completion has queued them."""
+    """The completion must queue the unused parts as garbage."""
     client = scene.client()
     upload = await filled(client)
     await uploads.put_part(client, upload, 2)
@@ -61,12 +61,12 @@ async def parts_that_a_completion_did_not_use_go_without_a_sweep(scene: Scene) -
     await uploads.complete_shared(client, upload, 1)
     await scene.pause(10.0)
     if len([ref for ref in parts if scene.drives_of(ref.blob)]) != 1:
-        raise Wrong("a part that the object does not use is still there")
+        raise Wrong("a part that the object does not use still has shards")
 
 
 @scenario("copies_keep_whole_uploads", rests=True)
 async def a_part_that_never_came_lies_beside_one_that_was_copied(scene: Scene) -> None:
-    """The copy uses what the object was made of, and not all that was ever sent for it."""
+    """The copy must keep only the object's parts, not every blob that was uploaded for it."""
     slow, quick = scene.client(0), scene.client(1)
     upload = await filled(quick)
     scene.ambush("part", "killed before")
@@ -82,19 +82,21 @@ async def a_part_that_never_came_lies_beside_one_that_was_copied(scene: Scene) -
 
 @scenario("completions_are_not_kept", keepers=0)
 async def a_completion_is_asked_for_twice(scene: Scene) -> None:
-    """Both answers are one."""
+    """Both requests must get the same response."""
     client = scene.client()
     upload = await filled(client)
     answer, act = await uploads.complete(client, upload, 1)
     client.end_upload(act, answer, upload)
     again = await uploads.send_completion(client, upload, 1)
     if (again.status, again.etag) != (answer.status, answer.etag):
-        raise Wrong(f"the completion was answered {answer.status}, and then {again.code}")
+        raise Wrong(
+            f"the completion returned {answer.status}, but its repetition returned {again.code}"
+        )
 
 
 @scenario("completions_are_not_kept", keepers=0)
 async def a_completion_whose_answer_was_lost_was_copied_and_ended_since(scene: Scene) -> None:
-    """Only the upload's record tells that it was carried out: its writer must not get NoSuchUpload."""
+    """Only the upload's record proves the completion. The client must not get NoSuchUpload."""
     slow, quick = scene.client(0), scene.client(1)
     upload = await filled(slow)
     laid = scene.ambush("finish", "lost", 3.0)
@@ -106,13 +108,13 @@ async def a_completion_whose_answer_was_lost_was_copied_and_ended_since(scene: S
         await quick.delete_keys([key])
     answer, act = await completing
     if answer.status != 200:
-        raise Wrong(f"a completion that was carried out was answered {answer.code}")
+        raise Wrong(f"a completion that was applied returned {answer.code}")
     slow.end(act, answer)
 
 
 @scenario("refused_completions_stay", keepers=0)
 async def a_completion_is_refused_for_its_precondition(scene: Scene) -> None:
-    """Then parts may come again."""
+    """The upload must accept parts again."""
     slow, quick = scene.client(0), scene.client(1)
     upload = await filled(slow)
     laid = scene.ambush("finish", "held")
@@ -124,12 +126,15 @@ async def a_completion_is_refused_for_its_precondition(scene: Scene) -> None:
     slow.end_upload(act, answer, upload)
     again = await uploads.put_part(quick, upload)
     if (answer.status, again.status) != (412, 200):
-        raise Wrong(f"after {answer.status} a part was answered {again.status} {again.code}")
+        raise Wrong(
+            f"after a completion with status {answer.status}, a part returned {again.status} "
+            f"{again.code}"
+        )
 
 
 @scenario("cut_off_completions_block", keepers=0)
 async def a_gateway_dies_within_a_completion(scene: Scene) -> None:
-    """Another one resumes it."""
+    """Another gateway must be able to resume the completion."""
     slow, quick = scene.client(0), scene.client(1)
     upload = await filled(quick)
     scene.ambush("upload", "killed")
@@ -139,11 +144,11 @@ async def a_gateway_dies_within_a_completion(scene: Scene) -> None:
     again = await uploads.send_completion(quick, upload, 1)
     quick.end_upload(act, again, upload)
     if (answer.status, again.status) != (0, 200):
-        raise Wrong(f"after {answer.status} the completion was answered {again.code}")
+        raise Wrong(f"after status {answer.status}, the repeated completion returned {again.code}")
 
 
 async def filled(client: Client) -> uploads.Upload:
-    """An upload with its first part."""
+    """Create an upload and write its first part."""
     upload = await uploads.begin(client, "k0")
     assert upload is not None
     await uploads.put_part(client, upload)

@@ -1,4 +1,4 @@
-"""Scenarios: writes that leave out drives, and their damage marks."""
+"""Scenarios: writes that skip drives, and their damage marks."""
 
 import asyncio
 
@@ -6,18 +6,18 @@ from tests.sim import buckets
 from tests.sim.scenarios.scene import Scene, scenario
 
 MEDIUM = (40_000,)
-"""Sizes of bodies that are k + m shards."""
+"""Body sizes that are erasure-coded into k + m shards."""
 
 
 @scenario("commit_before_the_quorum", keepers=0)
 async def a_write(scene: Scene) -> None:
-    """Its shards are stored before it is committed."""
+    """The shards must be stored before the object is committed."""
     await scene.client().put()
 
 
 @scenario("skip_one_flush", keepers=0, keys=8)
 async def the_power_goes_after_a_write(scene: Scene) -> None:
-    """Of all hosts at once, and with it all that was not flushed."""
+    """All hosts lose power and every unflushed write. Acknowledged objects must survive."""
     client, world = scene.client(), scene.world
     for key in world.keys:
         await client.put(key=key)
@@ -30,7 +30,7 @@ async def the_power_goes_after_a_write(scene: Scene) -> None:
 
 @scenario("versions_are_ordered_by_the_clock", keepers=0, keys=1)
 async def a_clock_is_ahead(scene: Scene) -> None:
-    """What was written through its gateway is not newer for it."""
+    """A version that was written through the fast clock's gateway must not sort as newer."""
     ahead, client = scene.client(0), scene.client(1)
     scene.gateway(0).process.wall_offset_seconds += 3600.0
     for writer in (ahead, client, client):
@@ -41,7 +41,7 @@ async def a_clock_is_ahead(scene: Scene) -> None:
 
 @scenario("writes_leave_no_marks", m=2, keepers=0)
 async def a_write_does_without_a_drive(scene: Scene) -> None:
-    """It says so."""
+    """The write must leave a damage mark."""
     client = scene.client(0)
     client.sizes = MEDIUM
     scene.cut("gateway0", "node3")
@@ -51,7 +51,7 @@ async def a_write_does_without_a_drive(scene: Scene) -> None:
 
 @scenario("too_few_shards_suffice", m=2, keepers=0)
 async def half_of_the_drives_are_out_of_reach(scene: Scene) -> None:
-    """So few shards are not enough for an object."""
+    """The write must not be committed with so few shards."""
     client = scene.client(0)
     client.sizes = MEDIUM
     scene.cut("gateway0", "node2")
@@ -62,7 +62,7 @@ async def half_of_the_drives_are_out_of_reach(scene: Scene) -> None:
 
 @scenario("commits_ignore_the_marks", m=2, sweeps=False, rests=True)
 async def an_inventory_passes_before_a_commit(scene: Scene) -> None:
-    """It took the mark away that the commit relies on, and saw nothing of its object."""
+    """The scan removes the damage mark that the commit needs, without having seen the object."""
     client = scene.client(0)
     client.sizes = MEDIUM
     scene.cut("gateway0", "node3")
@@ -79,8 +79,9 @@ async def an_inventory_passes_before_a_commit(scene: Scene) -> None:
     "marks_forgotten_after_the_inventory", nodes=5, m=2, sweeps=False, rests=True, partitions=1
 )
 async def a_write_comes_while_marks_are_forgotten(scene: Scene) -> None:
-    """The inventory did not see it; its mark stays. Of a parity shard no read tells that it is not at
-    home."""
+    """The scan misses the write, so its mark must stay. No read would notice a missing parity
+    shard.
+    """
     client = scene.client(0)
     client.sizes = MEDIUM
     laid = scene.ambush("marks", "held", whose="keeper")
@@ -94,7 +95,9 @@ async def a_write_comes_while_marks_are_forgotten(scene: Scene) -> None:
 
 @scenario("nothing_ever_fits_again", keys=1, rests=True)
 async def an_object_is_stored_on_too_few_drives_again(scene: Scene) -> None:
-    """The first one was deleted before the keeper came to it."""
+    """The first object is deleted before the keeper reaches it. The second must still be
+    restored.
+    """
     client, key = scene.client(0), scene.world.keys[0]
     client.sizes = MEDIUM
     for host in ("node2", "node3"):
@@ -108,7 +111,7 @@ async def an_object_is_stored_on_too_few_drives_again(scene: Scene) -> None:
 
 @scenario("copies_stay_narrow", rests=True)
 async def a_copy_is_made_of_an_object_on_too_few_drives(scene: Scene) -> None:
-    """Each of the two gets its full width back."""
+    """Both the source and the copy must be restored to full width."""
     client, (source, target) = scene.client(0), scene.world.keys
     client.sizes = MEDIUM
     for host in ("node2", "node3"):
