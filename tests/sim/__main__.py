@@ -16,10 +16,10 @@ import sys
 import time
 
 from ops.runtime.cpu_limit import usable_cpus
-from tests.sim.broken import RULES
-from tests.sim.caught import run_broken, tell_all
-from tests.sim.run import OPERATIONS, Verdict, run_seed
-from tests.sim.tilt import tilt_of
+from tests.sim.broken import MUTATIONS
+from tests.sim.detection import report_mutations, run_mutated_seed
+from tests.sim.profiles import profile_of
+from tests.sim.run import OPERATIONS, RunResult, run_seed
 
 
 def main() -> int:
@@ -35,7 +35,7 @@ def main() -> int:
     parser.add_argument(
         "--broken",
         default="",
-        choices=["", *RULES],
+        choices=["", *MUTATIONS],
         metavar="RULE",
         help="apply a mutation from tests/sim/broken, which disables one rule",
     )
@@ -63,7 +63,11 @@ def main() -> int:
         os.environ["PYTHONHASHSEED"] = "0"
         os.execv(sys.executable, [sys.executable, "-m", "tests.sim", *sys.argv[1:]])
     if options.rules:
-        return 0 if tell_all(options.workers, by_seeds=options.by_seeds, every=options.every) else 1
+        return (
+            0
+            if report_mutations(options.workers, by_seeds=options.by_seeds, every=options.every)
+            else 1
+        )
     first = options.seed if options.seed is not None else int(time.time()) % 1_000_000 * 1000
     seeds = range(first, first + options.seeds)
     operations = faults = failed = 0
@@ -74,12 +78,12 @@ def main() -> int:
             for seed in seeds
             for _ in range(options.times)
         ]
-        for verdict in pool.imap(_one, work, chunksize=1):
-            operations += verdict.operations
-            faults += verdict.faults
-            failed += bool(verdict.error)
-            tell(verdict, journal=options.journal)
-            if verdict.error and options.until_caught:
+        for result in pool.imap(_run_one, work, chunksize=1):
+            operations += result.operations
+            faults += result.faults
+            failed += bool(result.error)
+            print_result(result, journal=options.journal)
+            if result.error and options.until_caught:
                 break
     print(
         f"{len(seeds)} seeds from {first}: {operations} operations, {faults} faults, {failed} failed"
@@ -87,27 +91,27 @@ def main() -> int:
     return 1 if failed else 0
 
 
-def _one(work: tuple[int, int, str]) -> Verdict:
+def _run_one(work: tuple[int, int, str]) -> RunResult:
     seed, operations, broken = work
-    return run_broken(broken, seed) if broken else run_seed(seed, operations)
+    return run_mutated_seed(broken, seed) if broken else run_seed(seed, operations)
 
 
-def tell(verdict: Verdict, *, journal: bool) -> None:
+def print_result(result: RunResult, *, journal: bool) -> None:
     """Print a one-line summary of a run, and the details if the run failed."""
-    word = "FAILED" if verdict.error else "ok"
+    word = "FAILED" if result.error else "ok"
     print(
-        f"seed {verdict.seed}: {verdict.operations} operations, {verdict.faults} faults,"
-        f" {verdict.seconds:.0f} s simulated, {verdict.digest}: {word}"
-        f" ({tilt_of(verdict.seed).name})",
+        f"seed {result.seed}: {result.operations} operations, {result.faults} faults,"
+        f" {result.seconds:.0f} s simulated, {result.digest}: {word}"
+        f" ({profile_of(result.seed).name})",
         flush=True,
     )
-    if journal or verdict.error:
-        print("  faults:", verdict.counts, " answers:", verdict.answers)
+    if journal or result.error:
+        print("  faults:", result.fault_counts, " responses:", result.status_counts)
     if journal:
-        print("\n".join(verdict.journal))
-    if verdict.error:
-        print(verdict.error)
-        print(f"  to repeat: make sim SEEDS=1 SEED={verdict.seed}", flush=True)
+        print("\n".join(result.journal))
+    if result.error:
+        print(result.error)
+        print(f"  to repeat: make sim SEEDS=1 SEED={result.seed}", flush=True)
 
 
 if __name__ == "__main__":

@@ -13,7 +13,7 @@ from gateway.operations.keepalive_responses import KeepaliveStream
 from gateway.s3.errors import ClientDisconnected, ErrorCode
 from gateway.s3.message import UNSIZED, S3Response
 from tests.sim.loop import Process
-from tests.sim.members import GatewayLife
+from tests.sim.members import SimGateway
 
 REQUEST_TIMEOUT_SECONDS = 60.0
 BODY_SECONDS = 25.0
@@ -24,7 +24,7 @@ _LOST = str(to_s3_error(BlobDamaged())).encode()
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class Response:
     """An HTTP response. Status 0 means that the connection broke or the request timed out."""
 
     status: int
@@ -46,7 +46,7 @@ class Answer:
         return _LOST in self.body
 
 
-NOBODY = Answer(0, {}, b"")
+NO_RESPONSE = Response(0, {}, b"")
 _STATUSES = {error.code: error.status for error in ErrorCode}
 """HTTP status by S3 error code, for errors that arrive in the body after the headers were sent."""
 
@@ -61,20 +61,20 @@ class SentBody:
         self._position = 0
 
     async def read_into(self, buffer: memoryview) -> int:
-        await self._sent()
+        await self._wait_for_network()
         piece = self._data[self._position : self._position + len(buffer)]
         buffer[: len(piece)] = piece
         self._position += len(piece)
         return len(piece)
 
-    async def _sent(self) -> None:
+    async def _wait_for_network(self) -> None:
         await asyncio.sleep(0.001)
         if self._gate is not None:
             await self._gate.wait()
 
     async def read_all(self, limit_bytes: int) -> bytes:
         if self._gate is not None:
-            await self._sent()
+            await self._wait_for_network()
         rest, self._position = self._data[self._position :], len(self._data)
         assert len(rest) <= limit_bytes
         return rest
@@ -97,18 +97,18 @@ class Connection:
 
     async def send(
         self,
-        gateway: GatewayLife,
+        gateway: SimGateway,
         method: str,
         path: str,
         body: bytes = b"",
         headers: dict[str, str] | None = None,
         *,
         pace: float = 0.0,
-    ) -> Answer:
+    ) -> Response:
         """Send a request and read the whole response, pausing `pace` seconds after each chunk."""
         if gateway.app is None or not gateway.process.alive:
             await asyncio.sleep(0.01)
-            return NOBODY
+            return NO_RESPONSE
         self._requests += 1
         http = HttpRequest(
             method=method,
@@ -121,38 +121,40 @@ class Connection:
             request_id=f"{self._process.name}-{self._requests}",
         )
         loop = self._process.loop
-        done: asyncio.Future[Answer] = loop.create_future()
+        done: asyncio.Future[Response] = loop.create_future()
 
-        def gone() -> None:
+        def on_death() -> None:
             if not done.done():
-                done.set_result(NOBODY)
+                done.set_result(NO_RESPONSE)
 
-        gateway.process.on_death.append(gone)
+        gateway.process.on_death.append(on_death)
         await asyncio.sleep(self._process.random.uniform(0.0001, 0.002))
         gateway.process.start(_serve(gateway, http, done, pace))
         try:
             async with asyncio.timeout(REQUEST_TIMEOUT_SECONDS):
-                answer = await done
+                response = await done
             await asyncio.sleep(self._process.random.uniform(0.0001, 0.002))
         except TimeoutError:
-            return NOBODY
+            return NO_RESPONSE
         finally:
-            gateway.process.on_death.remove(gone)
-        return answer
+            gateway.process.on_death.remove(on_death)
+        return response
 
 
 async def _serve(
-    gateway: GatewayLife, http: HttpRequest, done: "asyncio.Future[Answer]", pace: float
+    gateway: SimGateway, http: HttpRequest, done: "asyncio.Future[Response]", pace: float
 ) -> None:
     assert gateway.app is not None
-    answer, began = NOBODY, gateway.process.loop.time()
+    response, began = NO_RESPONSE, gateway.process.loop.time()
     try:
-        response = gateway.app(http)
-        if not isinstance(response, S3Response):
-            response = await response
-        answer = Answer(response.status, _headers(response), await _whole(response, pace))
-        if isinstance(response.body, KeepaliveStream) and b"<Error><Code>" in answer.body:
-            answer = replace(answer, status=_STATUSES[answer.code])
+        s3_response = gateway.app(http)
+        if not isinstance(s3_response, S3Response):
+            s3_response = await s3_response
+        response = Response(
+            s3_response.status, _headers(s3_response), await _read_body(s3_response, pace)
+        )
+        if isinstance(s3_response.body, KeepaliveStream) and b"<Error><Code>" in response.body:
+            response = replace(response, status=_STATUSES[response.code])
     except ClientDisconnected:
         pass
     except BlobUnavailable:
@@ -162,14 +164,14 @@ async def _serve(
             gateway.cut_bodies.append(f"{http.method} {http.target!r}: {error!r}")
     finally:
         if not done.done():
-            done.set_result(answer)
+            done.set_result(response)
 
 
 def _headers(response: S3Response) -> dict[str, str]:
     return {name.lower(): value for name, value in response.headers}
 
 
-async def _whole(response: S3Response, pace: float) -> bytes:
+async def _read_body(response: S3Response, pace: float) -> bytes:
     if isinstance(response.body, bytes | bytearray | memoryview):
         return bytes(response.body)
     parts: list[bytes] = []

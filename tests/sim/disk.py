@@ -32,35 +32,35 @@ class Inode:
     """A file or directory, in both its cached state and its durable (`stored`) state."""
 
     number: int
-    folder: bool
+    is_directory: bool
     data: bytearray = field(default_factory=bytearray)
     stored: bytes = b""
     writes: list[tuple[int, bytes | None]] = field(default_factory=list)
     names: dict[str, "Inode"] = field(default_factory=dict)
     stored_names: dict[str, "Inode"] = field(default_factory=dict)
     links: int = 1
-    forgotten: list[tuple[int, int]] = field(default_factory=list)
+    failed_ranges: list[tuple[int, int]] = field(default_factory=list)
     """Ranges (offset, length) whose flush failed. They stay in the cache but are never written
     back.
     """
 
-    def written(self, offset: int, data: bytes) -> None:
+    def record_write(self, offset: int, data: bytes) -> None:
         """Record an unflushed write. Overwritten ranges of a failed flush become dirty again."""
         self.writes.append((offset, data))
         end, left = offset + len(data), []
-        for at, length in self.forgotten:
+        for at, length in self.failed_ranges:
             left += [
                 (at, min(offset, at + length) - at),
                 (max(at, end), at + length - max(at, end)),
             ]
-        self.forgotten = [(at, length) for at, length in left if length > 0]
+        self.failed_ranges = [(at, length) for at, length in left if length > 0]
 
     def as_flushed(self) -> bytes:
         """Return the contents that are durable after a successful flush."""
-        if not self.forgotten:
+        if not self.failed_ranges:
             return bytes(self.data)
         data, before = bytearray(self.data), self.stored.ljust(len(self.data), b"\0")
-        for at, length in self.forgotten:
+        for at, length in self.failed_ranges:
             data[at : at + length] = before[at : at + length]
         return bytes(data)
 
@@ -106,7 +106,7 @@ class SimFiles:
         self._numbers = itertools.count(1)
         self._root = root
         self._random = random.Random(seed)
-        self._top = Inode(next(self._numbers), folder=True)
+        self._top = Inode(next(self._numbers), is_directory=True)
         self._fds: dict[int, tuple[Inode, str]] = {}
         self._next_fd = itertools.count(100)
         self._index_images: dict[str, dict[str, bytes]] = {}
@@ -123,7 +123,7 @@ class SimFiles:
         self.free_bytes = 1 << 40
         self.failing_flushes = 0
         """Number of upcoming segment flushes that fail and lose their data."""
-        self._untold: set[int] = set()
+        self._pending_flush_errors: set[int] = set()
         """Descriptors that were open when a flush failed. Each reports the error once, as on
         Linux.
         """
@@ -137,16 +137,16 @@ class SimFiles:
         self._step("open", path)
         if path == "/":
             return self._open_inode(self._top, path)
-        folder, name = self._parent(path)
+        directory, name = self._parent(path)
         if name.startswith(INDEX_NAME):
             if not os.path.exists(self.sqlite_path(path)):
                 raise FileNotFoundError(errno.ENOENT, path)
-            return self._open_inode(Inode(next(self._numbers), folder=False), path)
-        inode = folder.names.get(name)
+            return self._open_inode(Inode(next(self._numbers), is_directory=False), path)
+        inode = directory.names.get(name)
         if inode is None:
             if not flags & os.O_CREAT:
                 raise FileNotFoundError(errno.ENOENT, path)
-            inode = folder.names[name] = Inode(next(self._numbers), folder=False)
+            inode = directory.names[name] = Inode(next(self._numbers), is_directory=False)
             if name == CLEAN_MARKER_NAME:  # SQLite has just flushed the index
                 self._store_index(self.sqlite_path(f"{os.path.dirname(path)}/{INDEX_NAME}"))
         elif flags & os.O_EXCL:
@@ -163,7 +163,7 @@ class SimFiles:
 
     def close(self, fd: int) -> None:
         del self._fds[fd]
-        self._untold.discard(fd)
+        self._pending_flush_errors.discard(fd)
 
     def pread(self, fd: int, length: int, offset: int) -> bytes:
         inode = self._at("pread", fd)
@@ -179,15 +179,15 @@ class SimFiles:
             if len(inode.data) < offset:
                 inode.data.extend(bytes(offset - len(inode.data)))
             inode.data[offset : offset + len(data)] = data
-            inode.written(offset, data)
+            inode.record_write(offset, data)
             offset += len(data)
 
     def ftruncate(self, fd: int, length: int) -> None:
         inode = self._at("ftruncate", fd)
         inode.data[:] = inode.data[:length].ljust(length, b"\0")
         inode.writes.append((length, None))
-        forgotten = [(at, min(size, length - at)) for at, size in inode.forgotten]
-        inode.forgotten = [(at, size) for at, size in forgotten if size > 0]
+        forgotten = [(at, min(size, length - at)) for at, size in inode.failed_ranges]
+        inode.failed_ranges = [(at, size) for at, size in forgotten if size > 0]
 
     def fdatasync(self, fd: int) -> None:
         self._flush("fdatasync", fd)
@@ -197,20 +197,20 @@ class SimFiles:
 
     def rename(self, source: str, target: str) -> None:
         self._step("rename", target)
-        folder, name = self._parent(source)
-        if name not in folder.names:
+        directory, name = self._parent(source)
+        if name not in directory.names:
             raise FileNotFoundError(errno.ENOENT, source)
         into, new_name = self._parent(target)
         if new_name in into.names:
             into.names[new_name].links -= 1
-        into.names[new_name] = folder.names.pop(name)
+        into.names[new_name] = directory.names.pop(name)
 
     def unlink(self, path: str) -> None:
         self._step("unlink", path)
-        folder, name = self._parent(path)
-        if name not in folder.names:
+        directory, name = self._parent(path)
+        if name not in directory.names:
             raise FileNotFoundError(errno.ENOENT, path)
-        folder.names.pop(name).links -= 1
+        directory.names.pop(name).links -= 1
         if name == CLEAN_MARKER_NAME:
             index = self.sqlite_path(f"{os.path.dirname(path)}/{INDEX_NAME}")
             if index not in self.ordered:
@@ -218,15 +218,15 @@ class SimFiles:
 
     def mkdir(self, path: str) -> None:
         self._step("mkdir", path)
-        folder, name = self._parent(path)
-        if name in folder.names:
+        directory, name = self._parent(path)
+        if name in directory.names:
             raise FileExistsError(errno.EEXIST, path)
-        folder.names[name] = Inode(next(self._numbers), folder=True)
+        directory.names[name] = Inode(next(self._numbers), is_directory=True)
 
     def listdir(self, path: str) -> list[str]:
         self._step("listdir", path)
         inode = self._find(path)
-        if not inode.folder:
+        if not inode.is_directory:
             raise NotADirectoryError(errno.ENOTDIR, path)
         return sorted(inode.names)
 
@@ -262,45 +262,45 @@ class SimFiles:
 
     def remove_tree(self, path: str) -> None:
         """Remove a directory and its contents, even if files in it are open."""
-        folder, name = self._parent(path)
-        gone = [folder.names.pop(name)]
-        while gone:
-            inode = gone.pop()
+        directory, name = self._parent(path)
+        removed = [directory.names.pop(name)]
+        while removed:
+            inode = removed.pop()
             inode.links = 0
-            gone += inode.names.values()
+            removed += inode.names.values()
 
     def crash(self) -> None:
         """Simulate a power cut: keep the durable state and a random part of the unflushed state."""
         self._fds.clear()
-        self._untold.clear()
+        self._pending_flush_errors.clear()
         self.operations_left = None
         for inode in self._reachable():
-            if inode.folder:
+            if inode.is_directory:
                 self._crash_names(inode)
             else:
                 self._crash_data(inode)
         for inode in self._reachable():
             inode.links = 1
-        for folder in self._top.names:
-            self._crash_index(folder)
+        for directory in self._top.names:
+            self._crash_index(directory)
 
     def _crash_data(self, inode: Inode) -> None:
         data = bytearray(inode.stored)
         for offset, written in inode.writes:
-            fate = self._random.random()
-            if fate < 0.5:
+            draw = self._random.random()
+            if draw < 0.5:
                 continue
             if written is None:
                 data[:] = data[:offset].ljust(offset, b"\0")
                 continue
-            if fate < 0.7:
+            if draw < 0.7:
                 sectors = len(written) // SECTOR_SIZE_BYTES
                 written = written[: self._random.randint(0, sectors) * SECTOR_SIZE_BYTES]
             if len(data) < offset:
                 data.extend(bytes(offset - len(data)))
             data[offset : offset + len(written)] = written
         inode.data, inode.stored, inode.writes = data, bytes(data), []
-        inode.forgotten = []
+        inode.failed_ranges = []
 
     def _crash_names(self, inode: Inode) -> None:
         names = dict(inode.stored_names)
@@ -312,19 +312,19 @@ class SimFiles:
                     del names[name]
         inode.names, inode.stored_names = names, dict(names)
 
-    def _crash_index(self, folder: str) -> None:
+    def _crash_index(self, directory: str) -> None:
         """Roll back, remove or corrupt an index at random. A cleanly closed index stays intact."""
-        path = self.sqlite_path(f"/{folder}/{INDEX_NAME}")
-        clean = CLEAN_MARKER_NAME in self._top.names[folder].names
-        fate = self._random.random()
+        path = self.sqlite_path(f"/{directory}/{INDEX_NAME}")
+        clean = CLEAN_MARKER_NAME in self._top.names[directory].names
+        draw = self._random.random()
         if path in self._index_images:
-            if clean or fate < 0.6:
+            if clean or draw < 0.6:
                 self._remove_index(path)
                 for suffix, data in self._index_images[path].items():
                     Path(path + suffix).write_bytes(data)
-        elif fate < 0.3:
+        elif draw < 0.3:
             self._remove_index(path)
-        elif fate < 0.6 and os.path.exists(path):
+        elif draw < 0.6 and os.path.exists(path):
             with open(path, "r+b") as file:
                 file.seek(self._random.randrange(0, os.path.getsize(path)))
                 file.write(self._random.randbytes(3000))
@@ -373,15 +373,19 @@ class SimFiles:
             return
         if self.failing_flushes and path.endswith(".seg"):
             self.failing_flushes -= 1
-            inode.forgotten += [(at, len(data)) for at, data in inode.writes if data is not None]
+            inode.failed_ranges += [
+                (at, len(data)) for at, data in inode.writes if data is not None
+            ]
             inode.writes = []
-            self._untold |= {other for other, (file, _) in self._fds.items() if file is inode}
-        if fd in self._untold:
-            self._untold.discard(fd)
+            self._pending_flush_errors |= {
+                other for other, (file, _) in self._fds.items() if file is inode
+            }
+        if fd in self._pending_flush_errors:
+            self._pending_flush_errors.discard(fd)
             raise OSError(errno.EIO, "the flush failed")
         if os.path.basename(path).startswith(INDEX_NAME):
             self._flush_index(path)
-        elif not inode.folder:
+        elif not inode.is_directory:
             inode.stored, inode.writes = inode.as_flushed(), []
         elif operation == "fsync":
             inode.stored_names = dict(inode.names)
@@ -406,7 +410,7 @@ class SimFiles:
     def _find(self, path: str) -> Inode:
         inode = self._top
         for name in path.strip("/").split("/"):
-            if not inode.folder:
+            if not inode.is_directory:
                 raise NotADirectoryError(errno.ENOTDIR, path)
             if name not in inode.names:
                 raise FileNotFoundError(errno.ENOENT, path)
@@ -414,8 +418,8 @@ class SimFiles:
         return inode
 
     def _parent(self, path: str) -> tuple[Inode, str]:
-        folder, _, name = path.rpartition("/")
-        return (self._find(folder) if folder else self._top), name
+        directory, _, name = path.rpartition("/")
+        return (self._find(directory) if directory else self._top), name
 
     @staticmethod
     def _status(inode: Inode) -> Status:

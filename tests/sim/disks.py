@@ -18,23 +18,23 @@ from tests.sim.loop import Process
 T = TypeVar("T")
 
 
-class Looking:
+class Inspection:
     """A context in which checks read the disks without triggering faults or counting as I/O."""
 
-    now = False
+    is_active = False
 
     def __enter__(self) -> None:
-        Looking.now = True
+        Inspection.is_active = True
 
     def __exit__(self, *error: object) -> None:
-        Looking.now = False
+        Inspection.is_active = False
 
 
 class Disk(SimFiles):
     """One simulated disk. Its contents outlive the processes that use it."""
 
-    def __init__(self, folder: Path, seed: int, name: str) -> None:
-        super().__init__(folder, seed)
+    def __init__(self, directory: Path, seed: int, name: str) -> None:
+        super().__init__(directory, seed)
         self.name = name
         self.slow_flushes = False
         self.errno = 0
@@ -46,22 +46,22 @@ class Disk(SimFiles):
     def _flush(self, operation: str, fd: int) -> None:
         inode, path = self._fds[fd]
         self._step(operation, path)
-        if not inode.folder:
+        if not inode.is_directory:
             if inode.writes:
                 inode.stored, inode.writes = bytes(inode.data), []
         elif operation == "fsync":
             inode.stored_names = dict(inode.names)
 
     def _step(self, operation: str, path: str) -> None:
-        if Looking.now:
+        if Inspection.is_active:
             return
         if self.errno:
             raise OSError(self.errno, "injected drive error")
         super()._step(operation, path)
 
-    def lose_power(self, *, wholly: bool = False) -> None:
+    def lose_power(self, *, loses_all: bool = False) -> None:
         """Cut the power. Unflushed writes are lost at random, or all of them with `loses_all`."""
-        if wholly:
+        if loses_all:
             for inode in self._reachable():
                 inode.writes.clear()
         self.crash()
@@ -70,7 +70,7 @@ class Disk(SimFiles):
         """Drop the open descriptors of a process that has died."""
         self._fds.clear()
 
-    def decay(self, path: str, offset: int) -> None:
+    def corrupt(self, path: str, offset: int) -> None:
         """Flip a bit in both the cached and the durable contents of a file."""
         self.flip_stored_bit(path, offset)
 
@@ -87,7 +87,7 @@ class MountedFiles:
         self._next = itertools.count(1000)
 
     def _check(self) -> None:
-        if Looking.now:
+        if Inspection.is_active:
             return
         if not self.process.alive:
             raise OSError(errno.EIO, "the process is dead")
@@ -219,7 +219,7 @@ class DelayedFlusher:
         """Do nothing: the flusher holds no resources."""
 
 
-class LateOffload(InlineOffload):
+class DelayedOffload(InlineOffload):
     """Runs work inline most of the time, and otherwise imitates a busy thread pool.
 
     Delayed work either starts late or delivers its result late, so that other events can happen in
@@ -230,16 +230,16 @@ class LateOffload(InlineOffload):
         self._process = process
 
     def __call__(self, work: Callable[[], T]) -> "asyncio.Future[T]":
-        chance = self._process.random
+        rng = self._process.random
         is_rebuild = "._rebuild." in work.__qualname__
-        if chance.random() < (0.4 if is_rebuild else 0.8):
+        if rng.random() < (0.4 if is_rebuild else 0.8):
             return super().__call__(work)
-        seconds = (20.0 if is_rebuild else chance.choice((0.001, 0.01, 0.1, 1.0))) * chance.random()
+        seconds = (20.0 if is_rebuild else rng.choice((0.001, 0.01, 0.1, 1.0))) * rng.random()
         loop = asyncio.get_running_loop()
         ended: asyncio.Future[T] = loop.create_future()
-        done = super().__call__(work) if chance.random() < 0.5 else None
+        done = super().__call__(work) if rng.random() < 0.5 else None
         loop.call_later(
-            seconds, lambda: _end(ended, done or super(LateOffload, self).__call__(work))
+            seconds, lambda: _end(ended, done or super(DelayedOffload, self).__call__(work))
         )
         return ended
 

@@ -18,10 +18,10 @@ from storage_node.formats.identity import read_identity
 from storage_node.formats.segment_record import HEADER_SIZE_BYTES, parse_shard_key
 from storage_node.formats.shard import FOOTER_SIZE_BYTES
 from storage_node.index.index import decode_entry
-from tests.sim.disks import Looking
+from tests.sim.checks import all_entries, held_shards, used_blobs
+from tests.sim.disks import Inspection
 from tests.sim.etcd import EtcdClient
-from tests.sim.members import patiently
-from tests.sim.truth import all_entries, held_shards, used_blobs
+from tests.sim.members import retry_while_unavailable
 
 if TYPE_CHECKING:
     from tests.sim.nemesis import Nemesis
@@ -39,18 +39,18 @@ class DriveFaults:
         self._nemesis = nemesis
         self._random = random.Random(f"drives {world.seed}")
         self._busy = False
-        self._gone: set[DriveId] = set()
+        self._removed: set[DriveId] = set()
         """Lost and removed drives. Their records remain until a lease expires, and must not be
         mistaken for new drives.
         """
         self._operator = EtcdClient(world.etcd, world.process("operator"))
         self.flipped: list[tuple[DriveId, object]] = []
 
-    def strikes(self) -> list[Callable[[], Coroutine[Any, Any, None]]]:
+    def faults(self) -> list[Callable[[], Coroutine[Any, Any, None]]]:
         """Return the faults that this class can inject."""
         return [
             self.flip_bits,
-            self.err,
+            self.inject_errors,
             self.slow_flushes,
             self.fill,
             self.move,
@@ -59,14 +59,14 @@ class DriveFaults:
             self.jump_clock,
         ]
 
-    def take_turn(self) -> bool:
+    def try_lock(self) -> bool:
         """Try to take the exclusive right to destroy, drain or replace a drive."""
         if self._busy:
             return False
         self._busy = True
         return True
 
-    def end_turn(self) -> None:
+    def unlock(self) -> None:
         """Release the right that `try_lock` took."""
         self._busy = False
 
@@ -91,9 +91,11 @@ class DriveFaults:
                 at = self._random.randrange(entry.length + entry.envelope_length + frame)
                 at += entry.offset
                 disk = world.disks[drive.root.strip("/")]
-                disk.decay(drive.reader.path_of(shard, entry), at)
+                disk.corrupt(drive.reader.path_of(shard, entry), at)
                 self.flipped.append((drive.id, shard))
-                self._nemesis.note("bit flipped", f"{disk.name} {shard.blob.hex()}.{shard.index}")
+                self._nemesis.record_fault(
+                    "bit flipped", f"{disk.name} {shard.blob.hex()}.{shard.index}"
+                )
                 return
 
     async def scrub(self) -> None:
@@ -104,56 +106,56 @@ class DriveFaults:
                 (drive.root for drive in self._drives() if drive.health.is_rebuilding), None
             )
 
-        await self._world.until("the indexes are rebuilt", recovering, SETTLE_SECONDS)
+        await self._world.wait_until("the indexes are rebuilt", recovering, SETTLE_SECONDS)
         for drive_id, shard in self.flipped:
-            for life in self._world.nodes.values():
-                if life.node is None or not life.process.alive:
+            for instance in self._world.nodes.values():
+                if instance.node is None or not instance.process.alive:
                     continue
-                if drive_id in life.node._drives:
-                    await life.node.report_damage(drive_id, shard)  # type: ignore[arg-type]
+                if drive_id in instance.node._drives:
+                    await instance.node.report_damage(drive_id, shard)  # type: ignore[arg-type]
 
     def _drives(self) -> list:  # type: ignore[type-arg]
         return [
             drive
-            for life in self._world.nodes.values()
-            if life.node is not None and life.process.alive
-            for drive in life.node._drives.values()
+            for instance in self._world.nodes.values()
+            if instance.node is not None and instance.process.alive
+            for drive in instance.node._drives.values()
         ]
 
     # -- errors ----------------------------------------------------------------------------------
 
-    async def err(self) -> None:
+    async def inject_errors(self) -> None:
         """Make a drive return I/O errors for a while, without losing its contents."""
         disk = self._nemesis.take_disk()
         if disk is None:
             return
-        self._nemesis.note("drive errors", disk.name)
+        self._nemesis.record_fault("drive errors", disk.name)
         disk.errno = errno.EIO
         await asyncio.sleep(self._random.uniform(0.5, 6.0))
         disk.errno = 0
         await asyncio.sleep(self._random.uniform(2.0, 8.0))
-        self._nemesis.give_back(disk)
+        self._nemesis.free_disk(disk)
 
     async def slow_flushes(self) -> None:
         disk = self._nemesis.take_disk()
         if disk is None:
             return
-        self._nemesis.note("flushes stall", disk.name)
+        self._nemesis.record_fault("flushes stall", disk.name)
         disk.slow_flushes = True
         await asyncio.sleep(self._random.uniform(1.0, 8.0))
         disk.slow_flushes = False
-        self._nemesis.give_back(disk)
+        self._nemesis.free_disk(disk)
 
     async def fill(self) -> None:
         disk = self._nemesis.take_disk()
         if disk is None:
             return
-        self._nemesis.note("drive full", disk.name)
+        self._nemesis.record_fault("drive full", disk.name)
         disk.free_bytes = 0
         await asyncio.sleep(self._random.uniform(2.0, 8.0))
         disk.free_bytes = 1 << 40
         await asyncio.sleep(2.0)
-        self._nemesis.give_back(disk)
+        self._nemesis.free_disk(disk)
 
     async def jump_clock(self) -> None:
         """Shift the wall clock of a random process. Its monotonic clock is unaffected."""
@@ -162,7 +164,7 @@ class DriveFaults:
         processes += [keeper.process for keeper in world.keepers]
         processes += [node.process for node in world.nodes.values()]
         process = self._random.choice(processes)
-        self._nemesis.note("clock jumps", process.name)
+        self._nemesis.record_fault("clock jumps", process.name)
         process.wall_offset_seconds += self._random.choice([-3600.0, -20.0, 20.0, 3600.0])
 
     # -- moved and replaced drives ---------------------------------------------------------------
@@ -179,9 +181,9 @@ class DriveFaults:
                 self._nemesis.free_host(host)
             return
         name = self._random.choice(world.mounts[source])
-        self._nemesis.note("drive moves", f"{name} from {source} to {target}")
+        self._nemesis.record_fault("drive moves", f"{name} from {source} to {target}")
         for host in hosts:
-            world.nodes[host].die(power=False)
+            world.nodes[host].kill(power=False)
         world.mounts[source].remove(name)
         world.mounts[target].append(name)
         for host in hosts:
@@ -190,10 +192,10 @@ class DriveFaults:
     async def lose_drive(self) -> None:
         """Destroy a drive and replace it with a new one."""
         world = self._world
-        if not self.take_turn():
+        if not self.try_lock():
             return
         try:
-            if await self.too_thin():
+            if await self.lacks_redundancy():
                 return
             host = self._nemesis.take_host()
             if host is None:
@@ -202,50 +204,52 @@ class DriveFaults:
                 self._nemesis.free_host(host)
                 return
             name = self._random.choice(world.mounts[host])
-            life = world.nodes[host]
+            instance = world.nodes[host]
             lost = self._identity(name)
-            self._nemesis.note("drive lost", name)
-            life.die(power=False)
+            self._nemesis.record_fault("drive lost", name)
+            instance.kill(power=False)
             world.mounts[host].remove(name)
             world.add_disk(host)
             if lost is not None:
-                self._gone.add(lost)
-                world.ledger.lost(lost)
+                self._removed.add(lost)
+                world.ledger.record_lost_drive(lost)
             await self._nemesis.restart(host)
             if lost is not None:
-                await self.change(lambda now, new: replace(now, lost, new[0]), fresh=True)
-            await self.settled()
+                await self.change_map(
+                    lambda current, new: replace(current, lost, new[0]), fresh=True
+                )
+            await self.wait_until_settled()
         finally:
-            self.end_turn()
+            self.unlock()
 
     async def drain_and_return(self) -> None:
         """Drain a drive, then either add it again or remove it physically. No data may be lost."""
-        if not self.take_turn():
+        if not self.try_lock():
             return
         try:
             drives = self._drives()
             if not drives:
                 return
             drive, name = (chosen := self._random.choice(drives)).id, chosen.root.strip("/")
-            if not await self.change(lambda now, new: drain(now, [drive])):
+            if not await self.change_map(lambda current, new: drain(current, [drive])):
                 return
-            self._nemesis.note("drive drained", drive.hex())
+            self._nemesis.record_fault("drive drained", drive.hex())
             removed = False
             if self._random.random() < 0.5:  # an impatient operator
                 await asyncio.sleep(self._random.uniform(0.0, 2.0))
-                removed = await self.change(lambda now, new: remove(now, [drive]))
+                removed = await self.change_map(lambda current, new: remove(current, [drive]))
             if not removed:
-                await self.settled()
+                await self.wait_until_settled()
             if not removed and self._random.random() < 0.7:
-                removed = await self.change(lambda now, new: remove(now, [drive]))
+                removed = await self.change_map(lambda current, new: remove(current, [drive]))
             if removed and await self._pull(drive, name):
                 return
-            records = [r for r in await self._world.registered() if r.drive == drive]
-            if records and await self.change(lambda now, new: add_drives(now, records)):
-                self._nemesis.note("drive added", drive.hex())
-                await self.settled()
+            records = [r for r in await self._world.registered_drives() if r.drive == drive]
+            if records and await self.change_map(lambda current, new: add_drives(current, records)):
+                self._nemesis.record_fault("drive added", drive.hex())
+                await self.wait_until_settled()
         finally:
-            self.end_turn()
+            self.unlock()
 
     async def _pull(self, drive: DriveId, name: str) -> bool:
         """Swap a drive that has left the map for a new one. Return False if its host is busy.
@@ -253,7 +257,7 @@ class DriveFaults:
         A removed drive must not hold the only copy of a shard that is in use.
         """
         world = self._world
-        if alone := world.ledger.only_on(drive):
+        if alone := world.ledger.shards_only_on(drive):
             world.problems.append(
                 f"drive {drive.hex()} has left the map but holds the only copy of: "
                 f"{', '.join(alone[:5])}"
@@ -264,15 +268,15 @@ class DriveFaults:
             if host is not None:
                 self._nemesis.free_host(host)
             return False
-        self._nemesis.note("drive pulled", name)
-        self._gone.add(drive)
-        world.ledger.lost(drive)
-        world.nodes[host].die(power=False)
+        self._nemesis.record_fault("drive pulled", name)
+        self._removed.add(drive)
+        world.ledger.record_lost_drive(drive)
+        world.nodes[host].kill(power=False)
         world.mounts[host].remove(name)
         world.add_disk(host)
         await self._nemesis.restart(host)
-        if await self.change(lambda now, new: add_drives(now, new), fresh=True):
-            await self.settled()
+        if await self.change_map(lambda current, new: add_drives(current, new), fresh=True):
+            await self.wait_until_settled()
         return True
 
     def of_host(self, host: str) -> list[DriveId]:
@@ -282,10 +286,10 @@ class DriveFaults:
 
     async def in_state(self, state: DriveState) -> set[DriveId]:
         """Return the drives that have `state` in the current map."""
-        now, _ = await patiently(MapStore(self._operator).current)
-        return {drive.drive_id for drive in now.drives if drive.state is state}
+        current, _ = await retry_while_unavailable(MapStore(self._operator).current)
+        return {drive.drive_id for drive in current.drives if drive.state is state}
 
-    async def too_thin(self) -> bool:
+    async def lacks_redundancy(self) -> bool:
         """Return whether some blob would become unreadable if it lost one more shard."""
         used, held = await used_blobs(self._world), held_shards(self._world)
         return any(len(held.get(blob, {})) <= ref.k for blob, ref in used.items())
@@ -294,11 +298,11 @@ class DriveFaults:
         """Return a disk's drive ID, or None for a new disk. Works while the disk or node is
         down.
         """
-        with Looking():
+        with Inspection():
             identity = read_identity(self._world.disks[name], f"/{name}")
         return None if identity is None else identity.drive
 
-    async def change(
+    async def change_map(
         self, edit: Callable[..., object], *, fresh: bool = False, insists: bool = False
     ) -> bool:
         """Change the map as an operator would, with retries. Return whether the change was applied.
@@ -309,32 +313,38 @@ class DriveFaults:
         maps = MapStore(self._operator)
         for _ in range(60):
             try:
-                now, _ = await maps.current()
-                assert now is not None
-                known = {drive.drive_id for drive in now.drives} | self._gone
+                current, _ = await maps.current()
+                assert current is not None
+                known = {drive.drive_id for drive in current.drives} | self._removed
                 new: list[DriveRecord] = [
-                    record for record in await self._world.registered() if record.drive not in known
+                    record
+                    for record in await self._world.registered_drives()
+                    if record.drive not in known
                 ]
                 if not fresh or new:
                     await maps.change(functools.partial(edit, new=new))  # type: ignore[arg-type]
                     return True
             except MapChangeError as error:
-                self._world.say(f"map: {error}")
+                self._world.log_event(f"map: {error}")
                 if not fresh and not insists:
                     return False
             except (MetastoreUnavailable, OperationFailed) as error:
-                self._world.say(f"map: {error}")
+                self._world.log_event(f"map: {error}")
             await asyncio.sleep(2.0)
         return False
 
-    async def settled(self) -> None:
+    async def wait_until_settled(self) -> None:
         """Wait up to `SETTLE_SECONDS` until all moves are done and every blob has a spare shard."""
         maps = MapStore(EtcdClient(self._world.etcd, self._operator._process))
         end = self._world.loop.time() + SETTLE_SECONDS
         while self._world.loop.time() < end:
             try:
-                now, _ = await maps.current()
-                if now is not None and not now.open_epochs and not await self.too_thin():
+                current, _ = await maps.current()
+                if (
+                    current is not None
+                    and not current.open_epochs
+                    and not await self.lacks_redundancy()
+                ):
                     return
             except MetastoreUnavailable:
                 pass

@@ -40,7 +40,7 @@ CALL_SECONDS = 5.0
 
 
 @dataclass(eq=False, slots=True)
-class Ambush:
+class Trap:
     """A one-shot fault for the next transaction or read whose label starts with `label`.
 
     Only processes whose name starts with `process_prefix` trigger the trap. The effects are:
@@ -62,10 +62,10 @@ class Ambush:
     """
 
     label: str
-    fate: str
+    effect: str
     seconds: float
-    whose: str = ""
-    sprung: str = ""
+    process_prefix: str = ""
+    triggered_by: str = ""
     released: asyncio.Event = field(default_factory=asyncio.Event)
 
 
@@ -84,13 +84,17 @@ def label_of(txn: Txn) -> str:
     """Classify a transaction by the keys that it writes, so that traps can match it."""
     writes = list(writes_of(txn))
     put = {write.key[:2] for write in writes if isinstance(write, Put)}
-    gone = {write.key[:2] for write in writes if isinstance(write, DeleteRange)}
+    deleted = {write.key[:2] for write in writes if isinstance(write, DeleteRange)}
     if put & {b"m/"}:
         changes_map = any(isinstance(w, Put) and w.key == names.MAP_CURRENT for w in writes)
         return "cluster map" if changes_map else "cluster"
     if names.OBJECTS in put:
         return (
-            "rename" if names.OBJECTS in gone else "finish" if names.FINISHED in put else "object"
+            "rename"
+            if names.OBJECTS in deleted
+            else "finish"
+            if names.FINISHED in put
+            else "object"
         )
     if names.PARTS in put:
         return "part"
@@ -100,13 +104,13 @@ def label_of(txn: Txn) -> str:
         return "bucket"
     if put & {names.ACCOUNTS, names.IDENTITIES}:
         return "identity"
-    if names.BUCKETS in gone:
-        return "end of bucket"
-    if names.OBJECTS in gone:
+    if names.BUCKETS in deleted:
+        return "remove bucket"
+    if names.OBJECTS in deleted:
         return "delete"
     if put == {names.GARBAGE}:
         return "claim"
-    if names.DAMAGE in gone:
+    if names.DAMAGE in deleted:
         return "marks"
     return ""
 
@@ -117,9 +121,9 @@ class Etcd:
     def __init__(self, process: Process, network: Network) -> None:
         self.process = process
         self.network = network
-        self.store = _made(process, 1)
+        self.store = _make_store(process, 1)
         self.quorum = True
-        self.stays_unwell = False
+        self.in_long_outage = False
         """Set during a long outage, so that a short overlapping outage does not restore the
         quorum.
         """
@@ -128,8 +132,8 @@ class Etcd:
         self.unknown_outcomes = 0
         self.watch_lag = 0.0
         """Maximum delay of watch events, in seconds."""
-        self.ambushes: list[Ambush] = []
-        self.applied: Callable[[Txn], None] = lambda txn: None
+        self.traps: list[Trap] = []
+        self.on_applied: Callable[[Txn], None] = lambda txn: None
         """Called synchronously for every transaction that succeeds."""
 
     def backup(self) -> Backup:
@@ -140,7 +144,7 @@ class Etcd:
     async def restore(self, backup: Backup) -> None:
         """Restore a backup with its revision. Watches break, and leases are lost."""
         before, (revision, kvs) = self.store, backup
-        self.store = _made(self.process, revision)
+        self.store = _make_store(self.process, revision)
         for kv in kvs:
             self.store._space.put(kv)
         await before.close()
@@ -149,20 +153,20 @@ class Etcd:
         """Apply a transaction, and notify `on_applied` if it succeeds."""
         result = await self.store.txn(txn)
         if result.succeeded:
-            self.applied(txn)
+            self.on_applied(txn)
         return result
 
-    def ambush(self, process: Process, label: str) -> Ambush | None:
+    def trigger_trap(self, process: Process, label: str) -> Trap | None:
         """Trigger, remove and return the first trap that matches the request, if there is one."""
-        for ambush in self.ambushes:
-            if label.startswith(ambush.label) and process.name.startswith(ambush.whose):
-                ambush.sprung = process.name
-                self.ambushes.remove(ambush)
-                return ambush
+        for trap in self.traps:
+            if label.startswith(trap.label) and process.name.startswith(trap.process_prefix):
+                trap.triggered_by = process.name
+                self.traps.remove(trap)
+                return trap
         return None
 
 
-def _made(process: Process, revision: int) -> MemoryMetastore:
+def _make_store(process: Process, revision: int) -> MemoryMetastore:
     store = MemoryMetastore(process, randomness=process, history=History(revision))
     store._revision = store._watches.revision = revision
     store._watches._watches = OrderedSet()  # type: ignore[assignment]
@@ -187,120 +191,120 @@ class EtcdClient:
         self._process = process
         self._losing_until = 0.0
 
-    def _reached(self) -> bool:
-        return self._etcd.quorum and self._etcd.network.reaches(self._process.name, NAME)
+    def _is_reachable(self) -> bool:
+        return self._etcd.quorum and self._etcd.network.can_reach(self._process.name, NAME)
 
-    async def _pass(self) -> None:
+    async def _cross_network(self) -> None:
         """Simulate a one-way trip to or from etcd. Raise MetastoreUnavailable if it is
         unreachable.
         """
         await asyncio.sleep(self._etcd.network.delay(self._process))
-        if not self._reached():
+        if not self._is_reachable():
             await asyncio.sleep(self._process.random.uniform(0.01, CALL_SECONDS))
             raise MetastoreUnavailable("etcd does not respond")
 
     async def get_many(self, keys: Sequence[bytes]) -> tuple[KeyValue | None, ...]:
-        await self._pass()
+        await self._cross_network()
         found = await self._etcd.store.get_many(keys)
-        if self._etcd.ambushes and any(key.startswith(names.OBJECTS) for key in keys):
-            await self._befall("look", "still after", "held after")
-        await self._pass()
+        if self._etcd.traps and any(key.startswith(names.OBJECTS) for key in keys):
+            await self._run_trap("read", "pause after", "held after")
+        await self._cross_network()
         return found
 
     async def range(self, request: Range) -> RangeResult:
-        await self._pass()
+        await self._cross_network()
         found = await self._etcd.store.range(request)
-        await self._pass()
+        await self._cross_network()
         return found
 
     async def read(self, requests: Sequence[Range]) -> tuple[RangeResult, ...]:
-        await self._pass()
+        await self._cross_network()
         found = await self._etcd.store.read(requests)
-        await self._pass()
+        await self._cross_network()
         return found
 
-    async def _befall(self, label: str, *fates: str) -> Ambush | None:
+    async def _run_trap(self, label: str, *effects: str) -> Trap | None:
         """Trigger and return a matching trap. If its effect is in `effects`, wait for it to end."""
-        ambush = self._etcd.ambush(self._process, label)
-        if ambush is not None and ambush.fate in fates:
-            if ambush.fate.startswith("held"):
-                await ambush.released.wait()
+        trap = self._etcd.trigger_trap(self._process, label)
+        if trap is not None and trap.effect in effects:
+            if trap.effect.startswith("held"):
+                await trap.released.wait()
             else:
-                await self._wait(ambush.seconds)
-        return ambush
+                await self._wait(trap.seconds)
+        return trap
 
     async def _wait(self, seconds: float) -> None:
-        self._process.stand_still(seconds)
+        self._process.pause(seconds)
         await asyncio.sleep(0)
 
     async def txn(self, txn: Txn) -> TxnResult:
         etcd, random, process = self._etcd, self._process.random, self._process
-        ambush = await self._befall(label_of(txn), "still", "held") if etcd.ambushes else None
-        fate = "" if ambush is None else ambush.fate
-        if fate == "killed before":
+        trap = await self._run_trap(label_of(txn), "pause", "held") if etcd.traps else None
+        effect = "" if trap is None else trap.effect
+        if effect == "killed before":
             process.kill()
             await asyncio.sleep(0)
-        await self._pass()
-        if fate == "astray":
-            assert ambush is not None
+        await self._cross_network()
+        if effect == "disconnected":
+            assert trap is not None
             etcd.unknown_outcomes += 1
-            etcd.process.start(self._later(txn, ambush.released.wait()))
+            etcd.process.start(self._apply_in_background(txn, trap.released.wait()))
             raise OutcomeUnknown("the connection broke")
-        if fate == "late":
-            assert ambush is not None
-            coming = etcd.process.start(self._late(txn, ambush.released.wait()))
+        if effect == "late":
+            assert trap is not None
+            coming = etcd.process.start(self._apply_after(txn, trap.released.wait()))
             return await asyncio.shield(coming)
-        if fate in ("lost all", "unanswered"):
-            assert ambush is not None
-            self._losing_until = process.loop.time() + ambush.seconds
-        if fate == "never came" or (
-            fate != "unanswered"
+        if effect in ("lost all", "lost all, first applied"):
+            assert trap is not None
+            self._losing_until = process.loop.time() + trap.seconds
+        if effect == "dropped" or (
+            effect != "lost all, first applied"
             and process.loop.time() < self._losing_until
             and random.random() < 0.4
         ):
-            await self._unknown(ambush)
-        if not fate and etcd.lost_responses and random.random() < etcd.lost_responses:
-            await self._lose(txn)
+            await self._raise_unknown_outcome(trap)
+        if not effect and etcd.lost_responses and random.random() < etcd.lost_responses:
+            await self._lose_response(txn)
         result = await etcd.apply(txn)
-        if fate == "killed":
+        if effect == "killed":
             process.kill()
             await asyncio.sleep(0)
-        if fate == "lost" or process.loop.time() < self._losing_until:
-            await self._unknown(ambush)
-        if fate == "still after":
-            assert ambush is not None
-            await self._wait(ambush.seconds)
+        if effect == "lost" or process.loop.time() < self._losing_until:
+            await self._raise_unknown_outcome(trap)
+        if effect == "pause after":
+            assert trap is not None
+            await self._wait(trap.seconds)
         try:
-            await self._pass()
+            await self._cross_network()
         except MetastoreUnavailable as error:
             etcd.unknown_outcomes += 1
             raise OutcomeUnknown(str(error)) from error
         return result
 
-    async def _unknown(self, ambush: Ambush | None) -> None:
+    async def _raise_unknown_outcome(self, trap: Trap | None) -> None:
         self._etcd.unknown_outcomes += 1
-        if ambush is not None and ambush.fate not in ("lost all", "unanswered"):
-            await self._wait(ambush.seconds)
+        if trap is not None and trap.effect not in ("lost all", "lost all, first applied"):
+            await self._wait(trap.seconds)
         raise OutcomeUnknown("the response was lost")
 
-    async def _lose(self, txn: Txn) -> None:
+    async def _lose_response(self, txn: Txn) -> None:
         etcd, random = self._etcd, self._process.random
         etcd.unknown_outcomes += 1
-        fate = random.random()
-        if fate < 0.45:
+        draw = random.random()
+        if draw < 0.45:
             await etcd.apply(txn)
-        elif fate < 0.65:
+        elif draw < 0.65:
             late = asyncio.sleep(random.uniform(0.0, LATE_SECONDS))
-            etcd.process.start(self._later(txn, late))
+            etcd.process.start(self._apply_in_background(txn, late))
         await asyncio.sleep(random.uniform(0.001, 0.5))
         raise OutcomeUnknown("the response was lost")
 
-    async def _later(self, txn: Txn, on_its_way: Awaitable[object]) -> None:
+    async def _apply_in_background(self, txn: Txn, on_its_way: Awaitable[object]) -> None:
         await on_its_way
         with contextlib.suppress(LeaseNotFound):  # the lease expired; no caller is waiting
             await self._etcd.apply(txn)
 
-    async def _late(self, txn: Txn, on_its_way: Awaitable[object]) -> TxnResult:
+    async def _apply_after(self, txn: Txn, on_its_way: Awaitable[object]) -> TxnResult:
         await on_its_way
         return await self._etcd.apply(txn)
 
@@ -312,35 +316,35 @@ class EtcdClient:
         start_revision: int = 0,
         previous: bool = False,
     ) -> AsyncIterator[WatchBatch]:
-        await self._pass()
+        await self._cross_network()
         changes = self._etcd.store.watch(
             key, range_end, start_revision=start_revision, previous=previous
         )
         async for batch in changes:
-            await self._pass()
+            await self._cross_network()
             if self._etcd.watch_lag:
                 await asyncio.sleep(self._process.random.uniform(0.0, self._etcd.watch_lag))
             yield batch
 
     async def lease_grant(self, ttl_seconds: int) -> int:
-        await self._pass()
+        await self._cross_network()
         lease = await self._etcd.process.start(self._etcd.store.lease_grant(ttl_seconds))
-        await self._pass()
+        await self._cross_network()
         return lease
 
     async def lease_keep_alive(self, lease: int) -> int:
-        await self._pass()
+        await self._cross_network()
         left = await self._etcd.store.lease_keep_alive(lease)
-        await self._pass()
+        await self._cross_network()
         return left
 
     async def lease_revoke(self, lease: int) -> None:
-        await self._pass()
+        await self._cross_network()
         await self._etcd.store.lease_revoke(lease)
-        await self._pass()
+        await self._cross_network()
 
     async def compact(self, revision: int) -> None:
-        await self._pass()
+        await self._cross_network()
         await self._etcd.store.compact(revision)
 
     async def verify(self, *, afresh: bool = False) -> None:

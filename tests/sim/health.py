@@ -20,8 +20,8 @@ from ops.store.clients import Clients
 from placement.errors import MetastoreUnavailable
 from storage_node.formats.segment_record import shard_key
 from storage_node.interface import LOST
-from tests.sim.client import Answer, Connection
-from tests.sim.members import GatewayLife
+from tests.sim.client import Connection, Response
+from tests.sim.members import SimGateway
 from tests.support.health_claims import Evidence, false_claims
 
 if TYPE_CHECKING:
@@ -43,7 +43,7 @@ class HealthWatch:
     def __init__(self, world: "World") -> None:
         self._world = world
         self._connection = Connection(world.process("health oracle"))
-        self._canary: tuple[GatewayLife, Canary] | None = None
+        self._canary: tuple[SimGateway, Canary] | None = None
         self._false_since: dict[str, tuple[float, int]] = {}
         self._is_stopping = False
         self._task: asyncio.Task[None] | None = None
@@ -63,7 +63,7 @@ class HealthWatch:
         if self._task is not None:
             await self._task
 
-    async def check_at_rest(self) -> None:
+    async def check_when_settled(self) -> None:
         """Check that the repaired cluster reports `ok` and exactly its real tolerance."""
 
         async def why_not() -> str | None:
@@ -73,14 +73,16 @@ class HealthWatch:
                 return None
             return f"the real tolerance is {real}, and health is {health}"
 
-        await self._world.until("health shows the repaired cluster", why_not, 2 * SETTLE_SECONDS)
+        await self._world.wait_until(
+            "health shows the repaired cluster", why_not, 2 * SETTLE_SECONDS
+        )
 
     async def _watch(self) -> None:
         while not self._is_stopping:
             await self._check(self._world.gateways[0])
             await asyncio.sleep(EVERY_SECONDS)
 
-    async def _check(self, gateway: GatewayLife) -> None:
+    async def _check(self, gateway: SimGateway) -> None:
         world = self._world
         health = await self._assess(gateway)
         if health is None:
@@ -96,7 +98,7 @@ class HealthWatch:
         )
         found = false_claims(health, evidence)
         problems = " ".join(problem.code for problem in health.problems)
-        world.say(f"health {health.state} {health.tolerance.drives}/{tolerance} {problems}")
+        world.log_event(f"health {health.state} {health.tolerance.drives}/{tolerance} {problems}")
         before, self._false_since = self._false_since, {}
         for claim, contradiction in found.items():
             since, checks = before.get(claim, (now, 0))
@@ -104,7 +106,7 @@ class HealthWatch:
             if now - since >= SETTLE_SECONDS and checks + 1 >= CHECKS_MIN:
                 world.problems.append(f"from {since:.0f} s to {now:.0f} s {contradiction}")
 
-    async def _assess(self, gateway: GatewayLife) -> Health | None:
+    async def _assess(self, gateway: SimGateway) -> Health | None:
         """Run the health function in the gateway's process. Return None if that does not respond."""
         clients = gateway.clients
         if clients is None or not gateway.process.alive:
@@ -146,10 +148,10 @@ def real_tolerance(world: "World") -> int | None:
     A shard with a flipped bit counts until its node has noticed: nobody could know earlier.
     """
     drives = [
-        life.node._drives[report.drive]
-        for life in world.nodes.values()
-        if life.node is not None and life.process.alive
-        for report in life.node.reports()
+        instance.node._drives[report.drive]
+        for instance in world.nodes.values()
+        if instance.node is not None and instance.process.alive
+        for report in instance.node.reports()
         if report.condition not in LOST
     ]
 
@@ -162,10 +164,10 @@ def real_tolerance(world: "World") -> int | None:
         ]
         return min(len({index for index, _ in held}), len({drive for _, drive in held})) - ref.k
 
-    return min(map(tolerance_of, world.ledger.named().values()), default=None)
+    return min(map(tolerance_of, world.ledger.blobs_in_use().values()), default=None)
 
 
-def _error_of(response: Answer) -> str | None:
+def _error_of(response: Response) -> str | None:
     if response.status == 0:
         return None  # the gateway was killed or paused, and cannot report its health either
     return "" if response.status == 200 else f"{response.status} {response.code}"

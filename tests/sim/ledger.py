@@ -67,26 +67,26 @@ class Ledger:
 
     # -- drives ----------------------------------------------------------------------------------
 
-    def stored(self, drive: DriveId, blob: bytes, index: int) -> None:
+    def record_stored(self, drive: DriveId, blob: bytes, index: int) -> None:
         """Record that a drive acknowledged a shard as durable."""
         self._held.setdefault((blob, index), set()).add(drive)
         self._ever.setdefault(blob, {})[index] = drive
 
-    def lost(self, drive: DriveId) -> None:
+    def record_lost_drive(self, drive: DriveId) -> None:
         """Record that a drive was destroyed."""
         for holders in self._held.values():
             holders.discard(drive)
 
-    def only_on(self, drive: DriveId) -> list[str]:
+    def shards_only_on(self, drive: DriveId) -> list[str]:
         """Describe the shards in use that exist only on `drive` and that no damage mark covers."""
-        named = self.named()
+        in_use = self.blobs_in_use()
         return [
             f"shard {index} of {blob.hex()}"
             for (blob, index), holders in self._held.items()
             if holders == {drive}
-            and blob in named
+            and blob in in_use
             and not self._is_elsewhere(drive, ShardId(BlobId(blob), index))
-            and not self._is_marked(named[blob], drive)
+            and not self._is_marked(in_use[blob], drive)
         ]
 
     def _is_marked(self, ref: BlobRef, drive: DriveId) -> bool:
@@ -106,17 +106,17 @@ class Ledger:
         marks = keys.DAMAGE + partition.to_bytes(2, "big")
         return self._world.etcd.store._space.count(marks, prefix_end(marks))
 
-    def deleting(self, shards: Sequence[tuple[DriveId, ShardId]]) -> None:
+    def record_deletes(self, shards: Sequence[tuple[DriveId, ShardId]]) -> None:
         """Record a delete request, and report a violation if it removes the only copy of a used
         shard.
         """
-        named = self.named()
+        in_use = self.blobs_in_use()
         for drive, shard in shards:
             holders = self._held.get((shard.blob, shard.index), set())
             if drive not in holders:
                 continue
             holders.discard(drive)
-            if not holders and shard.blob in named and not self._is_elsewhere(drive, shard):
+            if not holders and shard.blob in in_use and not self._is_elsewhere(drive, shard):
                 self._world.problems.append(
                     f"the only copy of shard {shard.index} of blob {shard.blob.hex()}, which is "
                     "in use, is being deleted"
@@ -127,12 +127,12 @@ class Ledger:
         key = shard_key(shard.blob, shard.index)
         return any(
             other.id != drive and other.find(key) is not None
-            for life in self._world.nodes.values()
-            if life.node is not None and life.process.alive
-            for other in life.node._drives.values()
+            for instance in self._world.nodes.values()
+            if instance.node is not None and instance.process.alive
+            for other in instance.node._drives.values()
         )
 
-    def named(self) -> dict[bytes, BlobRef]:
+    def blobs_in_use(self) -> dict[bytes, BlobRef]:
         """Return the blobs in use, by ID. The parts of an ended upload only await deletion."""
         space = self._world.etcd.store._space
         found: dict[bytes, BlobRef] = {}
@@ -147,19 +147,19 @@ class Ledger:
 
     # -- metadata --------------------------------------------------------------------------------
 
-    def applied(self, txn: Txn) -> None:
+    def check_transaction(self, txn: Txn) -> None:
         """Check a transaction that has just succeeded."""
         for write in writes_of(txn):
             if not isinstance(write, Put):
                 continue
             if write.key.startswith(_MAP_EPOCHS):
-                self._new_map(ClusterMap.decode(write.value))
+                self._check_new_map(ClusterMap.decode(write.value))
             for ref in refs_in(write.key, write.value):
                 if ref.blob not in self._committed:
                     self._committed.add(ref.blob)
-                    self._first_commit(write.key, ref)
+                    self._check_first_commit(write.key, ref)
 
-    def _first_commit(self, key: bytes, ref: BlobRef) -> None:
+    def _check_first_commit(self, key: bytes, ref: BlobRef) -> None:
         """Check that a new blob has all its shards stored, or k + 1 and a damage mark."""
         stored = self._ever.get(ref.blob, {})
         drives, width = len(set(stored.values())), ref.k + ref.m
@@ -169,7 +169,7 @@ class Ledger:
         elif len(stored) < width and not self._marks(ref):
             self._world.problems.append(f"{what}, and has no damage mark")
 
-    def _new_map(self, new: ClusterMap) -> None:
+    def _check_new_map(self, new: ClusterMap) -> None:
         out = frozenset(d.drive_id for d in new.drives if d.state is DriveState.OUT)
         for drive in out - self._out - self.may_go_out:
             self._world.problems.append(
@@ -190,13 +190,13 @@ class WatchedNode(Node):
         payload: memoryview,
         done: "Callable[[list[Outcome]], None]",
     ) -> None:
-        def heard(outcomes: list[Outcome]) -> None:
+        def record_outcomes(outcomes: list[Outcome]) -> None:
             for shard, outcome in zip(shards, outcomes, strict=True):
                 if outcome is Outcome.STORED:
-                    self.ledger.stored(shard.drive, shard.blob, shard.index)
+                    self.ledger.record_stored(shard.drive, shard.blob, shard.index)
             done(outcomes)
 
-        super().put(shards, payload, heard)
+        super().put(shards, payload, record_outcomes)
 
     async def open_shards(
         self, shards: Sequence[tuple[DriveId, ShardId]]
@@ -212,7 +212,7 @@ class WatchedNode(Node):
         outcomes = await super().commit(shards)
         for staged, outcome in zip(claimed, outcomes, strict=True):
             if staged is not None and outcome is Outcome.STORED:
-                self.ledger.stored(staged.drive, staged.shard.blob, staged.shard.index)
+                self.ledger.record_stored(staged.drive, staged.shard.blob, staged.shard.index)
         return outcomes
 
     async def delete(self, shards: Sequence[tuple[DriveId, ShardId]]) -> tuple[Outcome, ...]:
@@ -223,7 +223,7 @@ class WatchedNode(Node):
             if drive in drives
             and drives[drive].find(shard_key(shard.blob, shard.index)) is not None
         ]
-        self.ledger.deleting(good)
+        self.ledger.record_deletes(good)
         return await super().delete(shards)
 
     def _opened(self) -> dict[int, StagedShard]:

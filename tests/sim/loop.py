@@ -36,7 +36,7 @@ class Process:
         self.random = random.Random(int.from_bytes(digest[:8], "big"))
         self.wall_offset_seconds = self.random.uniform(-2.0, 2.0)
         self.on_death: list[Callable[[], None]] = []
-        self.still_until = 0.0
+        self.paused_until = 0.0
         """The virtual time until which the process is paused."""
         self.held: list[asyncio.Handle] = []
         self.context = contextvars.copy_context()
@@ -53,15 +53,15 @@ class Process:
         if self.alive:
             self.alive = False
             self.loop.drop_dead()
-            for told in self.on_death:
-                told()
+            for callback in self.on_death:
+                callback()
 
-    def stand_still(self, seconds: float) -> None:
+    def pause(self, seconds: float) -> None:
         """Suspend this process for `seconds`, as if its machine were paused. Its clocks keep
         running.
         """
-        if self.alive and self.loop.time() >= self.still_until:
-            self.still_until = self.loop.time() + seconds
+        if self.alive and self.loop.time() >= self.paused_until:
+            self.paused_until = self.loop.time() + seconds
             self.loop.hold(self)
 
     # The clock interface. Monotonic time starts at zero, and wall time has a small random offset.
@@ -147,7 +147,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         handle = asyncio.Handle(callback, args, self, context)
         self.steps += 1
         process = _process_of(handle)
-        if process is None or (process.alive and process.still_until <= self._now):
+        if process is None or (process.alive and process.paused_until <= self._now):
             self._ready.append(handle)
         elif process.alive:
             process.held.append(handle)
@@ -175,7 +175,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         process = _process_of(timer)
         if process is None or process.alive:
             self._timers += 1
-            due = when if process is None else max(when, process.still_until)
+            due = when if process is None else max(when, process.paused_until)
             heapq.heappush(self._scheduled, (due, self._timers, timer))
         else:
             self._freeze(timer)
@@ -219,19 +219,23 @@ class VirtualLoop(asyncio.BaseEventLoop):
     def hold(self, process: Process) -> None:
         """Defer the callbacks and timers of a paused process until it resumes."""
         ready = self._ready
-        for place, handle in enumerate(ready):
+        for position, handle in enumerate(ready):
             if _process_of(handle) is process:
                 # The loop may be iterating over `ready`, so its length must not change.
-                ready[place] = asyncio.Handle(_nothing, (), self)
+                ready[position] = asyncio.Handle(_nothing, (), self)
                 process.held.append(handle)
         self._scheduled = [
-            (max(due, process.still_until) if _process_of(timer) is process else due, number, timer)
+            (
+                max(due, process.paused_until) if _process_of(timer) is process else due,
+                number,
+                timer,
+            )
             for due, number, timer in self._scheduled
         ]
         heapq.heapify(self._scheduled)
-        self.call_at(process.still_until, self._go_on, process, context=contextvars.Context())
+        self.call_at(process.paused_until, self._resume, process, context=contextvars.Context())
 
-    def _go_on(self, process: Process) -> None:
+    def _resume(self, process: Process) -> None:
         held, process.held = process.held, []
         if process.alive:
             self._ready.extend(held)

@@ -34,7 +34,7 @@ from storage_node.formats.identity import read_identity
 from storage_node.rpc.client import RemoteNodeClient
 from storage_node.rpc.node_directory import NodeDirectory
 from storage_node.rpc.server import serve_node
-from tests.sim.disks import DelayedFlusher, Disk, LateOffload, MountedFiles
+from tests.sim.disks import DelayedFlusher, DelayedOffload, Disk, MountedFiles
 from tests.sim.etcd import Etcd, EtcdClient
 from tests.sim.ledger import Ledger, WatchedNode
 from tests.sim.loop import Process
@@ -50,7 +50,7 @@ PREWRITE_SIZE_BYTES = 32 << 10
 log = logging.getLogger("sim.members")
 
 
-async def patiently(work: Any, pause_seconds: float = 0.5) -> Any:
+async def retry_while_unavailable(work: Any, pause_seconds: float = 0.5) -> Any:
     """Call `work` and return its result, retrying while the metadata store is unavailable."""
     while True:
         try:
@@ -59,7 +59,7 @@ async def patiently(work: Any, pause_seconds: float = 0.5) -> Any:
             await asyncio.sleep(pause_seconds)
 
 
-class NodeLife:
+class SimNode:
     """One run of a node process, on the disks that are mounted on its host."""
 
     def __init__(
@@ -85,15 +85,17 @@ class NodeLife:
         self._run = record_run
         self._stop = asyncio.Event()
         self._dead = False
-        self.refusals: list[str] = []
+        self.open_errors: list[str] = []
         self.ended = process.start(self._live())
         self.ready = process.loop.create_future()
 
     async def _live(self) -> None:
         process = self.process
         metastore = EtcdClient(self._etcd, process)
-        cluster = await patiently(lambda: join_cluster(metastore, CLUSTER_KEY, process))
-        node = await self._opened(cluster.cluster_id, cluster.incarnation)
+        cluster = await retry_while_unavailable(
+            lambda: join_cluster(metastore, CLUSTER_KEY, process)
+        )
+        node = await self._open_with_retries(cluster.cluster_id, cluster.incarnation)
         self.node = node
         server = Server(self._network, process, self.host, serve_node(node))
         record = NodeRecord(
@@ -112,13 +114,13 @@ class NodeLife:
         server.close()
         await node.close()
 
-    async def _opened(self, cluster_id: bytes, incarnation: int) -> WatchedNode:
+    async def _open_with_retries(self, cluster_id: bytes, incarnation: int) -> WatchedNode:
         """Open the node, retrying after drive errors as a process supervisor would."""
         while True:
             try:
                 return await self._open(cluster_id, incarnation)
             except OSError as error:
-                self.refusals.append(str(error))
+                self.open_errors.append(str(error))
                 await asyncio.sleep(1.0)
 
     async def _open(self, cluster_id: bytes, incarnation: int) -> WatchedNode:
@@ -143,7 +145,7 @@ class NodeLife:
             self.process,
             self.process,
             flusher=DelayedFlusher(self.files, self.process),
-            offload=LateOffload(self.process),
+            offload=DelayedOffload(self.process),
             boot_id=self._boot_id,
             cpu_pressure=no_cpu_pressure,
         )
@@ -151,24 +153,24 @@ class NodeLife:
         node.ledger = self._ledger
         return node
 
-    async def leave(self) -> None:
+    async def shut_down(self) -> None:
         """Shut the node down cleanly, as on SIGTERM."""
         self._stop.set()
         await asyncio.wait([self.ended])
 
-    def die(self, *, power: bool, wholly: bool = False) -> None:
+    def kill(self, *, power: bool, loses_all: bool = False) -> None:
         """Kill the node. With `power`, its disks also lose unflushed data."""
         if self._dead:
             return
         self._dead = True
         self.process.kill()
         if self.node is not None:
-            for place in self.node._supervisor._drive_slots:
-                if place.drive is not None:
-                    place.drive.index.abandon()
+            for slot in self.node._supervisor._drive_slots:
+                if slot.drive is not None:
+                    slot.drive.index.abandon()
         for disk in self.files.disks.values():
             if power:
-                disk.lose_power(wholly=wholly)
+                disk.lose_power(loses_all=loses_all)
             else:
                 disk.forget_descriptors()
 
@@ -178,7 +180,7 @@ async def connect(process: Process, network: Network, etcd: Etcd) -> Clients:
     network.
     """
     metastore = EtcdClient(etcd, process)
-    record = await patiently(lambda: join_cluster(metastore, CLUSTER_KEY, process))
+    record = await retry_while_unavailable(lambda: join_cluster(metastore, CLUSTER_KEY, process))
     view = MembershipView(metastore, process)
     await _start_with_retries(view.start, patient=True)
 
@@ -203,7 +205,7 @@ async def connect(process: Process, network: Network, etcd: Etcd) -> Clients:
     )
 
 
-class _Trusting(Gateway):
+class _UnauthenticatedGateway(Gateway):
     """A gateway that skips signature checks and treats every caller as the owner."""
 
     def _authenticate(
@@ -214,23 +216,23 @@ class _Trusting(Gateway):
         return VerifiedSignature(UNSIGNED_PAYLOAD)
 
 
-class GatewayLife:
+class SimGateway:
     """One run of a gateway worker process."""
 
     def __init__(
-        self, process: Process, network: Network, etcd: Etcd, *, presumes: bool = False
+        self, process: Process, network: Network, etcd: Etcd, *, assumes_new_keys: bool = False
     ) -> None:
         self.process = process
         self.app: Gateway | None = None
         self.clients: Clients | None = None
         self.cut_bodies: list[str] = []
         self.counts = RequestCounts(instance=b"g" * 8)
-        self._network, self._etcd, self._presumes = network, etcd, presumes
+        self._network, self._etcd, self._assumes_new_keys = network, etcd, assumes_new_keys
         self.ready = process.start(self._live())
 
     async def _live(self) -> None:
         self.clients = clients = await connect(self.process, self._network, self._etcd)
-        if self._presumes:
+        if self._assumes_new_keys:
             clients.metadata.new_key_prediction = NewKeyPrediction(threshold=0)
         context = Context(
             metadata=clients.metadata,
@@ -239,10 +241,10 @@ class GatewayLife:
             randomness=clients.randomness,
             region="us-east-1",
         )
-        self.app = _Trusting(context, OPERATIONS, domains=(), counts=self.counts)
+        self.app = _UnauthenticatedGateway(context, OPERATIONS, domains=(), counts=self.counts)
 
 
-class KeeperLife:
+class SimKeeper:
     """One run of a keeper process."""
 
     def __init__(
@@ -255,7 +257,7 @@ class KeeperLife:
         sweep_seconds: float,
     ) -> None:
         self.process = process
-        self.duties: ClusterJobs | None = None
+        self.jobs: ClusterJobs | None = None
         self._network, self._etcd, self._grace_seconds = network, etcd, grace_seconds
         self._sweep_seconds = sweep_seconds
         process.start(self._live())
@@ -264,11 +266,11 @@ class KeeperLife:
         clients = await connect(self.process, self._network, self._etcd)
         leadership = Leadership(clients.metastore, self.process.name, self.process)
         leadership.start()
-        self.duties = ClusterJobs(clients, leadership, self._grace_seconds)
-        sweep = self.duties.duties.sweep
+        self.jobs = ClusterJobs(clients, leadership, self._grace_seconds)
+        sweep = self.jobs.duties.sweep
         sweep.every_seconds = min(sweep.every_seconds, self._sweep_seconds)
-        keeper = self.duties.keeper()
-        for duty in keeper._jobs:
-            duty.every_seconds = min(duty.every_seconds, self._sweep_seconds)
-            duty.first_after_seconds = min(duty.first_after_seconds, 5.0)
+        keeper = self.jobs.keeper()
+        for job in keeper._jobs:
+            job.every_seconds = min(job.every_seconds, self._sweep_seconds)
+            job.first_after_seconds = min(job.first_after_seconds, 5.0)
         await keeper.run()

@@ -9,12 +9,12 @@ from dataclasses import dataclass, field
 FOREVER = float("inf")
 
 
-class Wrong(AssertionError):
+class InvariantViolation(AssertionError):
     """The store violated one of its guarantees."""
 
 
 @dataclass(eq=False, slots=True)
-class Act:
+class KeyOperation:
     """The effect of one request on one key.
 
     `kind` is "write", "read" or "delete". `value` is the ETag that was written or read, or None if
@@ -27,66 +27,70 @@ class Act:
 
     key: str
     kind: str
-    called: float
+    called_at: float
     value: str | None = None
-    returned: float = FOREVER
-    unsure: bool = False
-    needs: str = ""
-    refused: bool = False
+    returned_at: float = FOREVER
+    is_uncertain: bool = False
+    precondition: str = ""
+    is_rejected: bool = False
     choices: tuple[str, ...] = ()
-    said: str = ""
+    label: str = ""
 
-    def after(self, state: str | None) -> list[str | None]:
+    def next_states(self, state: str | None) -> list[str | None]:
         """Return the states that can follow `state`, or [] if this operation is impossible in
         it.
         """
         if self.kind == "read":
             return [state] if state == self.value or state in self.choices else []
-        holds = not self.needs or (state is None if self.needs == "*" else state == self.needs)
-        if self.refused:
+        holds = not self.precondition or (
+            state is None if self.precondition == "*" else state == self.precondition
+        )
+        if self.is_rejected:
             return [] if holds else [state]
         if not holds:
             return []
-        if self.kind == "end":
+        if self.kind == "delete":
             return [None]
         return list(self.choices) if self.choices else [self.value]
 
     def __str__(self) -> str:
-        end = "…" if self.returned == FOREVER else f"{self.returned:.4f}"
+        end = "…" if self.returned_at == FOREVER else f"{self.returned_at:.4f}"
         word = f"{self.kind} {self.value or '-'}"
-        if self.needs:
-            word += f" if {self.needs}" + (" REFUSED" if self.refused else "")
-        return f"{self.called:.4f}–{end} {self.key} {word}{' (unsure)' if self.unsure else ''} {self.said}"
+        if self.precondition:
+            word += f" if {self.precondition}" + (" REFUSED" if self.is_rejected else "")
+        return f"{self.called_at:.4f}–{end} {self.key} {word}{' (unsure)' if self.is_uncertain else ''} {self.label}"
 
 
 @dataclass
 class History:
     """All operations of a run, in the order in which they were called."""
 
-    acts: list[Act] = field(default_factory=list)
+    operations: list[KeyOperation] = field(default_factory=list)
 
-    def of_key(self, key: str) -> list[Act]:
-        return [act for act in self.acts if act.key == key]
+    def of_key(self, key: str) -> list[KeyOperation]:
+        return [operation for operation in self.operations if operation.key == key]
 
     @property
     def keys(self) -> list[str]:
-        return sorted({act.key for act in self.acts})
+        return sorted({operation.key for operation in self.operations})
 
 
-class TooHard(Exception):
+class SearchLimitExceeded(Exception):
     """The search for a valid order exceeded its step limit."""
 
 
-def linearize(acts: list[Act], *, steps_max: int = 400_000) -> list[Act] | None:
+def linearize(
+    operations: list[KeyOperation], *, steps_max: int = 400_000
+) -> list[KeyOperation] | None:
     """Return an order of the operations that is valid for a register and respects real time.
 
     Return None if there is no such order. The search is depth-first over sets of already ordered
     operations (Wing and Gong), and skips states that it has visited.
     """
-    acts = sorted(acts, key=lambda act: act.called)
+    operations = sorted(operations, key=lambda operation: operation.called_at)
     everything = 0
-    for number, act in enumerate(acts):
-        if not act.unsure:
+    for number, operation in enumerate(operations):
+        if not operation.is_uncertain:
             everything |= 1 << number
     seen: set[tuple[int, str | None]] = set()
     order: list[int] = []
@@ -102,26 +106,36 @@ def linearize(acts: list[Act], *, steps_max: int = 400_000) -> list[Act] | None:
         """
         bound = FOREVER
         alike: set[tuple[str, str | None, str, tuple[str, ...]]] = set()
-        sure: list[tuple[int, str | None]] = []
-        unsure: list[tuple[int, str | None]] = []
-        for number, act in enumerate(acts):
-            if act.called > bound:
+        certain: list[tuple[int, str | None]] = []
+        uncertain: list[tuple[int, str | None]] = []
+        for number, operation in enumerate(operations):
+            if operation.called_at > bound:
                 break
             if placed >> number & 1:
                 continue
-            bound = min(bound, act.returned)
-            if act.unsure:
-                signature = (act.kind, act.value, act.needs, act.choices)
+            bound = min(bound, operation.returned_at)
+            if operation.is_uncertain:
+                signature = (
+                    operation.kind,
+                    operation.value,
+                    operation.precondition,
+                    operation.choices,
+                )
                 if signature in alike:
                     continue
                 alike.add(signature)
-            states = act.after(state)
-            looks = act.kind == "read" or act.refused
-            if looks and states and not act.unsure and act.called <= bound:
+            states = operation.next_states(state)
+            is_read_only = operation.kind == "read" or operation.is_rejected
+            if (
+                is_read_only
+                and states
+                and not operation.is_uncertain
+                and operation.called_at <= bound
+            ):
                 return [(number, state)]  # a read-only operation can always go first
-            into = unsure if act.unsure else sure
+            into = uncertain if operation.is_uncertain else certain
             into += [(number, state_after) for state_after in states]
-        return [c for c in sure + unsure if acts[c[0]].called <= bound]
+        return [c for c in certain + uncertain if operations[c[0]].called_at <= bound]
 
     placed, state = 0, None
     stack.append((placed, state, candidates(placed, state)))
@@ -129,7 +143,7 @@ def linearize(acts: list[Act], *, steps_max: int = 400_000) -> list[Act] | None:
     while stack:
         placed, state, left = stack[-1]
         if placed & everything == everything:
-            return [acts[number] for number in order]
+            return [operations[number] for number in order]
         if not left:
             stack.pop()
             if order:
@@ -142,7 +156,7 @@ def linearize(acts: list[Act], *, steps_max: int = 400_000) -> list[Act] | None:
         seen.add((then, state_after))
         steps += 1
         if steps > steps_max:
-            raise TooHard(f"{len(acts)} acts")
+            raise SearchLimitExceeded(f"{len(operations)} operations")
         order.append(number)
         stack.append((then, state_after, candidates(then, state_after)))
     return None

@@ -27,9 +27,9 @@ from placement.map_changes import with_class
 from placement.membership.records import CLUSTER
 from placement.metastore.interface import exists
 from placement.schemes import Scheme
-from tests.sim.__main__ import tell
+from tests.sim.__main__ import print_result
 from tests.sim.etcd import EtcdClient
-from tests.sim.run import OPERATIONS, Verdict, run_seed
+from tests.sim.run import OPERATIONS, RunResult, run_seed
 from tests.sim.workload import BUCKET, Client
 from tests.sim.world import World
 
@@ -41,7 +41,7 @@ MOVES = (
 ALWAYS = exists(CLUSTER)
 """A transaction condition that is always true."""
 
-moved = [0]
+move_count = [0]
 """The number of objects that keepers have moved in this process."""
 
 
@@ -55,7 +55,7 @@ def objects_move(world: World) -> None:
     start, send = World.start, Client.send
     begin, swap = Lifecycle.__init__, SchemeChange.swap
 
-    async def started(self: World) -> None:
+    async def start_with_classes(self: World) -> None:
         await start(self)
         client = EtcdClient(self.etcd, self.process("class operator"))
         k, m = self.shape.scheme.k, self.shape.scheme.m
@@ -70,7 +70,7 @@ def objects_move(world: World) -> None:
 
         await self.observer.metadata.buckets.change_unchecked(BUCKET, change)
 
-    async def sent(
+    async def send_with_class(
         self: Client,
         method: str,
         path: str,
@@ -87,21 +87,21 @@ def objects_move(world: World) -> None:
             headers = {**(headers or {}), "x-amz-storage-class": self.random.choice(known)[0]}
         return await send(self, method, path, body, headers, pace=pace)
 
-    def begun(self: Lifecycle, *arguments: Any) -> None:
+    def init_with_short_days(self: Lifecycle, *arguments: Any) -> None:
         begin(self, *arguments)
         self._day_ms, self.every_seconds = DAY_MS, 1.0
 
-    async def swapped(self: SchemeChange, *arguments: Any) -> bool:
+    async def swap_and_count(self: SchemeChange, *arguments: Any) -> bool:
         done = await swap(self, *arguments)
-        moved[0] += done
+        move_count[0] += done
         return done
 
-    World.start, Client.send = started, sent
+    World.start, Client.send = start_with_classes, send_with_class
     if world.seed % 2:
         Client.upload = Client.put
     else:
         Client.copy = Client.put
-    Lifecycle.__init__, SchemeChange.swap = begun, swapped
+    Lifecycle.__init__, SchemeChange.swap = init_with_short_days, swap_and_count
 
 
 def moves_ignore_what_they_replace(world: World) -> None:
@@ -116,7 +116,7 @@ def moves_keep_the_old_bytes_out_of_the_garbage(world: World) -> None:
     ops.keeper.repair.scheme_change.release_writes = lambda *_: ()
 
 
-RULES: dict[str, Callable[[World], None]] = {
+MUTATIONS: dict[str, Callable[[World], None]] = {
     rule.__name__: rule
     for rule in (
         objects_move,
@@ -126,10 +126,10 @@ RULES: dict[str, Callable[[World], None]] = {
 }
 
 
-def _one(work: tuple[int, int, str]) -> tuple[Verdict, int]:
+def _run_one(work: tuple[int, int, str]) -> tuple[RunResult, int]:
     seed, operations, rule = work
     whole = rule == objects_move.__name__
-    return run_seed(seed, operations, RULES[rule], patient=whole), moved[0]
+    return run_seed(seed, operations, MUTATIONS[rule], patient=whole), move_count[0]
 
 
 def main() -> int:
@@ -138,7 +138,7 @@ def main() -> int:
     parser.add_argument("--seeds", type=int, default=4)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--operations", type=int, default=OPERATIONS)
-    parser.add_argument("--rule", choices=RULES, default=objects_move.__name__)
+    parser.add_argument("--rule", choices=MUTATIONS, default=objects_move.__name__)
     options = parser.parse_args()
     if os.environ.get("PYTHONHASHSEED") != "0":  # sets of bytes must iterate in the same order
         os.environ["PYTHONHASHSEED"] = "0"
@@ -147,10 +147,10 @@ def main() -> int:
     with multiprocessing.get_context("fork").Pool(2, maxtasksperchild=1) as pool:
         seeds = range(options.seed, options.seed + options.seeds)
         work = [(seed, options.operations, options.rule) for seed in seeds]
-        for verdict, count in pool.imap(_one, work, chunksize=1):
-            tell(verdict, journal=False)
+        for result, count in pool.imap(_run_one, work, chunksize=1):
+            print_result(result, journal=False)
             print(f"  {count} moves", flush=True)
-            failed += bool(verdict.error)
+            failed += bool(result.error)
     return 1 if failed else 0
 
 

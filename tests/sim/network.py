@@ -24,7 +24,7 @@ NOTICE_SECONDS = 4.0
 Handlers = Mapping[int, Callable[[Any], Awaitable[None] | None]]
 
 
-class Late:
+class DelayedCall:
     """Holds back the next call with `verb` from process `sender` until `arrive` is called."""
 
     def __init__(self, verb: int, sender: str) -> None:
@@ -45,16 +45,16 @@ class Network:
         """Fraction of calls whose connection breaks."""
         self.slow = 0.0
         """Fraction of messages that are delayed by up to a few seconds."""
-        self.late: list[Late] = []
+        self.delayed_calls: list[DelayedCall] = []
 
-    def reaches(self, one: str, other: str) -> bool:
+    def can_reach(self, one: str, other: str) -> bool:
         return frozenset((one, other)) not in self.cut
 
-    def makes_late(self, verb: int, sender: Process) -> Late | None:
+    def match_delayed_call(self, verb: int, sender: Process) -> DelayedCall | None:
         """Return the unused `DelayedCall` that matches this call, if there is one."""
-        for late in self.late:
-            if late.verb == verb and late.sender == sender.name and late.arrive is None:
-                return late
+        for delayed in self.delayed_calls:
+            if delayed.verb == verb and delayed.sender == sender.name and delayed.arrive is None:
+                return delayed
         return None
 
     def delay(self, sender: Process) -> float:
@@ -83,7 +83,7 @@ class Server:
     def _died(self) -> None:
         self.close()
         for link in list(self.links):
-            link.broken("the peer died")
+            link.disconnect("the peer died")
 
 
 class Connection:
@@ -98,7 +98,7 @@ class Call:
     """An RPC request, as passed to a handler."""
 
     def __init__(
-        self, connection: Connection, verb: int, header: bytes, payload: bytes, answer: Any
+        self, connection: Connection, verb: int, header: bytes, payload: bytes, respond: Any
     ):
         self.connection = connection
         self.verb = verb
@@ -108,15 +108,15 @@ class Call:
         self.deadline_ms = 0
         self.on_cancel = None
         self.open = True
-        self._answer = answer
+        self._respond = respond
 
     def reply(self, header: Buffer = b"", payload: Sequence[Buffer] = ()) -> None:
         self.open = False
-        self._answer(bytes(header), b"".join(payload), None)
+        self._respond(bytes(header), b"".join(payload), None)
 
     def fail(self, code: int, message: str) -> None:
         self.open = False
-        self._answer(b"", b"", RemoteError(code, message))
+        self._respond(b"", b"", RemoteError(code, message))
 
 
 class Link:
@@ -130,8 +130,8 @@ class Link:
         self._connection = Connection()
         self._waiting: set[asyncio.Future[Any]] = set()
         self._sent_until = 0.0
-        self._answered_until = 0.0
-        process.on_death.append(lambda: self.broken("the client died"))
+        self._replied_until = 0.0
+        process.on_death.append(lambda: self.disconnect("the client died"))
 
     async def call(
         self,
@@ -152,44 +152,46 @@ class Link:
         if server is not self._server:
             self._connection, self._server = Connection(), server
             server.links.append(self)
-        answer: asyncio.Future[Any] = loop.create_future()
-        self._waiting.add(answer)
-        answer.add_done_callback(self._waiting.discard)
+        pending: asyncio.Future[Any] = loop.create_future()
+        self._waiting.add(pending)
+        pending.add_done_callback(self._waiting.discard)
         data = b"".join(payload)
         breaks = network.loss and process.random.random() < network.loss
-        lost = not network.reaches(process.name, server.process.name)
+        lost = not network.can_reach(process.name, server.process.name)
         if not lost:
             at = max(loop.time() + network.delay(process), self._sent_until)
             self._sent_until = at
-            arguments = (server, self._connection, verb, header, data, answer)
-            late = network.makes_late(verb, process)
-            if late is None:
+            arguments = (server, self._connection, verb, header, data, pending)
+            delayed = network.match_delayed_call(verb, process)
+            if delayed is None:
                 loop.call_at(at, self._arrive, *arguments, context=server.process.context)
             else:
                 context = server.process.context
-                late.arrive = lambda: context.run(self._arrive, *arguments)
-        patience = min(timeout_seconds or NOTICE_SECONDS, NOTICE_SECONDS if lost else 60.0)
+                delayed.arrive = lambda: context.run(self._arrive, *arguments)
+        timeout = min(timeout_seconds or NOTICE_SECONDS, NOTICE_SECONDS if lost else 60.0)
         if breaks:
-            loop.call_later(process.random.uniform(0.0, 0.01), self.broken, "the connection broke")
+            loop.call_later(
+                process.random.uniform(0.0, 0.01), self.disconnect, "the connection broke"
+            )
         try:
-            async with asyncio.timeout(patience):
-                got = await answer
+            async with asyncio.timeout(timeout):
+                result = await pending
         except TimeoutError:
             raise PeerUnavailable(f"{self._address} does not respond") from None
-        if isinstance(got, Exception):
-            raise got
-        return Reply(memoryview(got[0]), memoryview(got[1]))
+        if isinstance(result, Exception):
+            raise result
+        return Reply(memoryview(result[0]), memoryview(result[1]))
 
     async def close(self) -> None:
-        self.broken("closed")
+        self.disconnect("closed")
 
-    def broken(self, why: str) -> None:
+    def disconnect(self, why: str) -> None:
         """Break the connection: fail the pending calls, and let the server drop its staged
         state.
         """
-        for answer in sorted(self._waiting, key=hash):
-            if not answer.done() and self._process.alive:
-                answer.set_result(PeerUnavailable(f"{self._address}: {why}"))
+        for pending in sorted(self._waiting, key=hash):
+            if not pending.done() and self._process.alive:
+                pending.set_result(PeerUnavailable(f"{self._address}: {why}"))
         self._waiting.clear()
         server, self._server = self._server, None
         if server is not None:
@@ -207,26 +209,26 @@ class Link:
         verb: int,
         header: bytes,
         payload: bytes,
-        answer: "asyncio.Future[Any]",
+        pending: "asyncio.Future[Any]",
     ) -> None:
         """Pass a request to its handler. This runs in the context of the server's process."""
         network, process = self._network, server.process
 
-        def back(head: bytes, body: bytes, error: Exception | None) -> None:
-            if not process.alive or not network.reaches(process.name, self._process.name):
+        def respond(head: bytes, body: bytes, error: Exception | None) -> None:
+            if not process.alive or not network.can_reach(process.name, self._process.name):
                 return
-            at = max(network.loop.time() + network.delay(process), self._answered_until)
-            self._answered_until = at
-            got = error if error is not None else (head, body)
-            network.loop.call_at(at, _settle, answer, got, context=self._process.context)
+            at = max(network.loop.time() + network.delay(process), self._replied_until)
+            self._replied_until = at
+            result = error if error is not None else (head, body)
+            network.loop.call_at(at, _settle, pending, result, context=self._process.context)
 
-        call = Call(connection, verb, header, payload, back)
+        call = Call(connection, verb, header, payload, respond)
         working = server.handlers[verb](call)
         if working is not None:
-            process.start(_served(working, call))
+            process.start(_run_handler(working, call))
 
 
-async def _served(working: Awaitable[None], call: Call) -> None:
+async def _run_handler(working: Awaitable[None], call: Call) -> None:
     try:
         await working
     except Exception as error:  # the real RPC server also replies with an error
@@ -235,6 +237,6 @@ async def _served(working: Awaitable[None], call: Call) -> None:
             call.fail(1, f"internal error: {error!r}")
 
 
-def _settle(answer: "asyncio.Future[Any]", got: object) -> None:
-    if not answer.done():
-        answer.set_result(got)
+def _settle(pending: "asyncio.Future[Any]", result: object) -> None:
+    if not pending.done():
+        pending.set_result(result)

@@ -16,8 +16,8 @@ from gateway.metadata.limit_records import QuotaRecord, UsageRecord
 from gateway.metadata.records import BucketRecord, ObjectRecord, decode, encode
 from placement.ids import BucketId
 from placement.metastore.interface import Put, Range, Txn, prefix_end
-from tests.sim.client import Answer
-from tests.sim.model import Wrong
+from tests.sim.client import Response
+from tests.sim.model import InvariantViolation
 
 if TYPE_CHECKING:
     from tests.sim.workload import Client
@@ -29,7 +29,7 @@ KEYS = tuple(f"l{number}" for number in range(12))
 SIZES = (0, 500, 3_000, 9_000)
 REMEMBERED_SECONDS = 120.0
 """Older writes must have been counted, because keeper outages and watch delays are shorter."""
-_UNSURE = (0, 409, 503)
+_UNCERTAIN_STATUSES = (0, 409, 503)
 
 
 async def make_limited(client: "Client") -> None:
@@ -50,35 +50,39 @@ async def put_limited(client: "Client") -> None:
         await put_sized(client, client.random.choice(KEYS), size)
 
 
-async def put_sized(client: "Client", key: str, size_bytes: int) -> Answer:
+async def put_sized(client: "Client", key: str, size_bytes: int) -> Response:
     """Write `size_bytes` bytes to the bucket that has a quota, and check the usage bound."""
     body = client.random.randbytes(size_bytes)
-    answer = await client.send("PUT", f"/{LIMITED}/{key}", body)
-    await _took(client.world, answer, size_bytes)
-    return answer
+    response = await client.send("PUT", f"/{LIMITED}/{key}", body)
+    await _record_write(client.world, response, size_bytes)
+    return response
 
 
 async def copy_limited(client: "Client", key: str) -> None:
     """Copy an object from the bucket without a quota. The copy counts with its full size."""
     source = f"/{client.bucket}/{client.key()}"
     headers = {"x-amz-copy-source": source}
-    answer = await client.send("PUT", f"/{LIMITED}/{key}", headers=headers)
-    if answer.status != 404:
-        await _took(client.world, answer, max(client.sizes))
+    response = await client.send("PUT", f"/{LIMITED}/{key}", headers=headers)
+    if response.status != 404:
+        await _record_write(client.world, response, max(client.sizes))
 
 
 async def end_limited(client: "Client") -> None:
     """Delete a random object from the bucket that has a quota."""
-    answer = await client.send("DELETE", f"/{LIMITED}/{client.random.choice(KEYS)}")
-    if answer.status not in (204, *_UNSURE):
-        raise Wrong(f"a delete in the bucket with a quota returned {answer.status} {answer.code}")
+    response = await client.send("DELETE", f"/{LIMITED}/{client.random.choice(KEYS)}")
+    if response.status not in (204, *_UNCERTAIN_STATUSES):
+        raise InvariantViolation(
+            f"a delete in the bucket with a quota returned {response.status} {response.code}"
+        )
 
 
-async def _took(world: "World", answer: Answer, size_bytes: int) -> None:
-    if answer.status in _UNSURE:
-        world.unsure_of_quota.append((world.loop.time(), size_bytes))
-    elif answer.status != 200 and answer.code != "QuotaExceeded":
-        raise Wrong(f"a write under a quota returned {answer.status} {answer.code}")
+async def _record_write(world: "World", response: Response, size_bytes: int) -> None:
+    if response.status in _UNCERTAIN_STATUSES:
+        world.uncertain_quota_writes.append((world.loop.time(), size_bytes))
+    elif response.status != 200 and response.code != "QuotaExceeded":
+        raise InvariantViolation(
+            f"a write under a quota returned {response.status} {response.code}"
+        )
     await check_quota(world)
 
 
@@ -90,14 +94,15 @@ async def check_quota(world: "World", processes: int | None = None) -> None:
     since = world.loop.time() - REMEMBERED_SECONDS
     begun = sum(at > since for at in world.gateway_starts)
     processes = processes or len(world.gateways) + begun
-    unsure = [size for at, size in world.unsure_of_quota if at > since]
+    uncertain_sizes = [size for at, size in world.uncertain_quota_writes if at > since]
     held = await held_by_limited(world)
     most = UsageAmount(
-        processes * SIZE_BYTES_MAX + sum(unsure), processes * OBJECTS_MAX + len(unsure)
+        processes * SIZE_BYTES_MAX + sum(uncertain_sizes),
+        processes * OBJECTS_MAX + len(uncertain_sizes),
     )
     if held.size_bytes > most.size_bytes or held.objects > most.objects:
         quota = Quota(SIZE_BYTES_MAX, OBJECTS_MAX)
-        raise Wrong(f"{held} under {quota}: {processes} processes account for {most}")
+        raise InvariantViolation(f"{held} under {quota}: {processes} processes account for {most}")
 
 
 async def held_by_limited(world: "World") -> UsageAmount:
@@ -110,52 +115,56 @@ async def held_by_limited(world: "World") -> UsageAmount:
     return held
 
 
-async def miscounted(world: "World") -> str | None:
+async def usage_mismatch(world: "World") -> str | None:
     """Describe how the published usage differs from the real usage, or return None if they
     match.
     """
     (found,) = await world.etcd.store.get_many([keys.usage(await _bucket_id(world))])
-    told = ZERO_USAGE if found is None else decode(UsageRecord, found.value).amount
+    published = ZERO_USAGE if found is None else decode(UsageRecord, found.value).amount
     held = await held_by_limited(world)
-    return None if told == held else f"the published usage is {told}, but the real usage is {held}"
+    return (
+        None
+        if published == held
+        else f"the published usage is {published}, but the real usage is {held}"
+    )
 
 
 async def check_limits(world: "World", client: "Client") -> None:
     """Check that, without faults, every gateway accepts exactly the writes that fit the quota."""
-    await _counted(world)
-    held, everywhere = await held_by_limited(world), client.goes_to
+    await _wait_until_counted(world)
+    held, everywhere = await held_by_limited(world), client.uses_gateway
     for gateway in list(world.gateways):
-        client.goes_to = {gateway.process.name}.__contains__
+        client.uses_gateway = {gateway.process.name}.__contains__
         too_much = SIZE_BYTES_MAX - min(held.size_bytes, SIZE_BYTES_MAX) + 1
-        await _demand(await put_sized(client, "more", too_much), 403)
-    client.goes_to = everywhere
-    for key in await _keys_there(world):
+        await _require_status(await put_sized(client, "more", too_much), 403)
+    client.uses_gateway = everywhere
+    for key in await _existing_keys(world):
         await client.send("DELETE", f"/{LIMITED}/{key}")
-    await _counted(world)
+    await _wait_until_counted(world)
     for gateway in list(world.gateways):
-        client.goes_to = {gateway.process.name}.__contains__
-        await _demand(await put_sized(client, "all", SIZE_BYTES_MAX), 200)
-        await _counted(world)
-        await _demand(await put_sized(client, "more", 1), 403)
-    client.goes_to = everywhere
+        client.uses_gateway = {gateway.process.name}.__contains__
+        await _require_status(await put_sized(client, "all", SIZE_BYTES_MAX), 200)
+        await _wait_until_counted(world)
+        await _require_status(await put_sized(client, "more", 1), 403)
+    client.uses_gateway = everywhere
 
 
-async def _counted(world: "World") -> None:
+async def _wait_until_counted(world: "World") -> None:
     """Wait until the published usage is correct and has reached every gateway."""
-    await world.until("the quota's usage is counted", lambda: miscounted(world), 60.0)
+    await world.wait_until("the quota's usage is counted", lambda: usage_mismatch(world), 60.0)
     await asyncio.sleep(1.0)
 
 
-async def _keys_there(world: "World") -> list[str]:
+async def _existing_keys(world: "World") -> list[str]:
     objects = keys.objects_of(await _bucket_id(world))
     found = await world.etcd.store.range(Range(objects, prefix_end(objects), keys_only=True))
     return [kv.key[len(objects) : -len(keys.END)].decode() for kv in found.kvs]
 
 
-async def _demand(answer: Answer, status: int) -> None:
-    if answer.status != status:
-        raise Wrong(
-            f"a write under a quota returned {answer.status} {answer.code} without faults; "
+async def _require_status(response: Response, status: int) -> None:
+    if response.status != status:
+        raise InvariantViolation(
+            f"a write under a quota returned {response.status} {response.code} without faults; "
             f"expected {status}"
         )
 
@@ -163,5 +172,5 @@ async def _demand(answer: Answer, status: int) -> None:
 async def _bucket_id(world: "World") -> BucketId:
     (found,) = await world.etcd.store.get_many([keys.bucket(LIMITED)])
     if found is None:
-        raise Wrong("the bucket with a quota does not exist")
+        raise InvariantViolation("the bucket with a quota does not exist")
     return BucketId(decode(BucketRecord, found.value).bucket_id)

@@ -30,27 +30,25 @@ def simulate(*arguments: str) -> str:
     return done.stdout
 
 
-def check(said: str, seeds: int) -> None:
-    counts = re.findall(r"^seed \d+: (\d+) operations, (\d+) faults", said, re.MULTILINE)
-    assert len(counts) == seeds, said
-    assert all(int(done) >= 500 and int(faults) >= 20 for done, faults in counts), said
+def check(output: str, seeds: int) -> None:
+    counts = re.findall(r"^seed \d+: (\d+) operations, (\d+) faults", output, re.MULTILINE)
+    assert len(counts) == seeds, output
+    assert all(int(done) >= 500 and int(faults) >= 20 for done, faults in counts), output
 
 
-def test_the_cluster_keeps_its_promises_under_faults_and_a_seed_takes_the_same_course_again() -> (
-    None
-):
-    said = simulate("--seeds", "1", "--seed", "2", "--times", "2")
-    check(said, 2)
-    first, again, *_ = said.splitlines()
+def test_fixed_seed_passes_and_is_deterministic() -> None:
+    output = simulate("--seeds", "1", "--seed", "2", "--times", "2")
+    check(output, 2)
+    first, again, *_ = output.splitlines()
     assert first == again
 
 
 @pytest.mark.soak
 @pytest.mark.timeout(1800)
-def test_it_does_so_whatever_the_seed() -> None:
+def test_random_seeds_pass() -> None:
     """Each run uses new seeds. The output names any failing seed, which `make sim SEED=`
     repeats.
     """
-    said = simulate("--seeds", "40")
-    print(said)
-    check(said, 40)
+    output = simulate("--seeds", "40")
+    print(output)
+    check(output, 40)

@@ -18,22 +18,28 @@ from storage_node.formats.identity import DriveRejected
 from storage_node.formats.layout import file_directory, file_path
 from storage_node.formats.segment_record import RecordKind, shard_key
 from storage_node.interface import DriveCondition, GetShard, Outcome, PutShard, ShardInfo
-from tests.sim.drive_life import Loss, World, envelope_of, live, lose_indexes
+from tests.sim.drive_simulation import (
+    DataLoss,
+    DriveSimulation,
+    envelope_of,
+    lose_indexes,
+    run_drive_simulation,
+)
 from tests.support.node_calls import put_shards
 
 
 @pytest.mark.parametrize("seed", range(25))
 def test_nothing_acknowledged_is_lost(tmp_path: Path, seed: int) -> None:
-    live(tmp_path / "sqlite", seed)
+    run_drive_simulation(tmp_path / "sqlite", seed)
 
 
 @pytest.mark.parametrize(
     ("first", "count"),
     [(1, 6), pytest.param(7, 60, marks=[pytest.mark.soak, pytest.mark.timeout(600)])],
 )
-def test_nothing_is_lost_or_left_when_all_happens_at_once(first: int, count: int) -> None:
+def test_concurrent_operations_lose_no_shard_and_leak_no_file(first: int, count: int) -> None:
     """Disk threads are slow, and the process can die between their system calls."""
-    command = [sys.executable, "-m", "tests.sim.late_life", str(first), str(count)]
+    command = [sys.executable, "-m", "tests.sim.concurrent_drive", str(first), str(count)]
     root, names = Path(__file__).parents[2], {**os.environ, "PYTHONHASHSEED": "0"}
     done = subprocess.run(
         command, cwd=root, env=names, capture_output=True, text=True, timeout=500, check=False
@@ -41,7 +47,7 @@ def test_nothing_is_lost_or_left_when_all_happens_at_once(first: int, count: int
     assert (done.returncode, done.stdout) == (0, ""), done.stdout + done.stderr
 
 
-LOSING = {
+REQUIRED_FLUSHES = {
     "_create_or_adopt fsync /",
     "_create_or_adopt fsync drive",
     "write_atomically fdatasync drive/ostraka.drive.new",
@@ -57,7 +63,7 @@ LOSING = {
     "_enable_ordered_writes fdatasync drive/index.sqlite-wal",
 }
 """Flushes that durability depends on."""
-HASTENING = {
+OPTIONAL_FLUSHES = {
     "_prewrite fdatasync drive/segments/*.seg",  # later flushes need not update the file size
     "mark_clean fsync drive",  # without it the next start recounts the index
     "after_write_back fdatasync drive/index.sqlite-wal",  # the next start reads less
@@ -65,7 +71,7 @@ HASTENING = {
     "_remove_index fsync drive",  # without it the next start rejects the index again
 }
 """Flushes that only save time."""
-APART = {
+SEPARATELY_TESTED_FLUSHES = {
     "__init__ fsync drive/files",  # see the test for a half-created directory below
     "remove_files fsync drive/files/xx",  # see the tests for power cuts after a stop below
     "remove_files fsync drive/quarantine",
@@ -74,7 +80,7 @@ APART = {
 """Required flushes that dedicated tests cover, because the random runs do not."""
 
 
-SOONEST = {
+FIRST_DETECTING_SEED = {
     "_enable_ordered_writes fdatasync drive/index.sqlite": 19,
     "_enable_ordered_writes fdatasync drive/index.sqlite-wal": 19,
     "_reconcile_file fsync drive/files/xx": 33,
@@ -82,274 +88,278 @@ SOONEST = {
 """The first seed that detects the omission of a rarely needed flush. Code changes can shift it."""
 
 
-@pytest.mark.parametrize("label", sorted(LOSING))
-def test_taking_out_any_one_flush_loses_something(tmp_path: Path, label: str) -> None:
-    first = SOONEST.get(label, 0)
+@pytest.mark.parametrize("label", sorted(REQUIRED_FLUSHES))
+def test_skipping_any_required_flush_loses_data(tmp_path: Path, label: str) -> None:
+    first = FIRST_DETECTING_SEED.get(label, 0)
     for seed in [*range(first, 80), *range(first)]:
         try:
-            live(tmp_path / f"sqlite{seed}", seed, skipped=label, troubled=seed % 2 == 1)
-        except (Loss, DriveRejected):
+            run_drive_simulation(
+                tmp_path / f"sqlite{seed}", seed, skipped=label, harsh=seed % 2 == 1
+            )
+        except (DataLoss, DriveRejected):
             return
     pytest.fail(f"the flush {label!r} is not needed, or the simulation is too mild")
 
 
-def test_no_flush_in_the_code_is_left_out_of_the_list(tmp_path: Path) -> None:
+def test_every_flush_in_the_code_is_classified(tmp_path: Path) -> None:
     labels: set[str] = set()
     for seed in range(8):
-        labels |= live(tmp_path / f"sqlite{seed}", seed, troubled=False).files.labels
-    assert labels <= LOSING | HASTENING | APART
-    assert labels >= LOSING | HASTENING
+        labels |= run_drive_simulation(tmp_path / f"sqlite{seed}", seed, harsh=False).files.labels
+    assert labels <= REQUIRED_FLUSHES | OPTIONAL_FLUSHES | SEPARATELY_TESTED_FLUSHES
+    assert labels >= REQUIRED_FLUSHES | OPTIONAL_FLUSHES
 
 
-def test_decay_is_found_by_verifying_and_the_rest_survives_a_rebuild(tmp_path: Path) -> None:
-    async def scene() -> None:
-        world = World(tmp_path, 7)
+def test_corruption_is_detected_and_other_shards_survive_an_index_rebuild(tmp_path: Path) -> None:
+    async def run() -> None:
+        world = DriveSimulation(tmp_path, 7)
         await world.open()
         for _ in range(10):
             await world.put()
-        shards = sorted(world.kept, key=lambda s: (s.blob, s.index))
-        bad = next(shard for shard in shards if len(world.kept[shard]) > 900)
+        shards = sorted(world.acknowledged, key=lambda s: (s.blob, s.index))
+        bad = next(shard for shard in shards if len(world.acknowledged[shard]) > 900)
         segments = world.files.listdir("/drive1/segments")
         for name in segments:
             path = f"/drive1/segments/{name}"
-            at = bytes(world.files._find(path).data).find(world.kept[bad])
+            at = bytes(world.files._find(path).data).find(world.acknowledged[bad])
             if at >= 0:
                 world.files.flip_bit(path, at + 100)
-        assert world.expected is not None
-        await world.node.report_damage(world.expected, bad)
-        assert await world.node.damaged(9) == ((world.expected, bad),)
-        del world.kept[bad]
+        assert world.drive_id is not None
+        await world.node.report_damage(world.drive_id, bad)
+        assert await world.node.damaged(9) == ((world.drive_id, bad),)
+        del world.acknowledged[bad]
         await world.check(deletes_hold=True)
-        await world.die()
+        await world.kill()
         lose_indexes(tmp_path)
         await world.open()
         await world.check(deletes_hold=True)
-        assert await world.node.damaged(9) == ((world.expected, bad),)
+        assert await world.node.damaged(9) == ((world.drive_id, bad),)
         await world.node.close()
 
-    asyncio.run(scene())
+    asyncio.run(run())
 
 
 @pytest.mark.parametrize("operation", ["pwritev", "fdatasync"])
-def test_a_drive_that_errs_fails_its_part_and_is_taken_back_later(
+def test_drive_fails_on_io_errors_and_recovers_when_they_stop(
     tmp_path: Path, operation: str
 ) -> None:
-    async def scene() -> None:
-        world = World(tmp_path, 3)
+    async def run() -> None:
+        world = DriveSimulation(tmp_path, 3)
         await world.open()
         await world.put()
 
-        def fault(happening: str, path: str) -> None:
-            if happening == operation and path.endswith(".seg"):
+        def fault(call: str, path: str) -> None:
+            if call == operation and path.endswith(".seg"):
                 raise OSError(errno.EIO, "broken")
 
         world.files.fault = fault
-        before = dict(world.kept)
+        before = dict(world.acknowledged)
         await world.put()
-        assert world.kept == before
+        assert world.acknowledged == before
         await world.node.run_maintenance()
         assert world.node.reports()[0].condition is DriveCondition.FAILED
-        world.files.fault = lambda happening, path: None
+        world.files.fault = lambda call, path: None
         for _ in range(8):
             world.clock.now += 1
             await world.node.run_maintenance()
         assert world.node.reports()[0].condition is DriveCondition.UP
         await world.put()
-        assert len(world.kept) > len(before)
+        assert len(world.acknowledged) > len(before)
         await world.check(deletes_hold=True)
         await world.node.close()
 
-    asyncio.run(scene())
+    asyncio.run(run())
 
 
-def test_a_full_drive_refuses_puts_and_takes_them_again_when_there_is_space(tmp_path: Path) -> None:
-    async def scene() -> None:
-        world = World(tmp_path, 4)
+def test_full_drive_rejects_puts_until_space_is_free(tmp_path: Path) -> None:
+    async def run() -> None:
+        world = DriveSimulation(tmp_path, 4)
         await world.open()
         await world.put()
 
-        def fault(happening: str, path: str) -> None:
-            if happening == "pwritev":
+        def fault(call: str, path: str) -> None:
+            if call == "pwritev":
                 raise OSError(errno.ENOSPC, "full")
 
-        assert world.expected is not None
-        shard, body, envelope = world.make(900)
-        put = PutShard(world.expected, shard.blob, shard.index, envelope, 0, len(body))
+        assert world.drive_id is not None
+        shard, body, envelope = world.make_shard(900)
+        put = PutShard(world.drive_id, shard.blob, shard.index, envelope, 0, len(body))
         world.files.fault = fault
         assert await put_shards(world.node, [put], [body]) == (Outcome.DRIVE_FULL,)
         world.files.free_bytes = 0
         await world.node.run_maintenance()
         assert world.node.reports()[0].condition is DriveCondition.FULL
-        world.files.fault = lambda happening, path: None
+        world.files.fault = lambda call, path: None
         assert await put_shards(world.node, [put], [body]) == (Outcome.DRIVE_FULL,)
-        victim = sorted(world.kept, key=lambda s: (s.blob, s.index))[0]
-        del world.kept[victim]
-        assert await world.node.delete([(world.expected, victim)]) == (Outcome.DONE,)
+        victim = sorted(world.acknowledged, key=lambda s: (s.blob, s.index))[0]
+        del world.acknowledged[victim]
+        assert await world.node.delete([(world.drive_id, victim)]) == (Outcome.DONE,)
         world.files.free_bytes = 1 << 40
         await world.node.run_maintenance()
         assert await put_shards(world.node, [put], [body]) == (Outcome.STORED,)
         await world.check(deletes_hold=True)
         await world.node.close()
 
-    asyncio.run(scene())
+    asyncio.run(run())
 
 
 def test_mostly_dead_segments_are_compacted_and_deletes_outlive_it(tmp_path: Path) -> None:
-    async def scene() -> None:
-        world = World(tmp_path, 5)
+    async def run() -> None:
+        world = DriveSimulation(tmp_path, 5)
         await world.open()
         for _ in range(60):
             await world.put()
         before = world.files.listdir("/drive1/segments")
-        assert world.expected is not None
-        for number, shard in enumerate(sorted(world.kept, key=lambda s: (s.blob, s.index))):
+        assert world.drive_id is not None
+        for number, shard in enumerate(sorted(world.acknowledged, key=lambda s: (s.blob, s.index))):
             if number % 5:
-                del world.kept[shard]
-                await world.node.delete([(world.expected, shard)])
-                world.gone.add(shard)
+                del world.acknowledged[shard]
+                await world.node.delete([(world.drive_id, shard)])
+                world.deleted.add(shard)
         for _ in range(2 * len(before)):
-            await world.tend()
+            await world.run_maintenance()
             await world.check(deletes_hold=True)
         after = world.files.listdir("/drive1/segments")
         assert len(after) < len(before) / 2
-        await world.die()
+        await world.kill()
         lose_indexes(tmp_path)
         await world.open()
         await world.check(deletes_hold=True)
         await world.node.close()
 
-    asyncio.run(scene())
+    asyncio.run(run())
 
 
 @pytest.mark.parametrize("repaired", [True, False])
-def test_a_decayed_file_that_a_power_cut_brings_back_is_not_taken_for_the_shard(
+def test_corrupt_file_that_reappears_after_a_power_cut_is_not_served(
     tmp_path: Path, repaired: bool
 ) -> None:
     """Quarantining a file is not flushed, and a repair may have stored the shard in a segment."""
 
-    async def life(seed: int) -> None:
-        folder = tmp_path / str(seed)
-        folder.mkdir()
-        world = World(folder, seed)
+    async def run_seed(seed: int) -> None:
+        directory = tmp_path / str(seed)
+        directory.mkdir()
+        world = DriveSimulation(directory, seed)
         await world.open()
-        assert world.expected is not None
+        assert world.drive_id is not None
         await world.put_file()
-        ((shard, body),) = world.kept.items()
+        ((shard, body),) = world.acknowledged.items()
         world.files.flip_stored_bit(file_path("/drive1", shard), 100)
-        await world.node.report_damage(world.expected, shard)
-        await world.tend()
+        await world.node.report_damage(world.drive_id, shard)
+        await world.run_maintenance()
         if repaired:
             await world.put_all([(shard, body, envelope_of(shard, body))])
         else:
-            world.kept.clear()
-            await world.put_all([world.make(10)])  # this flushes the log
-        await world.die()
+            world.acknowledged.clear()
+            await world.put_all([world.make_shard(10)])  # this flushes the log
+        await world.kill()
         world.files.crash()
         world.boot += 1
         await world.open()
         await world.check(deletes_hold=False)
-        damaged = () if repaired else ((world.expected, shard),)
+        damaged = () if repaired else ((world.drive_id, shard),)
         assert await world.node.damaged(9) == damaged
-        await world.tend()
+        await world.run_maintenance()
         assert not world.files.listdir(file_directory("/drive1", shard))
         assert repaired <= (not world.files.listdir("/drive1/quarantine"))
         await world.node.close()
 
     for seed in range(8):
-        asyncio.run(life(seed))
+        asyncio.run(run_seed(seed))
 
 
 @pytest.mark.parametrize("deleted", [True, False])
-def test_a_shard_whose_header_had_decayed_when_its_segment_was_compacted_fails_no_drive(
+def test_compacting_a_corrupt_record_header_does_not_fail_the_drive(
     tmp_path: Path, deleted: bool
 ) -> None:
-    async def scene() -> None:
-        world = World(tmp_path, 5)
+    async def run() -> None:
+        world = DriveSimulation(tmp_path, 5)
         await world.open()
         for _ in range(60):
             await world.put()
-        assert world.expected is not None
-        drive = world.node._supervisor.drives[world.expected]
-        entries = {shard: drive.find(shard_key(shard.blob, shard.index)) for shard in world.kept}
-        decayed, entry = next(
+        assert world.drive_id is not None
+        drive = world.node._supervisor.drives[world.drive_id]
+        entries = {
+            shard: drive.find(shard_key(shard.blob, shard.index)) for shard in world.acknowledged
+        }
+        corrupt, entry = next(
             (s, e) for s, e in entries.items() if e is not None and e.segment == 1
         )
-        world.files.flip_stored_bit(drive.reader.path_of(decayed, entry), entry.offset)
+        world.files.flip_stored_bit(drive.reader.path_of(corrupt, entry), entry.offset)
         for shard, other in entries.items():
             if other is not None and other.segment == 1:
-                del world.kept[shard]
-                if shard != decayed:
-                    await world.node.delete([(world.expected, shard)])
+                del world.acknowledged[shard]
+                if shard != corrupt:
+                    await world.node.delete([(world.drive_id, shard)])
         for _ in range(3):
-            await world.tend()
+            await world.run_maintenance()
         assert "00000001.seg" not in world.files.listdir("/drive1/segments")
         if deleted:
-            await world.node.delete([(world.expected, decayed)])
+            await world.node.delete([(world.drive_id, corrupt)])
         else:
-            await world.node.report_damage(world.expected, decayed)
-        await world.tend()
-        assert world.node._supervisor.drives[world.expected] is drive
+            await world.node.report_damage(world.drive_id, corrupt)
+        await world.run_maintenance()
+        assert world.node._supervisor.drives[world.drive_id] is drive
         assert not drive.health.has_failed
         await world.check(deletes_hold=True)
         await world.node.close()
 
-    asyncio.run(scene())
+    asyncio.run(run())
 
 
 @pytest.mark.parametrize("decayed", [True, False])
-def test_a_file_in_the_place_of_which_a_segment_holds_the_shard_goes_whenever_the_process_dies(
+def test_file_superseded_by_a_segment_record_is_removed_after_a_crash(
     tmp_path: Path, decayed: bool
 ) -> None:
     """The file was quarantined, or skipped by an index rebuild. The next process must remove it."""
 
-    async def scene() -> None:
-        world = World(tmp_path, 5)
+    async def run() -> None:
+        world = DriveSimulation(tmp_path, 5)
         await world.open()
-        assert world.expected is not None
+        assert world.drive_id is not None
         await world.put_file()
-        ((shard, body),) = world.kept.items()
+        ((shard, body),) = world.acknowledged.items()
         if decayed:
             world.files.flip_stored_bit(file_path("/drive1", shard), 100)
-            await world.node.report_damage(world.expected, shard)
-            await world.tend()
+            await world.node.report_damage(world.drive_id, shard)
+            await world.run_maintenance()
             assert world.files.listdir("/drive1/quarantine")
         await world.put_all([(shard, body, envelope_of(shard, body))])
         if not decayed:
             await world.write_back()
-            await world.die()
+            await world.kill()
             lose_indexes(tmp_path)
-            await world.open(lives_on=False)
-        await world.die()
+            await world.open(writes_back=False)
+        await world.kill()
         await world.open()
         await world.check(deletes_hold=True)
-        await world.tend()
+        await world.run_maintenance()
         assert not world.files.listdir(file_directory("/drive1", shard))
         assert not world.files.listdir("/drive1/quarantine")
         await world.node.close()
 
-    asyncio.run(scene())
+    asyncio.run(run())
 
 
-def test_a_power_cut_after_a_stop_brings_no_compacted_segment_back(tmp_path: Path) -> None:
+def test_compacted_segment_does_not_reappear_after_a_stop_and_power_cut(tmp_path: Path) -> None:
     """The segment's tombstone would delete the shard file that was stored again later."""
 
-    async def life(seed: int) -> None:
-        folder = tmp_path / str(seed)
-        folder.mkdir()
-        world = World(folder, seed)
+    async def run_seed(seed: int) -> None:
+        directory = tmp_path / str(seed)
+        directory.mkdir()
+        world = DriveSimulation(directory, seed)
         await world.open()
-        assert world.expected is not None
+        assert world.drive_id is not None
         await world.put_file()
-        ((shard, body),) = world.kept.items()
+        ((shard, body),) = world.acknowledged.items()
         await world.delete()
         for _ in range(30):
             await world.put()
         await world.store_file(shard, body, envelope_of(shard, body))
-        for other in [other for other in world.kept if other != shard]:
-            del world.kept[other]
-            await world.node.delete([(world.expected, other)])
+        for other in [other for other in world.acknowledged if other != shard]:
+            del world.acknowledged[other]
+            await world.node.delete([(world.drive_id, other)])
         for _ in range(9):
-            await world.tend()
+            await world.run_maintenance()
         assert "00000001.seg" not in world.files.listdir("/drive1/segments")
         await world.node.close()
         world.files.crash()
@@ -359,44 +369,44 @@ def test_a_power_cut_after_a_stop_brings_no_compacted_segment_back(tmp_path: Pat
         await world.node.close()
 
     for seed in range(8):
-        asyncio.run(life(seed))
+        asyncio.run(run_seed(seed))
 
 
-def test_a_shard_that_is_missed_while_it_is_stored_stays(tmp_path: Path) -> None:
+def test_shard_reported_missing_while_being_stored_is_kept(tmp_path: Path) -> None:
     """A reader reports the shard as missing while a repair is storing it."""
 
-    async def scene() -> None:
-        world = World(tmp_path, 5)
+    async def run() -> None:
+        world = DriveSimulation(tmp_path, 5)
         await world.open()
-        assert world.expected is not None
-        small, large = world.make(900), world.make(20_000)
+        assert world.drive_id is not None
+        small, large = world.make_shard(900), world.make_shard(20_000)
         await asyncio.gather(
-            world.put_all([small]), world.node.report_damage(world.expected, small[0])
+            world.put_all([small]), world.node.report_damage(world.drive_id, small[0])
         )
         world.offload.held = "_rename.<locals>"
         storing = asyncio.create_task(world.store_file(*large))
         await world.offload.reached.wait()
-        await world.node.report_damage(world.expected, large[0])
-        world.offload.let_go()
+        await world.node.report_damage(world.drive_id, large[0])
+        world.offload.release()
         await storing
-        assert set(world.kept) == {small[0], large[0]}
-        await world.tend()
+        assert set(world.acknowledged) == {small[0], large[0]}
+        await world.run_maintenance()
         await world.check(deletes_hold=True)
-        await world.die()
+        await world.kill()
         await world.open()
         await world.check(deletes_hold=True)
         assert not await world.node.damaged(9)
         await world.node.close()
 
-    asyncio.run(scene())
+    asyncio.run(run())
 
 
-def test_a_delete_while_a_file_gets_its_name_leaves_no_file(tmp_path: Path) -> None:
-    async def scene() -> None:
-        world = World(tmp_path, 5)
+def test_delete_during_a_shard_file_rename_leaves_no_file(tmp_path: Path) -> None:
+    async def run() -> None:
+        world = DriveSimulation(tmp_path, 5)
         await world.open()
-        assert world.expected is not None
-        large = shard, _, _ = world.make(20_000)
+        assert world.drive_id is not None
+        large = shard, _, _ = world.make_shard(20_000)
         await world.store_file(*large)
         submit, deleting = world.node._committer.submit, []
 
@@ -406,28 +416,28 @@ def test_a_delete_while_a_file_gets_its_name_leaves_no_file(tmp_path: Path) -> N
                 deleting.append(asyncio.ensure_future(delete))
                 world.node._committer.submit = submit  # type: ignore[method-assign]
 
-        delete = world.node.delete([(world.expected, shard)])
+        delete = world.node.delete([(world.drive_id, shard)])
         world.node._committer.submit = with_a_delete  # type: ignore[method-assign]
         await world.store_file(*large)
         assert await deleting[0] == (Outcome.DONE,)
-        await world.tend()
-        await world.tend()
-        assert await world.node.stat([(world.expected, shard)]) == (Outcome.MISSING,)
+        await world.run_maintenance()
+        await world.run_maintenance()
+        assert await world.node.stat([(world.drive_id, shard)]) == (Outcome.MISSING,)
         assert not world.files.listdir(file_directory("/drive1", shard))
         await world.node.close()
 
-    asyncio.run(scene())
+    asyncio.run(run())
 
 
-async def fill_and_empty(world: World, puts: int) -> None:
+async def fill_and_empty(world: DriveSimulation, puts: int) -> None:
     """Store and delete `puts` shards, which leaves segments for compaction."""
-    assert world.expected is not None
-    before = set(world.kept)
+    assert world.drive_id is not None
+    before = set(world.acknowledged)
     for _ in range(puts):
-        await world.put_all([world.make(5000)])
-    for shard in [shard for shard in world.kept if shard not in before]:
-        del world.kept[shard]
-        await world.node.delete([(world.expected, shard)])
+        await world.put_all([world.make_shard(5000)])
+    for shard in [shard for shard in world.acknowledged if shard not in before]:
+        del world.acknowledged[shard]
+        await world.node.delete([(world.drive_id, shard)])
 
 
 @pytest.mark.parametrize("overtaken", [True, False])
@@ -436,12 +446,12 @@ def test_a_shard_that_is_deleted_while_it_is_compacted_does_not_come_back(
 ) -> None:
     """The tombstone may be written before the copy, or after it with only the old location."""
 
-    async def scene() -> None:
-        world = World(tmp_path, 5)
+    async def run() -> None:
+        world = DriveSimulation(tmp_path, 5)
         await world.open()
-        assert world.expected is not None
-        await world.put_all([world.make(5000)])
-        ((shard, _),) = world.kept.items()
+        assert world.drive_id is not None
+        await world.put_all([world.make_shard(5000)])
+        ((shard, _),) = world.acknowledged.items()
         await fill_and_empty(world, 10)
         submit, held = world.node._committer.submit, list[PendingRecord]()
 
@@ -453,151 +463,153 @@ def test_a_shard_that_is_deleted_while_it_is_compacted_does_not_come_back(
                 held.clear()
 
         world.offload.held = "_copy.<locals>"
-        tending = asyncio.create_task(world.tend())
+        maintenance = asyncio.create_task(world.run_maintenance())
         await world.offload.reached.wait()
         if overtaken:
             world.node._committer.submit = after_the_copy  # type: ignore[method-assign]
-        deleting = asyncio.create_task(world.node.delete([(world.expected, shard)]))
+        deleting = asyncio.create_task(world.node.delete([(world.drive_id, shard)]))
         await asyncio.sleep(0.01)
-        world.offload.let_go()
+        world.offload.release()
         assert await deleting == (Outcome.DONE,)
-        await tending
+        await maintenance
         assert "00000001.seg" not in world.files.listdir("/drive1/segments")
-        world.kept.clear()
-        world.gone.add(shard)
+        world.acknowledged.clear()
+        world.deleted.add(shard)
         await world.check(deletes_hold=True)
-        await world.die()
+        await world.kill()
         lose_indexes(tmp_path)
         await world.open()
         await world.check(deletes_hold=True)
         await world.node.close()
 
-    asyncio.run(scene())
+    asyncio.run(run())
 
 
-def test_a_shard_that_is_stored_again_while_its_delete_is_compacted_stays(tmp_path: Path) -> None:
+def test_shard_stored_again_while_its_tombstone_is_compacted_is_kept(tmp_path: Path) -> None:
     """The tombstone was written during an index rebuild, so it applies to every location."""
 
-    async def scene() -> None:
-        world = World(tmp_path, 5)
+    async def run() -> None:
+        world = DriveSimulation(tmp_path, 5)
         await world.open()
-        assert world.expected is not None
-        again = shard, _, _ = world.make(900)
-        await world.put_all([world.make(5000), world.make(5000), again])
-        await world.die()
+        assert world.drive_id is not None
+        again = shard, _, _ = world.make_shard(900)
+        await world.put_all([world.make_shard(5000), world.make_shard(5000), again])
+        await world.kill()
         lose_indexes(tmp_path)
         world.offload.held = "_rebuild.<locals>"
         await world.open()
-        del world.kept[shard]
-        assert await world.node.delete([(world.expected, shard)]) == (Outcome.DONE,)
-        world.offload.let_go()
+        del world.acknowledged[shard]
+        assert await world.node.delete([(world.drive_id, shard)]) == (Outcome.DONE,)
+        world.offload.release()
         await asyncio.sleep(0.01)
         await fill_and_empty(world, 10)
         world.offload.held = "_copy.<locals>"
-        tending = asyncio.create_task(world.tend())
+        maintenance = asyncio.create_task(world.run_maintenance())
         await world.offload.reached.wait()
         await world.put_all([again])
-        world.offload.let_go()
-        await tending
+        world.offload.release()
+        await maintenance
         assert "00000002.seg" not in world.files.listdir("/drive1/segments")
         await world.check(deletes_hold=True)
-        await world.die()
+        await world.kill()
         lose_indexes(tmp_path)
         await world.open()
         await world.check(deletes_hold=True)
         await world.node.close()
 
-    asyncio.run(scene())
+    asyncio.run(run())
 
 
 @pytest.mark.parametrize("verify", [True, False])
 def test_a_shard_that_is_moved_by_compaction_while_it_is_read_is_found(
     tmp_path: Path, verify: bool
 ) -> None:
-    async def scene() -> None:
-        world = World(tmp_path, 5)
+    async def run() -> None:
+        world = DriveSimulation(tmp_path, 5)
         await world.open()
-        assert world.expected is not None
-        await world.put_all([world.make(5000)])
-        ((shard, body),) = world.kept.items()
+        assert world.drive_id is not None
+        await world.put_all([world.make_shard(5000)])
+        ((shard, body),) = world.acknowledged.items()
         await fill_and_empty(world, 10)
         world.offload.held = "_stat.<locals>" if verify else "_read_file.<locals>"
-        place = (world.expected, shard)
-        looking = asyncio.create_task(world.node.stat([place], verify=verify))
+        place = (world.drive_id, shard)
+        stat_task = asyncio.create_task(world.node.stat([place], verify=verify))
         reading = asyncio.create_task(world.node.get([GetShard(*place, 0, 1 << 20)]))
         await world.offload.reached.wait()
         await asyncio.sleep(0.01)
-        await world.tend()
+        await world.run_maintenance()
         assert "00000001.seg" not in world.files.listdir("/drive1/segments")
-        world.offload.let_go()
-        (info,) = await looking
+        world.offload.release()
+        (info,) = await stat_task
         assert isinstance(info, ShardInfo)
         assert await reading == (body,)
         await world.node.close()
 
-    asyncio.run(scene())
+    asyncio.run(run())
 
 
-def test_a_complaint_follows_a_shard_that_is_moved_by_compaction(tmp_path: Path) -> None:
-    async def scene() -> None:
-        world = World(tmp_path, 5)
+def test_damage_report_follows_a_shard_that_compaction_moves(tmp_path: Path) -> None:
+    async def run() -> None:
+        world = DriveSimulation(tmp_path, 5)
         await world.open()
-        assert world.expected is not None
-        drive = world.node._supervisor.drives[world.expected]
-        await world.put_all([world.make(5000)])
-        (shard,) = world.kept
+        assert world.drive_id is not None
+        drive = world.node._supervisor.drives[world.drive_id]
+        await world.put_all([world.make_shard(5000)])
+        (shard,) = world.acknowledged
         entry = drive.find(shard_key(shard.blob, shard.index))
         assert entry is not None
         world.files.flip_stored_bit(drive.reader.path_of(shard, entry), entry.offset + 2000)
         await fill_and_empty(world, 10)
         world.offload.held = "report_damage"
-        complaining = asyncio.create_task(world.node.report_damage(world.expected, shard))
+        reporting = asyncio.create_task(world.node.report_damage(world.drive_id, shard))
         await world.offload.reached.wait()
-        await world.tend()
-        world.offload.let_go()
-        await complaining
-        assert await world.node.damaged(9) == ((world.expected, shard),)
+        await world.run_maintenance()
+        world.offload.release()
+        await reporting
+        assert await world.node.damaged(9) == ((world.drive_id, shard),)
         await world.node.close()
 
-    asyncio.run(scene())
+    asyncio.run(run())
 
 
-def test_a_deleted_file_goes_though_its_shard_is_in_a_segment_when_the_process_dies(
+def test_deleted_file_is_removed_after_a_crash_if_a_segment_has_its_shard(
     tmp_path: Path,
 ) -> None:
-    async def scene() -> None:
-        world = World(tmp_path, 5)
+    async def run() -> None:
+        world = DriveSimulation(tmp_path, 5)
         await world.open()
         await world.put_file()
-        ((shard, body),) = world.kept.items()
+        ((shard, body),) = world.acknowledged.items()
         await world.write_back()
         await world.delete()
         await world.put_all([(shard, body, envelope_of(shard, body))])
-        await world.die()
+        await world.kill()
         await world.open()
         await world.check(deletes_hold=False)
         assert not world.files.listdir(file_directory("/drive1", shard))
         await world.node.close()
 
-    asyncio.run(scene())
+    asyncio.run(run())
 
 
 @pytest.mark.parametrize("decayed", [True, False])
-def test_a_power_cut_after_a_stop_brings_no_file_back(tmp_path: Path, decayed: bool) -> None:
+def test_deleted_file_does_not_reappear_after_a_stop_and_power_cut(
+    tmp_path: Path, decayed: bool
+) -> None:
     """The next process trusts the index, so it would never find the file."""
 
-    async def life(seed: int) -> None:
-        folder = tmp_path / str(seed)
-        folder.mkdir()
-        world = World(folder, seed)
+    async def run_seed(seed: int) -> None:
+        directory = tmp_path / str(seed)
+        directory.mkdir()
+        world = DriveSimulation(directory, seed)
         await world.open()
-        assert world.expected is not None
+        assert world.drive_id is not None
         await world.put_file()
-        (shard,) = world.kept
+        (shard,) = world.acknowledged
         if decayed:
             world.files.flip_stored_bit(file_path("/drive1", shard), 100)
-            await world.node.report_damage(world.expected, shard)
-            await world.tend()
+            await world.node.report_damage(world.drive_id, shard)
+            await world.run_maintenance()
         await world.delete()
         await world.node.close()
         world.files.crash()
@@ -608,33 +620,33 @@ def test_a_power_cut_after_a_stop_brings_no_file_back(tmp_path: Path, decayed: b
         await world.node.close()
 
     for seed in range(8):
-        asyncio.run(life(seed))
+        asyncio.run(run_seed(seed))
 
 
-def test_a_file_survives_in_a_folder_that_an_earlier_process_had_only_begun_to_make(
+def test_file_in_a_half_created_directory_survives_a_power_cut(
     tmp_path: Path,
 ) -> None:
-    async def life(seed: int) -> None:
-        folder = tmp_path / str(seed)
-        folder.mkdir()
-        world = World(folder, seed)
+    async def run_seed(seed: int) -> None:
+        directory = tmp_path / str(seed)
+        directory.mkdir()
+        world = DriveSimulation(directory, seed)
         await world.open()
-        file = world.make(20_000)
+        file = world.make_shard(20_000)
 
-        def fault(happening: str, path: str) -> None:
-            if happening == "fsync" and path == "/drive1/files":
+        def fault(call: str, path: str) -> None:
+            if call == "fsync" and path == "/drive1/files":
                 raise OSError(errno.EIO, "the process dies here")
 
         world.files.fault = fault
         await world.store_file(*file)
-        assert not world.kept
+        assert not world.acknowledged
         assert len(world.files.listdir("/drive1/files")) == 1
-        await world.die()
-        world.files.fault = lambda happening, path: None
+        await world.kill()
+        world.files.fault = lambda call, path: None
         await world.open()
         await world.store_file(*file)
-        assert world.kept
-        await world.die()
+        assert world.acknowledged
+        await world.kill()
         world.files.crash()
         world.boot += 1
         await world.open()
@@ -642,4 +654,4 @@ def test_a_file_survives_in_a_folder_that_an_earlier_process_had_only_begun_to_m
         await world.node.close()
 
     for seed in range(8):
-        asyncio.run(life(seed))
+        asyncio.run(run_seed(seed))

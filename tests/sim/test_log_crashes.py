@@ -19,58 +19,56 @@ from storage_node.drive.committer import Committer
 from storage_node.metadata_log import log as metadata_log
 from storage_node.metadata_log import recovery as log_recovery
 from storage_node.metadata_log.log import MetadataLog
-from tests.sim.log_life import ROOTS, SECRET, World, live, move
+from tests.sim.log_simulation import ROOTS, SECRET, LogSimulation, run_log_seed, run_upgrade_seed
 from tests.support.doubles.failing_connection import FailingConnection
 
 Patch = pytest.MonkeyPatch
 
 
-FOUND_SOMETHING = (5071, 10429, 10435, 20405)
+REGRESSION_SEEDS = (5071, 10429, 10435, 20405)
 
 
 @pytest.mark.parametrize(
     "seed",
     [
         *range(4),
-        *FOUND_SOMETHING,
+        *REGRESSION_SEEDS,
         *[pytest.param(n, marks=pytest.mark.soak) for n in range(4, 300)],
     ],
 )
 def test_nothing_acknowledged_is_lost(tmp_path: Path, seed: int) -> None:
-    live(tmp_path, seed)
+    run_log_seed(tmp_path, seed)
 
 
 @pytest.mark.parametrize(
     "seed", [100, 103, *[pytest.param(n, marks=pytest.mark.soak) for n in range(104, 300)]]
 )
-def test_nothing_is_lost_where_starts_change_something_themselves(
-    tmp_path: Path, seed: int
-) -> None:
-    live(tmp_path, seed, changes_at_starts=True)
+def test_nothing_is_lost_when_startup_changes_metadata(tmp_path: Path, seed: int) -> None:
+    run_log_seed(tmp_path, seed, changes_at_starts=True)
 
 
 @pytest.mark.parametrize(
     "seed", [200, 201, *[pytest.param(n, marks=pytest.mark.soak) for n in range(202, 400)]]
 )
-def test_nothing_is_lost_where_drives_are_full_and_the_scheme_changes(
+def test_nothing_is_lost_when_drives_are_full_and_the_scheme_changes(
     tmp_path: Path, seed: int
 ) -> None:
-    live(tmp_path, seed, changes_at_starts=True, fills=True)
+    run_log_seed(tmp_path, seed, changes_at_starts=True, fills=True)
 
 
 @pytest.mark.parametrize("operations", range(0, 24, 2))
-def test_a_power_cut_while_a_store_gets_its_log_loses_nothing(
+def test_power_cut_during_the_upgrade_to_a_log_loses_nothing(
     tmp_path: Path, operations: int
 ) -> None:
     for seed in range(2):
-        move(tmp_path / str(seed), seed, operations + seed)
+        run_upgrade_seed(tmp_path / str(seed), seed, operations + seed)
 
 
-def test_the_log_does_without_a_drive_that_is_being_emptied(tmp_path: Path) -> None:
+def test_log_skips_a_draining_drive(tmp_path: Path) -> None:
     """As a result, the log records on the drive soon become unnecessary."""
 
-    async def scene() -> None:
-        world = World(tmp_path, 1)
+    async def run() -> None:
+        world = LogSimulation(tmp_path, 1)
         await world.open()
         await world.work()
 
@@ -86,20 +84,20 @@ def test_the_log_does_without_a_drive_that_is_being_emptied(tmp_path: Path) -> N
         await world.owner.close()
         await world.node.close()
 
-    asyncio.run(scene())
+    asyncio.run(run())
 
 
-def test_what_the_drives_have_and_sqlite_refuses_never_happened(tmp_path: Path) -> None:
-    async def scene() -> None:
-        world = World(tmp_path, 1)
+def test_logged_transaction_that_sqlite_rejects_is_not_recovered(tmp_path: Path) -> None:
+    async def run() -> None:
+        world = LogSimulation(tmp_path, 1)
         await world.open()
         owner = world.owner
         owner._database.connection = FailingConnection(owner._database.connection, "UPDATE meta")  # type: ignore[assignment]
         with pytest.raises(MetastoreUnavailable):
             await owner.txn(Txn((), (Put(b"refused", b""),)))
         await owner.txn(Txn((), (Put(b"taken", b""),)))
-        await world.die()
-        world.put_back({}, cut=False)  # forces recovery from the drives alone
+        await world.kill()
+        world.restore_database_files({}, cut=False)  # forces recovery from the drives alone
         await world.open()
         refused, taken = await world.owner.get_many([b"refused", b"taken"])
         assert refused is None
@@ -107,41 +105,41 @@ def test_what_the_drives_have_and_sqlite_refuses_never_happened(tmp_path: Path) 
         await world.owner.close()
         await world.node.close()
 
-    asyncio.run(scene())
+    asyncio.run(run())
 
 
-def test_what_a_start_changes_outlives_the_torn_batch_before_it(tmp_path: Path) -> None:
+def test_startup_change_wins_over_an_earlier_torn_batch(tmp_path: Path) -> None:
     """The startup change and the torn batch begin at the same revision."""
 
-    async def scene() -> None:
-        world = World(tmp_path, 1)
+    async def run() -> None:
+        world = LogSimulation(tmp_path, 1)
         await world.open()
         await world.owner.txn(Txn((), (Put(b"before", b""),)))
         revision, place = world.owner.revision, world.owner._database.log_state.place
         torn = KeyValue(b"torn", b"", revision + 1, revision + 1, 1)
         world.node.leaving = frozenset(world.ids[number] for number in range(3))
-        told: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        stored: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         MetadataLog(world.node, SECRET, 3, 4).append(
             LogRecord(*place, revision, revision + 1, 3, [torn], needs=[b"n" * 16]),
             (),
-            told.set_result,
+            stored.set_result,
         )
-        assert not await told, "only one drive has the record"
-        await world.die()
+        assert not await stored, "only one drive has the record"
+        await world.kill()
         await world.open(first=Txn((), (Put(b"early", b""),)))
         await world.owner.txn(Txn((), (Put(b"later", b""),)))
-        await world.die()
-        world.put_back({}, cut=False)  # forces recovery from the drives alone
+        await world.kill()
+        world.restore_database_files({}, cut=False)  # forces recovery from the drives alone
         await world.open()
         found = await world.owner.get_many([b"before", b"torn", b"early", b"later"])
         assert [kv is not None for kv in found] == [True, False, True, True]
         await world.owner.close()
         await world.node.close()
 
-    asyncio.run(scene())
+    asyncio.run(run())
 
 
-def unflushed(patch: Patch) -> None:
+def flushes_are_skipped(patch: Patch) -> None:
     """Acknowledge a group commit without flushing it."""
 
     async def nothing(self: Committer, drives: Any) -> None:
@@ -150,7 +148,7 @@ def unflushed(patch: Patch) -> None:
     patch.setattr(Committer, "_flush_all", nothing)
 
 
-def terms_mean_nothing(patch: Patch) -> None:
+def terms_are_ignored(patch: Patch) -> None:
     """Ignore log terms, so that recovery can overturn the result of an earlier recovery."""
     follow = log_recovery.follow_log  # type: ignore[attr-defined]
 
@@ -164,12 +162,12 @@ def terms_mean_nothing(patch: Patch) -> None:
     patch.setattr(log_recovery, "follow_log", flat)
 
 
-def blobs_are_not_looked_for(patch: Patch) -> None:
+def missing_shards_are_ignored(patch: Patch) -> None:
     """Accept the last batch even if its shards are missing."""
     patch.setattr(log_recovery.LogTail, "_is_whole", lambda self, record: True)
 
 
-def nothing_is_taken_back(patch: Patch) -> None:
+def failed_batches_are_not_voided(patch: Patch) -> None:
     """Leave a batch in the log although one of its shards failed."""
     patch.setattr(DriveLogWriter, "void_last_record", lambda self, revision, then: then())
 
@@ -185,26 +183,26 @@ def one_copy(patch: Patch) -> None:
     patch.setattr(metadata_log._LogAppend, "_finish_or_retry", lambda self: self._done(True))
 
 
-def kept_records_are_forgotten(patch: Patch) -> None:
+def backlog_is_dropped(patch: Patch) -> None:
     """Never resend records that too few drives have stored."""
     patch.setattr(LogState, "add_to_backlog", lambda self, record: None)
 
 
-RULES: dict[Callable[[Patch], None], int] = {
-    unflushed: 1000,
-    terms_mean_nothing: 1000,
-    blobs_are_not_looked_for: 1001,
-    nothing_is_taken_back: 1000,
+MUTATIONS: dict[Callable[[Patch], None], int] = {
+    flushes_are_skipped: 1000,
+    terms_are_ignored: 1000,
+    missing_shards_are_ignored: 1001,
+    failed_batches_are_not_voided: 1000,
     one_copy: 1000,
-    kept_records_are_forgotten: 1002,
+    backlog_is_dropped: 1002,
 }
 """Mutations of the metadata log, each with a seed that detects it."""
 
 
-@pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.__name__)
-def test_a_rule_that_is_taken_out_is_missed(
+@pytest.mark.parametrize("rule", MUTATIONS, ids=lambda mutation: mutation.__name__)
+def test_log_mutation_is_detected(
     rule: Callable[[Patch], None], tmp_path: Path, monkeypatch: Patch
 ) -> None:
     rule(monkeypatch)
     with pytest.raises(AssertionError):
-        live(tmp_path, RULES[rule])
+        run_log_seed(tmp_path, MUTATIONS[rule])

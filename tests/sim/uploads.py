@@ -9,15 +9,15 @@ import re
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from tests.sim.client import NOBODY, Answer, etag_of, etag_of_parts
-from tests.sim.model import Act, Wrong
+from tests.sim.client import NO_RESPONSE, Response, etag_of, etag_of_parts
+from tests.sim.model import InvariantViolation, KeyOperation
 
 if TYPE_CHECKING:
     from tests.sim.workload import Client
 
 SHARED_MAX = 3
 TRIES = 12
-REFUSALS_MAX = 6
+REJECTIONS_MAX = 6
 
 
 @dataclass(eq=False)
@@ -28,10 +28,10 @@ class Upload:
     upload_id: str
     bucket: str
     began: float
-    unsure: bool = False
+    has_uncertain_part: bool = False
     """Whether a part got no response, and so may still be applied at any time."""
     parts: dict[int, str] = field(default_factory=dict)
-    asked: set[str] = field(default_factory=set)
+    completed_etags: set[str] = field(default_factory=set)
     """ETags of parts whose completion was requested. A repeated request may get the earlier
     result.
     """
@@ -44,48 +44,53 @@ class Upload:
 async def begin(client: "Client", key: str) -> Upload | None:
     """Create an upload, or return None if the request fails."""
     began = client.world.loop.time()
-    answer = await client.send("POST", f"/{client.bucket}/{key}?uploads")
-    found = re.search(rb"<UploadId>([^<]+)</UploadId>", answer.body)
+    response = await client.send("POST", f"/{client.bucket}/{key}?uploads")
+    found = re.search(rb"<UploadId>([^<]+)</UploadId>", response.body)
     return None if found is None else Upload(key, found[1].decode(), client.bucket, began)
 
 
-async def put_part(client: "Client", upload: Upload, number: int = 1) -> Answer:
+async def put_part(client: "Client", upload: Upload, number: int = 1) -> Response:
     """Upload a new body for one part."""
     body = client.body()
     etag = etag_of(body)
     client.world.bodies[etag] = body
     client.world.bodies[etag_of_parts([body])] = body
     where = f"/{upload.bucket}/{upload.key}?partNumber={number}&uploadId={upload.upload_id}"
-    answer = await client.send("PUT", where, body)
-    if answer.status == 200:
+    response = await client.send("PUT", where, body)
+    if response.status == 200:
         upload.parts[number] = etag
-    elif answer.status == 0 or answer.status >= 500:
-        upload.unsure = True
-    return answer
+    elif response.status == 0 or response.status >= 500:
+        upload.has_uncertain_part = True
+    return response
 
 
 async def complete(
-    client: "Client", upload: Upload, number: int, needs: str = ""
-) -> tuple[Answer, Act]:
+    client: "Client", upload: Upload, number: int, precondition: str = ""
+) -> tuple[Response, KeyOperation]:
     """Complete the upload with a single part. The caller records the returned operation's
     outcome.
     """
     etag = upload.parts[number]
-    act = client.begin(
-        upload.key, "write", value=etag_of_parts([client.world.bodies[etag]]), needs=needs
+    operation = client.begin_operation(
+        upload.key,
+        "write",
+        value=etag_of_parts([client.world.bodies[etag]]),
+        precondition=precondition,
     )
-    return await send_completion(client, upload, number, needs), act
+    return await send_completion(client, upload, number, precondition), operation
 
 
-async def send_completion(client: "Client", upload: Upload, number: int, needs: str = "") -> Answer:
+async def send_completion(
+    client: "Client", upload: Upload, number: int, precondition: str = ""
+) -> Response:
     """Send the completion request without recording it in the history."""
     part = f'<Part><PartNumber>{number}</PartNumber><ETag>"{upload.parts[number]}"</ETag></Part>'
     body = f"<CompleteMultipartUpload>{part}</CompleteMultipartUpload>".encode()
-    headers = {"if-none-match": "*"} if needs == "*" else {}
-    answer = await client.send("POST", upload.path, body, headers)
-    if answer.status == 200 and b"<Error>" in answer.body:
-        return NOBODY
-    return answer
+    headers = {"if-none-match": "*"} if precondition == "*" else {}
+    response = await client.send("POST", upload.path, body, headers)
+    if response.status == 200 and b"<Error>" in response.body:
+        return NO_RESPONSE
+    return response
 
 
 async def upload_alone(client: "Client") -> None:
@@ -101,39 +106,39 @@ async def upload_alone(client: "Client") -> None:
         await client.send("DELETE", upload.path)
         return
     if client.random.random() < 0.4:
-        answer, act = await complete(client, upload, 1, "*")
-        client.end_upload(act, answer, upload)
-        if answer.status != 412:
+        response, operation = await complete(client, upload, 1, "*")
+        client.record_completion(operation, response, upload)
+        if response.status != 412:
             return
-        await _reopened(client, upload)
-    answer, act = await complete(client, upload, 1)
-    refusals = 0
+        await _check_reopened(client, upload)
+    response, operation = await complete(client, upload, 1)
+    rejections = 0
     for _ in range(TRIES):
-        if answer.status and answer.status < 500 and answer.status != 409:
+        if response.status and response.status < 500 and response.status != 409:
             break
-        refusals = refusals + 1 if answer.status == 409 else 0
-        if refusals == REFUSALS_MAX and not client.remakes:
-            raise Wrong(f"{act}: the completion keeps returning {answer.code}")
+        rejections = rejections + 1 if response.status == 409 else 0
+        if rejections == REJECTIONS_MAX and not client.remakes:
+            raise InvariantViolation(f"{operation}: the completion keeps returning {response.code}")
         await asyncio.sleep(client.random.uniform(0.2, 3.0))
-        answer = await send_completion(client, upload, 1)
-    client.end_upload(act, answer, upload)
-    if answer.status == 200 and client.random.random() < 0.4:
+        response = await send_completion(client, upload, 1)
+    client.record_completion(operation, response, upload)
+    if response.status == 200 and client.random.random() < 0.4:
         await asyncio.sleep(client.random.uniform(0.0, 2.0))
         again = await send_completion(client, upload, 1)
-        if again.status == 404 and not client.may_be_gone(upload):
-            raise Wrong(f"{act}: the repeated completion returned {again.code}")
+        if again.status == 404 and not client.may_be_missing(upload):
+            raise InvariantViolation(f"{operation}: the repeated completion returned {again.code}")
 
 
-async def _reopened(client: "Client", upload: Upload) -> None:
+async def _check_reopened(client: "Client", upload: Upload) -> None:
     """Check that an upload accepts parts again after its completion was rejected."""
-    refusals = 0
+    rejections = 0
     for _ in range(TRIES):
-        answer = await put_part(client, upload)
-        if answer.status == 200:
+        response = await put_part(client, upload)
+        if response.status == 200:
             return
-        refusals += answer.status in (404, 409)
-        if refusals == REFUSALS_MAX and not client.remakes:
-            raise Wrong(f"{upload.path}: accepts no parts after a rejected completion")
+        rejections += response.status in (404, 409)
+        if rejections == REJECTIONS_MAX and not client.remakes:
+            raise InvariantViolation(f"{upload.path}: accepts no parts after a rejected completion")
         await asyncio.sleep(client.random.uniform(0.2, 2.0))
 
 
@@ -162,14 +167,16 @@ async def complete_shared(client: "Client", upload: Upload, number: int = 1) -> 
     shared = client.world.uploads
     if number not in upload.parts:
         return
-    repeated = upload.parts[number] in upload.asked
-    upload.asked.add(upload.parts[number])
-    answer, act = await complete(client, upload, number)
-    if answer.status in (400, 404):
-        client.world.history.acts.remove(act)  # replaced, completed or aborted by others
-    elif answer.status == 409 or repeated:
-        act.unsure = True
+    repeated = upload.parts[number] in upload.completed_etags
+    upload.completed_etags.add(upload.parts[number])
+    response, operation = await complete(client, upload, number)
+    if response.status in (400, 404):
+        client.world.history.operations.remove(
+            operation
+        )  # replaced, completed or aborted by others
+    elif response.status == 409 or repeated:
+        operation.is_uncertain = True
     else:
-        client.end(act, answer)
-    if answer.status in (200, 404) and upload in shared and client.random.random() < 0.7:
+        client.record_write(operation, response)
+    if response.status in (200, 404) and upload in shared and client.random.random() < 0.7:
         shared.remove(upload)

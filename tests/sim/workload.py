@@ -8,10 +8,10 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from tests.sim import buckets, quotas, uploads
-from tests.sim.client import NOBODY, Answer, Connection, etag_of, etag_of_parts
+from tests.sim.client import NO_RESPONSE, Connection, Response, etag_of, etag_of_parts
 from tests.sim.loop import Process
-from tests.sim.model import Act, Wrong
-from tests.sim.tilt import ACTS
+from tests.sim.model import InvariantViolation, KeyOperation
+from tests.sim.profiles import CALL_WEIGHTS
 
 if TYPE_CHECKING:
     from tests.sim.world import World
@@ -37,12 +37,12 @@ class Client:
         self._bodies = 0
         self.sizes: Sequence[int] = SIZES
         """The body sizes to choose from."""
-        self.goes_to: Callable[[str], bool] = lambda gateway: True
+        self.uses_gateway: Callable[[str], bool] = lambda gateway: True
         """A predicate on gateway names that selects the gateways that this client uses."""
-        weights = {**ACTS, **world.tilt.acts}
+        weights = {**CALL_WEIGHTS, **world.profile.call_weights}
         self._kinds, self._weights = list(weights), list(weights.values())
 
-    async def act(self) -> None:
+    async def make_random_call(self) -> None:
         """Make one random call, weighted by the seed's profile."""
         kind = self.random.choices(self._kinds, self._weights)[0]
         await getattr(self, kind)()
@@ -57,13 +57,15 @@ class Client:
         world = self.world
         return world.remaking or any(at > began for at in world.remade_at)
 
-    def may_be_gone(self, upload: uploads.Upload) -> bool:
+    def may_be_missing(self, upload: uploads.Upload) -> bool:
         """Return whether a completed upload may be missing because its object or bucket was
         deleted.
         """
         return self.remade_since(upload.began) or any(
-            act.key == upload.key and act.kind == "end" and act.returned > upload.began
-            for act in self.world.history.acts
+            operation.key == upload.key
+            and operation.kind == "delete"
+            and operation.returned_at > upload.began
+            for operation in self.world.history.operations
         )
 
     # -- helpers ---------------------------------------------------------------------------------
@@ -88,120 +90,132 @@ class Client:
         headers: dict[str, str] | None = None,
         *,
         pace: float = 0.0,
-    ) -> Answer:
+    ) -> Response:
         if self.world.problems:
-            raise Wrong(self.world.problems[0])
+            raise InvariantViolation(self.world.problems[0])
         self.world.operations += 1
         gateway = self.random.choice(
-            [one for one in self.world.gateways if self.goes_to(one.process.name)]
+            [one for one in self.world.gateways if self.uses_gateway(one.process.name)]
         )
-        answer = await self._connection.send(gateway, method, path, body, headers, pace=pace)
-        self.world.note_answer(method, path, answer)
-        return answer
+        response = await self._connection.send(gateway, method, path, body, headers, pace=pace)
+        self.world.record_response(method, path, response)
+        return response
 
-    def begin(self, key: str, kind: str, **facts: object) -> Act:
-        act = Act(key, kind, self._process.loop.time(), **facts)  # type: ignore[arg-type]
-        act.said = self._process.name
-        self.world.history.acts.append(act)
-        return act
+    def begin_operation(self, key: str, kind: str, **fields: object) -> KeyOperation:
+        operation = KeyOperation(key, kind, self._process.loop.time(), **fields)  # type: ignore[arg-type]
+        operation.label = self._process.name
+        self.world.history.operations.append(operation)
+        return operation
 
-    def end(self, act: Act, answer: Answer) -> None:
+    def record_write(self, operation: KeyOperation, response: Response) -> None:
         """Record the outcome of a write or delete in the history."""
-        if answer.status in (200, 204):
-            act.returned = self._process.loop.time()
-        elif answer.code == "NoSuchBucket":
-            if act.kind == "end" or act.needs:
-                self.world.history.acts.remove(act)
+        if response.status in (200, 204):
+            operation.returned_at = self._process.loop.time()
+        elif response.code == "NoSuchBucket":
+            if operation.kind == "delete" or operation.precondition:
+                self.world.history.operations.remove(operation)
             else:
-                act.unsure = True
-        elif answer.status == 412 or (answer.status == 404 and act.needs):
-            act.returned, act.refused = self._process.loop.time(), True
-        elif answer.status == 409 or answer.code in _NO_CHANGE:
-            self.world.history.acts.remove(act)
-        elif answer.status == 0 or answer.status >= 500:
-            act.unsure = True
+                operation.is_uncertain = True
+        elif response.status == 412 or (response.status == 404 and operation.precondition):
+            operation.returned_at, operation.is_rejected = self._process.loop.time(), True
+        elif response.status == 409 or response.code in _NO_CHANGE:
+            self.world.history.operations.remove(operation)
+        elif response.status == 0 or response.status >= 500:
+            operation.is_uncertain = True
         else:
-            raise Wrong(f"{act}: answered {answer.status} {answer.code}")
+            raise InvariantViolation(f"{operation}: returned {response.status} {response.code}")
 
-    def end_upload(self, act: Act, answer: Answer, upload: uploads.Upload) -> None:
+    def record_completion(
+        self, operation: KeyOperation, response: Response, upload: uploads.Upload
+    ) -> None:
         """Record the outcome of a completion that may have been retried.
 
         An upload disappears with its bucket or object, and a part without a response may still
         replace another part.
         """
-        gone = answer.status == 404 and self.may_be_gone(upload)
-        if answer.status == 409 or gone or (answer.code == "InvalidPart" and upload.unsure):
-            act.unsure = True  # an earlier attempt may have been applied
-        elif answer.status == 404:
-            raise Wrong(f"{act}: a completion was forgotten: {answer.code}")
+        is_missing = response.status == 404 and self.may_be_missing(upload)
+        if (
+            response.status == 409
+            or is_missing
+            or (response.code == "InvalidPart" and upload.has_uncertain_part)
+        ):
+            operation.is_uncertain = True  # an earlier attempt may have been applied
+        elif response.status == 404:
+            raise InvariantViolation(f"{operation}: a completion was forgotten: {response.code}")
         else:
-            self.end(act, answer)
+            self.record_write(operation, response)
 
     # -- calls -----------------------------------------------------------------------------------
 
-    async def put(self, needs: str = "", key: str = "") -> None:
+    async def put(self, precondition: str = "", key: str = "") -> None:
         body = self.body()
         etag = etag_of(body)
         self.world.bodies[etag] = body
         headers = {}
-        if needs:
-            headers = {"if-none-match": "*"} if needs == "*" else {"if-match": f'"{needs}"'}
-        act = self.begin(key or self.key(), "write", value=etag, needs=needs)
-        answer = await self.send("PUT", f"/{BUCKET}/{act.key}", body, headers)
-        if answer.status == 200 and answer.etag != etag:
-            raise Wrong(f"{act}: the response has ETag {answer.etag}")
-        self.end(act, answer)
+        if precondition:
+            headers = (
+                {"if-none-match": "*"} if precondition == "*" else {"if-match": f'"{precondition}"'}
+            )
+        operation = self.begin_operation(
+            key or self.key(), "write", value=etag, precondition=precondition
+        )
+        response = await self.send("PUT", f"/{BUCKET}/{operation.key}", body, headers)
+        if response.status == 200 and response.etag != etag:
+            raise InvariantViolation(f"{operation}: the response has ETag {response.etag}")
+        self.record_write(operation, response)
 
     async def put_if_absent(self) -> None:
         await self.put("*")
 
     async def put_if_same(self, key: str = "") -> None:
         key = key or self.key()
-        act = self.begin(key, "read")
-        answer = await self.send("HEAD", f"/{BUCKET}/{key}")
-        self.seen(act, answer)
-        if answer.status == 200:
-            await self.put(answer.etag, key)
+        operation = self.begin_operation(key, "read")
+        response = await self.send("HEAD", f"/{BUCKET}/{key}")
+        self.record_read(operation, response)
+        if response.status == 200:
+            await self.put(response.etag, key)
 
-    def seen(self, act: Act, answer: Answer) -> None:
+    def record_read(self, operation: KeyOperation, response: Response) -> None:
         """Record the result of a read in the history."""
-        if answer.status == 200:
-            act.value, act.returned = answer.etag, self._process.loop.time()
-        elif answer.status == 404:
-            act.value, act.returned = None, self._process.loop.time()
+        if response.status == 200:
+            operation.value, operation.returned_at = response.etag, self._process.loop.time()
+        elif response.status == 404:
+            operation.value, operation.returned_at = None, self._process.loop.time()
         else:
-            self.world.history.acts.remove(act)
-            if answer.status not in (0, 503):
-                raise Wrong(f"{act}: answered {answer.status} {answer.code}")
+            self.world.history.operations.remove(operation)
+            if response.status not in (0, 503):
+                raise InvariantViolation(f"{operation}: returned {response.status} {response.code}")
 
-    async def get(self, key: str = "") -> Answer:
-        act = self.begin(key or self.key(), "read")
-        answer = await self.send("GET", f"/{BUCKET}/{act.key}")
-        self.seen(act, answer)
-        if answer.status == 200 and self.world.bodies.get(answer.etag) != answer.body:
-            raise Wrong(f"{act}: {len(answer.body)} bytes that nobody wrote")
-        return answer
+    async def get(self, key: str = "") -> Response:
+        operation = self.begin_operation(key or self.key(), "read")
+        response = await self.send("GET", f"/{BUCKET}/{operation.key}")
+        self.record_read(operation, response)
+        if response.status == 200 and self.world.bodies.get(response.etag) != response.body:
+            raise InvariantViolation(f"{operation}: {len(response.body)} bytes that nobody wrote")
+        return response
 
     async def head(self) -> None:
-        act = self.begin(self.key(), "read")
-        self.seen(act, await self.send("HEAD", f"/{BUCKET}/{act.key}"))
+        operation = self.begin_operation(self.key(), "read")
+        self.record_read(operation, await self.send("HEAD", f"/{BUCKET}/{operation.key}"))
 
     async def delete(self) -> None:
-        act = self.begin(self.key(), "end")
-        self.end(act, await self.send("DELETE", f"/{BUCKET}/{act.key}"))
+        operation = self.begin_operation(self.key(), "delete")
+        self.record_write(operation, await self.send("DELETE", f"/{BUCKET}/{operation.key}"))
 
     async def delete_many(self) -> None:
         await self.delete_keys(self.random.sample(self.world.keys, 2))
 
     async def delete_keys(self, keys: list[str]) -> None:
         """Delete the keys with one DeleteObjects request."""
-        acts = [self.begin(key, "end") for key in keys]
+        operations = [self.begin_operation(key, "delete") for key in keys]
         listed = "".join(f"<Object><Key>{key}</Key></Object>" for key in keys)
         body = f"<Delete>{listed}</Delete>".encode()
-        answer = await self.send("POST", f"/{BUCKET}?delete", body, self.digest_of(body))
-        failed = set(re.findall(rb"<Error><Key>([^<]*)</Key>", answer.body))
-        for act in acts:
-            self.end(act, NOBODY if act.key.encode() in failed else answer)
+        response = await self.send("POST", f"/{BUCKET}?delete", body, self.digest_of(body))
+        failed = set(re.findall(rb"<Error><Key>([^<]*)</Key>", response.body))
+        for operation in operations:
+            self.record_write(
+                operation, NO_RESPONSE if operation.key.encode() in failed else response
+            )
 
     async def copy(self) -> None:
         source, target = self.random.sample(self.world.keys, 2)
@@ -209,46 +223,50 @@ class Client:
 
     async def copy_of(self, source: str, target: str) -> None:
         """Copy the object at `source` to `target`."""
-        read, write = self.begin(source, "read"), self.begin(target, "write")
-        answer = await self.send(
+        read, write = self.begin_operation(source, "read"), self.begin_operation(target, "write")
+        response = await self.send(
             "PUT", f"/{BUCKET}/{target}", headers={"x-amz-copy-source": f"/{BUCKET}/{source}"}
         )
-        if answer.status == 200:
-            found = re.search(rb"<ETag>(?:&quot;|\")?([0-9a-f-]+)", answer.body)
-            assert found is not None, answer.body
+        if response.status == 200:
+            found = re.search(rb"<ETag>(?:&quot;|\")?([0-9a-f-]+)", response.body)
+            assert found is not None, response.body
             read.value = write.value = etag = found[1].decode()
             if etag in self.world.bodies:  # a copy of a multipart object has a single-part ETag
                 read.choices = (etag_of_parts([self.world.bodies[etag]]),)
-            read.returned = write.returned = self._process.loop.time()
+            read.returned_at = write.returned_at = self._process.loop.time()
             return
-        if answer.code == "NoSuchKey":
-            read.value, read.returned = None, self._process.loop.time()
-            self.world.history.acts.remove(write)
+        if response.code == "NoSuchKey":
+            read.value, read.returned_at = None, self._process.loop.time()
+            self.world.history.operations.remove(write)
             return
-        self.world.history.acts.remove(read)
-        self.end(write, answer)
-        if write.unsure:
+        self.world.history.operations.remove(read)
+        self.record_write(write, response)
+        if write.is_uncertain:
             write.choices = ("?" + source,)
 
     async def list(self) -> None:
-        acts = [self.begin(key, "read") for key in self.world.keys]
-        answer = await self.send("GET", f"/{BUCKET}?list-type=2")
-        if answer.status not in (200, 404):
-            for act in acts:
-                self.world.history.acts.remove(act)
+        operations = [self.begin_operation(key, "read") for key in self.world.keys]
+        response = await self.send("GET", f"/{BUCKET}?list-type=2")
+        if response.status not in (200, 404):
+            for operation in operations:
+                self.world.history.operations.remove(operation)
             return
         now = self._process.loop.time()
         found = dict(
             re.findall(
                 r"<Key>([^<]*)</Key>.*?<ETag>(?:&quot;|\")?([0-9a-f-]+)",
-                answer.body.decode(),
+                response.body.decode(),
                 re.DOTALL,
             )
         )
         if not set(found) <= {*self.world.keys, LONG_KEY}:
-            raise Wrong(f"a listing names keys that nobody wrote: {sorted(found)}")
-        for act in acts:
-            act.value, act.returned, act.said = found.get(act.key), now, act.said + " list"
+            raise InvariantViolation(f"a listing names keys that nobody wrote: {sorted(found)}")
+        for operation in operations:
+            operation.value, operation.returned_at, operation.label = (
+                found.get(operation.key),
+                now,
+                operation.label + " list",
+            )
 
     async def rename(self) -> None:
         """Rename a random object to another random key."""
@@ -259,24 +277,24 @@ class Client:
         """Rename `source` to `target`, on condition that it still has the ETag that a HEAD
         returned.
         """
-        look = self.begin(source, "read")
-        answer = await self.send("HEAD", f"/{BUCKET}/{source}")
-        self.seen(look, answer)
-        if answer.status != 200:
+        read = self.begin_operation(source, "read")
+        response = await self.send("HEAD", f"/{BUCKET}/{source}")
+        self.record_read(read, response)
+        if response.status != 200:
             return
-        etag = answer.etag
-        end = self.begin(source, "end", needs=etag)
-        write = self.begin(target, "write", value=etag)
+        etag = response.etag
+        end = self.begin_operation(source, "delete", precondition=etag)
+        write = self.begin_operation(target, "write", value=etag)
         headers = {
             "x-amz-rename-source": f"/{source}",
             "x-amz-rename-source-if-match": f'"{etag}"',
         }
-        answer = await self.send("PUT", f"/{BUCKET}/{target}?renameObject", b"", headers)
-        self.end(end, answer)
-        if end.refused:
-            self.world.history.acts.remove(write)
+        response = await self.send("PUT", f"/{BUCKET}/{target}?renameObject", b"", headers)
+        self.record_write(end, response)
+        if end.is_rejected:
+            self.world.history.operations.remove(write)
         else:
-            self.end(write, answer)
+            self.record_write(write, response)
 
     async def get_slowly(self) -> None:
         """Either replace the large object or read it slowly, so that reads race with
@@ -287,9 +305,11 @@ class Client:
             self.world.bodies[etag_of(body)] = body
             await self.send("PUT", f"/{BUCKET}/{LONG_KEY}", body)
             return
-        answer = await self.send("GET", f"/{BUCKET}/{LONG_KEY}", pace=self.random.uniform(0.0, 4.0))
-        if answer.status == 200 and self.world.bodies.get(answer.etag) != answer.body:
-            raise Wrong(f"{LONG_KEY}: {len(answer.body)} bytes that nobody wrote")
+        response = await self.send(
+            "GET", f"/{BUCKET}/{LONG_KEY}", pace=self.random.uniform(0.0, 4.0)
+        )
+        if response.status == 200 and self.world.bodies.get(response.etag) != response.body:
+            raise InvariantViolation(f"{LONG_KEY}: {len(response.body)} bytes that nobody wrote")
 
     async def upload(self) -> None:
         await uploads.upload_alone(self)

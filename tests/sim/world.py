@@ -25,16 +25,16 @@ from placement.membership.records import DRIVES, DriveRecord, decode
 from placement.metastore.interface import Put, Range, Txn, prefix_end
 from placement.schemes import Scheme
 from tests.sim.buckets import Version, make_bucket, make_versioned
-from tests.sim.client import Answer
+from tests.sim.client import Response
 from tests.sim.disks import Disk
 from tests.sim.etcd import Etcd, EtcdClient
 from tests.sim.ledger import Ledger
 from tests.sim.loop import InlineExecutor, Process, VirtualLoop
-from tests.sim.members import OWNER, GatewayLife, KeeperLife, NodeLife, connect
-from tests.sim.model import History, Wrong
+from tests.sim.members import OWNER, SimGateway, SimKeeper, SimNode, connect
+from tests.sim.model import History, InvariantViolation
 from tests.sim.network import Network
+from tests.sim.profiles import PROFILES, profile_of
 from tests.sim.quotas import make_limited
-from tests.sim.tilt import TILTS, tilt_of
 from tests.sim.uploads import Upload
 from tests.sim.workload import Client, pause
 
@@ -67,7 +67,7 @@ def shape_of(seed: int, operations: int) -> Shape:
     nodes, drives, k, m = chosen.choice(
         [(4, 1, 2, 1), (4, 1, 2, 2), (5, 1, 2, 2), (6, 1, 4, 2), (3, 2, 2, 1), (4, 2, 3, 2)]
     )
-    fewest, most = tilt_of(seed).keys
+    fewest, most = profile_of(seed).keys
     return Shape(
         nodes=nodes,
         drives_per_node=drives,
@@ -87,7 +87,7 @@ class World:
     def __init__(
         self,
         loop: VirtualLoop,
-        folder: Path,
+        directory: Path,
         seed: int,
         operations: int,
         shape: Shape | None = None,
@@ -95,34 +95,34 @@ class World:
         self.loop = loop
         self.seed = seed
         self.shape = shape or shape_of(seed, operations)
-        self.tilt = tilt_of(seed)
+        self.profile = profile_of(seed)
         self.partitions = PARTITIONS
         self.random = random.Random(f"world {seed}")
         self.network = Network(loop)
         self.etcd = Etcd(self.process("etcd"), self.network)
         self.ledger = Ledger(self)
-        self.etcd.applied = self.ledger.applied
-        self.folder = folder
+        self.etcd.on_applied = self.ledger.check_transaction
+        self.directory = directory
         self.disks: dict[str, Disk] = {}
         self.mounts: dict[str, list[str]] = {}
         """The names of the disks on each host."""
         self.boots: collections.Counter[str] = collections.Counter()
-        self.nodes: dict[str, NodeLife] = {}
-        self.gateways: list[GatewayLife] = []
-        self.keepers: list[KeeperLife] = []
+        self.nodes: dict[str, SimNode] = {}
+        self.gateways: list[SimGateway] = []
+        self.keepers: list[SimKeeper] = []
         self.keeper_count = 2
         self.observer: Clients
         """The clients of a process that no fault affects. Checks use them to inspect the
         cluster.
         """
         self.grace_seconds = 40.0
-        self.waits_for_tombstones = seed // len(TILTS) % 5 == 0
+        self.waits_for_tombstones = seed // len(PROFILES) % 5 == 0
         """Whether the run also waits for garbage entries to expire, which doubles its duration."""
-        self.presumes = seed // len(TILTS) % 4 == 2
+        self.assumes_new_keys = seed // len(PROFILES) % 4 == 2
         """Whether gateways assume that every key is new, so that writes start without a lookup."""
-        self.quiet_seconds = 0.0
+        self.settle_seconds = 0.0
         """The time limit for the cluster to settle."""
-        self.sweep_seconds = self.tilt.sweep_seconds
+        self.sweep_seconds = self.profile.sweep_seconds
         self.keys = [f"k{number}" for number in range(self.shape.keys)]
         self.bodies: dict[str, bytes] = {}
         self.history = History()
@@ -130,13 +130,13 @@ class World:
         """The uploads that several clients share."""
         self.versions: list[Version] = []
         self.gateway_starts: list[float] = []
-        self.unsure_of_quota: list[tuple[float, int]] = []
+        self.uncertain_quota_writes: list[tuple[float, int]] = []
         """The time and size of each write under a quota whose outcome is unknown."""
         self.remaking = False
         self.remade_at: list[float] = []
         """The times at which the bucket was deleted and recreated."""
         self.operations = 0
-        self.answers: collections.Counter[int] = collections.Counter()
+        self.status_counts: collections.Counter[int] = collections.Counter()
         self.faults: collections.Counter[str] = collections.Counter()
         self.problems: list[str] = []
         self.journal: list[str] = []
@@ -144,13 +144,13 @@ class World:
     def process(self, name: str) -> Process:
         return Process(self.seed, name, self.loop)
 
-    def say(self, text: str) -> None:
+    def log_event(self, text: str) -> None:
         self.journal.append(f"{self.loop.time():9.3f} {text}")
 
-    def note_answer(self, method: str, path: str, answer: Answer) -> None:
-        self.answers[answer.status] += 1
-        if answer.status >= 500 and (answer.status != 503 or answer.is_lost):
-            self.problems.append(f"{method} {path} returned {answer.status} {answer.code}")
+    def record_response(self, method: str, path: str, response: Response) -> None:
+        self.status_counts[response.status] += 1
+        if response.status >= 500 and (response.status != 503 or response.is_lost):
+            self.problems.append(f"{method} {path} returned {response.status} {response.code}")
 
     # -- setup -----------------------------------------------------------------------------------
 
@@ -168,15 +168,15 @@ class World:
         for node in self.nodes.values():
             await node.ready
         client = EtcdClient(self.etcd, self.process("operator"))
-        new = first_map(await self.registered(), shape.scheme, self.partitions)
+        new = first_map(await self.registered_drives(), shape.scheme, self.partitions)
         assert await MapStore(client).replace(new, 0)
         await client.txn(Txn((), (Put(keys.account(OWNER.account_id), encode(_account())),)))
         for number in range(shape.gateways):
-            self.gateways.append(self.gateway(number))
+            self.gateways.append(self.start_gateway(number))
         for number in range(self.keeper_count):
-            self.keepers.append(self.keeper(number))
-        for life in self.gateways:
-            await life.ready
+            self.keepers.append(self.start_keeper(number))
+        for instance in self.gateways:
+            await instance.ready
         self.observer = await connect(self.process("observer"), self.network, self.etcd)
         self.observer.topology._tasks[1].cancel()  # the observer does not poll nodes
         maker = Client(self, self.process("maker"))
@@ -184,20 +184,20 @@ class World:
         await make_versioned(maker)
         await make_limited(maker)
 
-    async def registered(self) -> list[DriveRecord]:
+    async def registered_drives(self) -> list[DriveRecord]:
         found = await self.etcd.store.range(Range(DRIVES, prefix_end(DRIVES)))
         return [decode(DriveRecord, kv.value) for kv in found.kvs]
 
     def add_disk(self, host: str) -> str:
         name = f"drive{len(self.disks)}"
-        self.disks[name] = Disk(self.folder, self.random.randrange(1 << 40), name)
+        self.disks[name] = Disk(self.directory, self.random.randrange(1 << 40), name)
         self.mounts[host].append(name)
         return name
 
     def start_node(self, host: str) -> None:
         """Start a new node process on `host`. The boot ID changes only after a power cut."""
         run = f"{host} run {self.random.randrange(1 << 30)}".encode()
-        self.nodes[host] = NodeLife(
+        self.nodes[host] = SimNode(
             self.process(host),
             self.network,
             self.etcd,
@@ -208,14 +208,14 @@ class World:
             ledger=self.ledger,
         )
 
-    def gateway(self, number: int) -> GatewayLife:
+    def start_gateway(self, number: int) -> SimGateway:
         process = self.process(f"gateway{number}")
         self.gateway_starts.append(self.loop.time())
-        return GatewayLife(process, self.network, self.etcd, presumes=self.presumes)
+        return SimGateway(process, self.network, self.etcd, assumes_new_keys=self.assumes_new_keys)
 
-    def keeper(self, number: int) -> KeeperLife:
+    def start_keeper(self, number: int) -> SimKeeper:
         process = self.process(f"keeper{number}")
-        return KeeperLife(
+        return SimKeeper(
             process,
             self.network,
             self.etcd,
@@ -224,9 +224,9 @@ class World:
         )
 
     def disk_of(self, drive: DriveId) -> Disk | None:
-        for life in self.nodes.values():
-            if life.node is not None and drive in life.node._drives:
-                return self.disks[life.node._drives[drive].root.strip("/")]
+        for instance in self.nodes.values():
+            if instance.node is not None and drive in instance.node._drives:
+                return self.disks[instance.node._drives[drive].root.strip("/")]
         return None
 
     # -- workload --------------------------------------------------------------------------------
@@ -242,7 +242,7 @@ class World:
             process = self.process(f"client{number}")
             caller = Client(self, process)
             while self.operations < self.shape.operations or sum(self.faults.values()) < FAULTS_MIN:
-                await caller.act()
+                await caller.make_random_call()
                 if self.operations >= self.checked_at + CHECK_OPERATIONS:
                     self.checked_at = self.operations
                     check(self)
@@ -252,12 +252,14 @@ class World:
             for number in range(self.shape.clients):
                 group.create_task(client(number))
 
-    async def until(self, what: str, test: object, seconds: float) -> None:
+    async def wait_until(self, what: str, test: object, seconds: float) -> None:
         """Poll `test` until it returns None, and fail with its last reason after `seconds`."""
         end = self.loop.time() + seconds
-        while (why := await test()) is not None:  # type: ignore[operator]
+        while (reason := await test()) is not None:  # type: ignore[operator]
             if self.loop.time() > end:
-                raise Wrong(f"timed out after {seconds:.0f} s waiting until {what}: {why}")
+                raise InvariantViolation(
+                    f"timed out after {seconds:.0f} s waiting until {what}: {reason}"
+                )
             await asyncio.sleep(2.0)
 
 
@@ -271,7 +273,7 @@ def _account() -> AccountRecord:
     )
 
 
-class _Complaints(logging.Handler):
+class _FailOnLoggedException(logging.Handler):
     """A log handler that fails the run for every exception that is logged as an error."""
 
     def __init__(self, world: World) -> None:
@@ -291,10 +293,10 @@ def prepare(world: World) -> None:
     gc.disable()  # the process exits after the seed
     gateway.objects.store.ThreadPoolExecutor = InlineExecutor  # type: ignore[attr-defined,assignment]
     gateway.objects.topology.POLL_SECONDS = POLL_SECONDS
-    ops.keeper.gc.garbage.GRACE_SECONDS = world.tilt.garbage_seconds
+    ops.keeper.gc.garbage.GRACE_SECONDS = world.profile.garbage_seconds
     ops.keeper.gc.orphan_rules.RETENTION_HOURS = 0.0  # the hardest case for slow commits
     storage_node.drive.supervisor.WRITE_BACK_TICK_SECONDS = TICK_SECONDS
     storage_node.drive.supervisor.MAINTENANCE_TICKS = 2
     root = logging.getLogger()
-    root.handlers[:] = [_Complaints(world)]
+    root.handlers[:] = [_FailOnLoggedException(world)]
     root.setLevel(logging.ERROR)

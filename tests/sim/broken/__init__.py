@@ -1,6 +1,16 @@
 """Mutations that each disable one correctness rule. A scenario or seed must detect every one."""
 
 from tests.sim.broken import drives, health, metadata, quotas, shards, uploads
-from tests.sim.broken.registry import DRIVE, RULES, Rule
+from tests.sim.broken.registry import MUTATIONS, SINGLE_DRIVE, Mutation
 
-__all__ = ["DRIVE", "RULES", "Rule", "drives", "health", "metadata", "quotas", "shards", "uploads"]
+__all__ = [
+    "MUTATIONS",
+    "SINGLE_DRIVE",
+    "Mutation",
+    "drives",
+    "health",
+    "metadata",
+    "quotas",
+    "shards",
+    "uploads",
+]

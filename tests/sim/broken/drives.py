@@ -15,16 +15,16 @@ from storage_node.drive.committer import Committer
 from storage_node.drive.health import DriveHealth
 from storage_node.drive.probe import DriveProbe
 from storage_node.formats.segment_record import ALIGNMENT, ScannedRecord
-from tests.sim.broken.registry import DRIVE, rule
+from tests.sim.broken.registry import SINGLE_DRIVE, mutation
 
 
-@rule("a drive verifies its identity before it acknowledges a write", DRIVE)
-def drives_are_not_proven(world: object) -> None:
+@mutation("a drive verifies its identity before it acknowledges a write", SINGLE_DRIVE)
+def drive_identity_is_not_verified(world: object) -> None:
     """Acknowledge writes to a drive whose directory has been removed."""
     DriveProbe.verify = lambda self: not self._health.has_failed
 
 
-@rule("a failed flush is never retried", DRIVE)
+@mutation("a failed flush is never retried", SINGLE_DRIVE)
 def failed_flushes_are_retried(world: object) -> None:
     """Retry a failed flush. The retry succeeds although the data is lost."""
     flush_all = Committer._flush_all
@@ -42,7 +42,7 @@ def failed_flushes_are_retried(world: object) -> None:
     Committer._flush_all = again
 
 
-@rule("recovery continues after a corrupt record", DRIVE)
+@mutation("recovery continues after a corrupt record", SINGLE_DRIVE)
 def recovery_stops_at_bad_records(world: object) -> None:
     """Stop scanning a segment at the first corrupt record."""
     scan = storage_node.drive.recovery.scan_segment
@@ -61,12 +61,12 @@ def recovery_stops_at_bad_records(world: object) -> None:
     storage_node.drive.segment_replay.scan_segment = until_bad
 
 
-@rule("only directories under --drives are adopted when empty", DRIVE)
-def empty_folders_are_adopted(world: object) -> None:
+@mutation("only directories under --drives are adopted when empty", SINGLE_DRIVE)
+def empty_directories_are_adopted(world: object) -> None:
     """Give a new identity to an explicitly configured drive that comes back empty."""
     identify = storage_node.drive.supervisor.identify
 
-    def adopt(files: Any, randomness: Any, folder: Any) -> Any:
-        return identify(files, randomness, dataclasses.replace(folder, may_adopt=True))
+    def adopt(files: Any, randomness: Any, directory: Any) -> Any:
+        return identify(files, randomness, dataclasses.replace(directory, may_adopt=True))
 
     storage_node.drive.supervisor.identify = adopt

@@ -8,10 +8,10 @@ detect.
 from ops.canary.canary import Canary
 from ops.canary.result import CanaryResult
 from ops.health import assess
-from tests.sim.broken.registry import rule
+from tests.sim.broken.registry import mutation
 
 
-@rule("the claimed tolerance is not above the real one", "fair")
+@mutation("the claimed tolerance is not above the real one", "fair")
 def tolerance_ignores_offline_drives(world):
     """Always report the scheme's full tolerance."""
     tolerance_of = assess.tolerance_of
@@ -23,13 +23,13 @@ def tolerance_ignores_offline_drives(world):
     assess.tolerance_of = promised
 
 
-@rule("health reports working reads only while every object is readable", "fair")
+@mutation("health reports working reads only while every object is readable", "fair")
 def unreadable_objects_are_ignored(world):
     """Report neither offline drives nor the keeper's count of unreadable objects."""
     assess.readability_problems = lambda *_, **__: ()
 
 
-@rule("a failing canary means that the state is not ok", "fair")
+@mutation("a failing canary means that the state is not ok", "fair")
 def the_canary_is_ignored(world):
     """Base health only on what etcd, the nodes and the keeper report."""
     Canary.result = lambda self: CanaryResult()

@@ -38,13 +38,13 @@ from placement.ids import BucketId
 from placement.metastore.interface import KeyValue, Put, Range, RangeResult, Txn
 from storage_node.formats.metadata_mark import MetadataMark
 from storage_node.formats.shard import ShardEnvelope
-from tests.sim.broken.registry import ALWAYS, Nothing, always, rule
+from tests.sim.broken.registry import ALWAYS, NeverRaised, always, mutation
 from tests.sim.world import World
 
 # -- reads check the bucket ----------------------------------------------------------------------
 
 
-@rule("GET and HEAD read the bucket's key with the object", "buckets")
+@mutation("GET and HEAD read the bucket's key with the object", "buckets")
 def stale_buckets_are_read(world: World) -> None:
     """Make reads trust the cached bucket."""
 
@@ -57,7 +57,7 @@ def stale_buckets_are_read(world: World) -> None:
     Metadata.lookup = lookup
 
 
-@rule("LIST reads the bucket's key with its page", "buckets")
+@mutation("LIST reads the bucket's key with its page", "buckets")
 def stale_buckets_are_listed(world: World) -> None:
     """Make listings trust the cached bucket."""
 
@@ -71,40 +71,40 @@ def stale_buckets_are_listed(world: World) -> None:
     Metadata.bucket, Metadata.snapshot = bucket, snapshot
 
 
-@rule("the absence of a bucket is never cached", "buckets")
-def absent_buckets_are_remembered(world: World) -> None:
+@mutation("the absence of a bucket is never cached", "buckets")
+def absent_buckets_are_cached(world: World) -> None:
     """Cache that a bucket does not exist until the watch reports a change."""
     remember, changed, read = Buckets.cache_entry, Buckets.invalidate, Buckets.read_unchecked
     absent: dict[int, set[str]] = {}
 
-    def noting(self: Buckets, name: str, found: Any) -> BucketEntry:
+    def cache_entry(self: Buckets, name: str, found: Any) -> BucketEntry:
         if found is None:
             absent.setdefault(id(self), set()).add(name)
         else:
             absent.get(id(self), set()).discard(name)
         return remember(self, name, found)
 
-    def told(self: Buckets, key: bytes) -> None:
+    def invalidate(self: Buckets, key: bytes) -> None:
         absent.get(id(self), set()).discard(key[len(keys.BUCKETS) :].decode())
         changed(self, key)
 
     def unless_absent(method: Any) -> Any:
-        async def asked(self: Buckets, name: str) -> BucketEntry:
+        async def get(self: Buckets, name: str) -> BucketEntry:
             if name in absent.get(id(self), ()):
                 raise NoSuchBucket(name)
             entry: BucketEntry = await method(self, name)
             return entry
 
-        return asked
+        return get
 
-    Buckets.cache_entry, Buckets.invalidate = noting, told
+    Buckets.cache_entry, Buckets.invalidate = cache_entry, invalidate
     Buckets.get_cached_or_read, Buckets.read_unchecked = (
         unless_absent(Buckets.get_cached_or_read),
         unless_absent(read),
     )
 
 
-@rule("a commit requires that its bucket is unchanged", "buckets")
+@mutation("a commit requires that its bucket is unchanged", "buckets")
 def commits_ignore_the_bucket(world: World) -> None:
     """Commit objects to a bucket that may have been deleted."""
     BucketEntry.unchanged = property(always)
@@ -113,7 +113,7 @@ def commits_ignore_the_bucket(world: World) -> None:
 # -- replaced records ----------------------------------------------------------------------------
 
 
-@rule("a commit requires that the record it replaces is unchanged", "lost answers")
+@mutation("a commit requires that the record it replaces is unchanged", "lost responses")
 def commits_ignore_what_they_replace(world: World) -> None:
     """Let both of two racing conditional writes succeed."""
     gateway.metadata.objects.commits.unchanged = always
@@ -122,7 +122,7 @@ def commits_ignore_what_they_replace(world: World) -> None:
 # -- groups, references, garbage -----------------------------------------------------------------
 
 
-@rule("a copy writes its group reference in the transaction that commits it", "copies")
+@mutation("a copy writes its group reference in the transaction that commits it", "copies")
 def copies_leave_no_references(world: World) -> None:
     """Omit the reference that shows the garbage collector that a copy uses the group."""
     replace = gateway.metadata.transactions.blob_groups.replace_writes
@@ -137,7 +137,7 @@ def copies_leave_no_references(world: World) -> None:
     gateway.metadata.transactions.blob_groups.replace_writes = unreferenced
 
 
-@rule("a copy requires that its source is unchanged", "copies")
+@mutation("a copy requires that its source is unchanged", "copies")
 def copies_ignore_their_source(world: World) -> None:
     """Commit a copy even if its source was deleted and its group claimed in the meantime."""
     commit, unchanged = Commits.commit, gateway.metadata.objects.commits.unchanged
@@ -157,7 +157,7 @@ def copies_ignore_their_source(world: World) -> None:
     )
 
 
-def _claim_by(claim: Any) -> None:
+def _replace_claim(claim: Any) -> None:
     for module in (
         ops.keeper.gc.garbage,
         ops.keeper.gc.orphan_search,
@@ -167,20 +167,22 @@ def _claim_by(claim: Any) -> None:
         module.claim = claim
 
 
-@rule("a group is claimed before it is deleted", "copies")
+@mutation("a group is claimed before it is deleted", "copies")
 def garbage_is_not_claimed(world: World) -> None:
     """Delete a queued group without checking whether a copy uses it."""
 
-    async def grab(metastore: Any, group: bytes, owner_key: bytes, *, now_ms: int) -> Txn:
+    async def claim_unconditionally(
+        metastore: Any, group: bytes, owner_key: bytes, *, now_ms: int
+    ) -> Txn:
         entry = GarbageRecord(
             commit_id=b"", queued_ms=now_ms, group=group, owner_key=owner_key, claimed=True
         )
         return Txn((), (Put(keys.garbage(group), encode(entry)),))
 
-    ops.keeper.gc.garbage.claim = grab
+    ops.keeper.gc.garbage.claim = claim_unconditionally
 
 
-@rule("the sweep claims a group before it deletes it", "late commits")
+@mutation("the sweep claims a group before it deletes it", "late commits")
 def the_sweep_does_not_claim(world: World) -> None:
     """Make the sweep delete groups without a record, even if their commit is in flight."""
 
@@ -192,13 +194,13 @@ def the_sweep_does_not_claim(world: World) -> None:
     ops.keeper.gc.orphan_search.claim = nothing
 
 
-@rule("the transaction that removes a record queues its group as garbage", "power")
-def nothing_is_queued(world: World) -> None:
+@mutation("the transaction that removes a record queues its group as garbage", "power")
+def garbage_is_not_queued(world: World) -> None:
     """Leave the shards of replaced and deleted objects to the sweep."""
     gateway.metadata.transactions.blob_groups.release_writes = lambda *ignored: ()
 
 
-@rule("a shard's header names its group and owner record", "fair")
+@mutation("a shard's header names its group and owner record", "fair")
 def shards_name_no_owner(world: World) -> None:
     """Write shards whose header names an owner record that does not exist."""
     envelopes = ObjectStore._envelopes
@@ -209,7 +211,7 @@ def shards_name_no_owner(world: World) -> None:
     ObjectStore._envelopes = unowned
 
 
-@rule("the sweep keeps metadata snapshots", "power")
+@mutation("the sweep keeps metadata snapshots", "power")
 def snapshots_are_swept(world: World) -> None:
     """Treat every blob that no object refers to as an orphan, including metadata snapshots."""
     is_named = OrphanSearch._refers_to_blob
@@ -231,7 +233,7 @@ def snapshots_are_swept(world: World) -> None:
     ops.keeper.gc.orphan_search.claim_snapshot_part = claimed
 
 
-@rule("a claim checks that the group has no references", "copies")
+@mutation("a claim checks that the group has no references", "copies")
 def claims_ignore_references(world: World) -> None:
     """Treat a group as unused as soon as its original owner record is removed."""
     claim = gateway.metadata.transactions.blob_groups.claim
@@ -249,29 +251,33 @@ def claims_ignore_references(world: World) -> None:
                 for request, result in zip(requests, found, strict=True)
             ]
 
-    async def blind(metastore: Any, group: bytes, owner_key: bytes, *, now_ms: int) -> Txn | None:
+    async def claim_without_references(
+        metastore: Any, group: bytes, owner_key: bytes, *, now_ms: int
+    ) -> Txn | None:
         txn = await claim(Unreferenced(metastore), group, owner_key, now_ms=now_ms)
         if txn is None:
             return None
         compares = [c for c in txn.compares if not c.key.startswith(keys.REFERENCES)]
         return Txn(tuple(compares), txn.success)
 
-    _claim_by(blind)
+    _replace_claim(claim_without_references)
 
 
-@rule("a claim requires that the records it read are unchanged", "late commits")
+@mutation("a claim requires that the records it read are unchanged", "late commits")
 def claims_compare_nothing(world: World) -> None:
     """Let a claim succeed although the group came into use after the claim read its records."""
     claim = gateway.metadata.transactions.blob_groups.claim
 
-    async def bold(metastore: Any, group: bytes, owner_key: bytes, *, now_ms: int) -> Txn | None:
+    async def claim_without_compares(
+        metastore: Any, group: bytes, owner_key: bytes, *, now_ms: int
+    ) -> Txn | None:
         txn = await claim(metastore, group, owner_key, now_ms=now_ms)
         return None if txn is None else Txn((), txn.success)
 
-    _claim_by(bold)
+    _replace_claim(claim_without_compares)
 
 
-@rule("a group's first commit requires that the group is unclaimed", "late commits")
+@mutation("a group's first commit requires that the group is unclaimed", "late commits")
 def first_commits_ignore_claims(world: World) -> None:
     """Let a slow write commit although the sweep has claimed its group."""
     gateway.metadata.transactions.blob_groups.first_commit_compare = always
@@ -280,17 +286,17 @@ def first_commits_ignore_claims(world: World) -> None:
 # -- restored metadata ---------------------------------------------------------------------------
 
 
-@rule(
+@mutation(
     "garbage collection and the sweep stay off until an operator confirms restored metadata",
     "power",
 )
-def reclaiming_does_not_wait_for_an_operator(world: World) -> None:
+def restored_metadata_needs_no_confirmation(world: World) -> None:
     """Delete blobs that restored metadata does not refer to, without waiting for confirmation."""
     BackgroundJobs._once_confirmed = lambda self, work: work
 
 
-@rule("nothing is deleted if the metadata is older than metadata seen earlier", "power")
-def the_age_of_the_metadata_is_not_compared(world: World) -> None:
+@mutation("nothing is deleted if the metadata is older than metadata seen earlier", "power")
+def metadata_rollback_is_ignored(world: World) -> None:
     """Ignore that etcd was rolled back, and delete the blobs that it no longer refers to."""
     MetadataMark.is_newer_than = lambda self, present: False
 
@@ -298,15 +304,15 @@ def the_age_of_the_metadata_is_not_compared(world: World) -> None:
 # -- unknown outcomes ----------------------------------------------------------------------------
 
 
-@rule("after an unknown outcome a gateway deletes no shard", "lost answers")
+@mutation("after an unknown outcome a gateway deletes no shard", "lost responses")
 def shards_are_discarded_after_unknown_outcomes(world: World) -> None:
     """Delete the shards of a write that may have been committed."""
-    gateway.objects.commit.OutcomeUnknown = Nothing
+    gateway.objects.commit.OutcomeUnknown = NeverRaised
     gateway.metadata.transactions.retry.UNKNOWN_TRIES = 2
 
 
-@rule("a retry that fails after a lost response leaves the outcome unknown", "lost answers")
-def refusals_after_lost_answers_are_believed(world: World) -> None:
+@mutation("a retry that fails after a lost response leaves the outcome unknown", "lost responses")
+def failed_retries_are_treated_as_certain(world: World) -> None:
     """Treat a failed retry as a lost race, although the first attempt may have been applied."""
     run = Transactions.run
 
@@ -317,8 +323,8 @@ def refusals_after_lost_answers_are_believed(world: World) -> None:
     Transactions.run = certain
 
 
-@rule("only the identical transaction is retried", "lost answers")
-def lost_answers_count_as_refusals(world: World) -> None:
+@mutation("only the identical transaction is retried", "lost responses")
+def lost_responses_count_as_failures(world: World) -> None:
     """Treat a lost response as a failure, so that the transaction is rebuilt from current state."""
 
     async def once(self: Transactions, txn: Txn, carrier: Any = None) -> TxnOutcome:
@@ -331,10 +337,11 @@ def lost_answers_count_as_refusals(world: World) -> None:
     Transactions.run = once
 
 
-@rule(
-    "a garbage entry with the write's commit ID proves that the write was committed", "lost answers"
+@mutation(
+    "a garbage entry with the write's commit ID proves that the write was committed",
+    "lost responses",
 )
-def ended_commits_are_not_recognised(world: World) -> None:
+def replaced_commits_are_not_recognized(world: World) -> None:
     """Treat a first attempt that was applied and then replaced as not applied."""
 
     async def was_committed(
@@ -346,39 +353,43 @@ def ended_commits_are_not_recognised(world: World) -> None:
     VersionCommits.was_committed = was_committed
 
 
-@rule("a group that is in use, or that any record has released, was committed", "lost answers")
-def groups_that_moved_on_are_not_recognised(world: World) -> None:
+@mutation(
+    "a group that is in use, or that any record has released, was committed", "lost responses"
+)
+def shared_groups_do_not_prove_commits(world: World) -> None:
     """Accept only the record itself, or its own garbage entry, as proof of a commit."""
     gateway.metadata.transactions.blob_groups.proves_commit = lambda ended, record, is_new: (
         ended.commit_id == record.commit_id
     )
 
 
-@rule("garbage entries outlive the longest retry", "late commits")
-def garbage_is_forgotten_at_once(world: World) -> None:
+@mutation("garbage entries outlive the longest retry", "late commits")
+def garbage_entries_expire_at_once(world: World) -> None:
     """Remove a garbage entry as soon as its shards are deleted."""
     ops.keeper.gc.garbage.RETENTION_SECONDS = 0.0
     WriteWindowTracker.closed_since = lambda self, revision: True
 
 
-@rule("a first commit requires that the write window of its shards is still open", "late commits")
+@mutation(
+    "a first commit requires that the write window of its shards is still open", "late commits"
+)
 def commits_ignore_their_window(world: World) -> None:
     """Let a write commit after the sweep has deleted its shards and its claim has expired."""
     Topology.window_compare = property(always)
     Topology.is_open = lambda self, window: True
 
 
-@rule(
+@mutation(
     "a claim stays until all write windows that were open at its creation are closed",
     "late commits",
 )
-def claims_are_forgotten_in_open_windows(world: World) -> None:
+def claims_expire_in_open_windows(world: World) -> None:
     """Remove a claim after the retention time, even if a write window is still open."""
     WriteWindowTracker.closed_since = lambda self, revision: True
 
 
-@rule("a copy to a new key requires that its group's garbage entry is unchanged", "copies")
-def copies_may_come_twice(world: World) -> None:
+@mutation("a copy to a new key requires that its group's garbage entry is unchanged", "copies")
+def duplicate_copies_are_applied(world: World) -> None:
     """Let a copy apply whenever its source is unchanged and its target does not exist."""
 
     async def nothing(*ignored: Any) -> tuple[()]:
@@ -387,10 +398,10 @@ def copies_may_come_twice(world: World) -> None:
     gateway.metadata.transactions.blob_groups.replay_guard = nothing
 
 
-@rule(
+@mutation(
     "a transaction that creates a record cannot be replayed after the record is deleted", "buckets"
 )
-def what_ended_may_begin_again(world: World) -> None:
+def duplicates_recreate_deleted_records(world: World) -> None:
     """Let a duplicate transaction recreate a deleted bucket, upload or account."""
 
     async def nothing(*ignored: Any) -> Any:
@@ -403,7 +414,7 @@ def what_ended_may_begin_again(world: World) -> None:
     )
 
 
-@rule("a copy requires that its write window is open, because garbage entries expire", "copies")
+@mutation("a copy requires that its write window is open, because garbage entries expire", "copies")
 def copies_ignore_the_window(world: World) -> None:
     """Let a duplicate recreate a deleted copy once the copy's garbage entry has expired."""
     for_once = gateway.metadata.transactions.blob_groups.replay_guard
@@ -414,30 +425,32 @@ def copies_ignore_the_window(world: World) -> None:
     gateway.metadata.transactions.blob_groups.replay_guard = whenever
 
 
-@rule(
+@mutation(
     "after its write window closes, a commit that left no trace has an unknown outcome",
-    "lost answers",
+    "lost responses",
 )
-def closed_windows_tell_all(world: World) -> None:
+def closed_windows_are_treated_as_open(world: World) -> None:
     """Assume that a commit that left no trace was never applied, and apply it again."""
     gateway.metadata.transactions.blob_groups.is_window_open = lambda window, found: True
 
 
-@rule(
-    "a delete with a lost response counts as applied only if the object is absent", "lost answers"
+@mutation(
+    "a delete with a lost response counts as applied only if the object is absent", "lost responses"
 )
-def deletes_are_settled_by_their_successors(world: World) -> None:
+def overwrites_count_as_deletes(world: World) -> None:
     """Treat a delete with a lost response as applied if the object was overwritten."""
 
-    async def settle(self: Any, ending: Any) -> bool:
-        (found,) = await self._metastore.get_many([ending.record_key])
-        return found is None or found.mod_revision != ending.mod_revision
+    async def settle(self: Any, target: Any) -> bool:
+        (found,) = await self._metastore.get_many([target.record_key])
+        return found is None or found.mod_revision != target.mod_revision
 
     Commits._was_deleted = settle
 
 
-@rule("a failure is not reported while an earlier attempt may still be applied", "lost answers")
-def refusals_are_told_though_a_sending_is_on_its_way(world: World) -> None:
+@mutation(
+    "a failure is not reported while an earlier attempt may still be applied", "lost responses"
+)
+def failures_are_reported_with_an_attempt_in_flight(world: World) -> None:
     """Report a write as rejected although its first attempt may still be applied."""
     gateway.metadata.transactions.retry._is_permanent = always
 
@@ -445,8 +458,8 @@ def refusals_are_told_though_a_sending_is_on_its_way(world: World) -> None:
 # -- identities ----------------------------------------------------------------------------------
 
 
-@rule("cached identities expire", "buckets")
-def identities_do_not_age(world: World) -> None:
+@mutation("cached identities expire", "buckets")
+def cached_identities_never_expire(world: World) -> None:
     """Cache an identity until the watch reports a change."""
     gateway.metadata.identities.accounts.IDENTITY_AGE_SECONDS_MAX = float("inf")
 
@@ -454,7 +467,7 @@ def identities_do_not_age(world: World) -> None:
 # -- order ---------------------------------------------------------------------------------------
 
 
-@rule("versions of a key are ordered by sequence, not by clock", "versions")
+@mutation("versions of a key are ordered by sequence, not by clock", "versions")
 def versions_are_ordered_by_the_clock(world: World) -> None:
     """Order versions by the wall clocks of the gateways that wrote them."""
     stamp = gateway.metadata.objects.version_commits.new_stamp
@@ -466,7 +479,7 @@ def versions_are_ordered_by_the_clock(world: World) -> None:
     gateway.metadata.objects.version_commits.is_valid_stamp = lambda *ignored, **named: True
 
 
-@rule("the backlog of garbage is bounded", "copies")
+@mutation("the backlog of garbage is bounded", "copies")
 def garbage_grows_without_bound(world: World) -> None:
     """Never throttle overwrites, however long the garbage backlog is."""
     gateway.domain.storage.garbage_backlog.delay_seconds = lambda waiting, slowed, most: 0.0

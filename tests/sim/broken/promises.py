@@ -19,9 +19,9 @@ class Promise:
     that covers it instead.
     """
 
-    sentence: str
-    rules: tuple[str, ...] = ()
-    otherwise: str = ""
+    rule: str
+    mutations: tuple[str, ...] = ()
+    exemption: str = ""
 
 
 PROMISES = (
@@ -30,8 +30,8 @@ PROMISES = (
         "GET, HEAD, LIST and commits check the bucket's key together with the object",
         ("stale_buckets_are_read", "stale_buckets_are_listed", "commits_ignore_the_bucket"),
     ),
-    Promise("the absence of a bucket is never cached", ("absent_buckets_are_remembered",)),
-    Promise("cached identities expire", ("identities_do_not_age",)),
+    Promise("the absence of a bucket is never cached", ("absent_buckets_are_cached",)),
+    Promise("cached identities expire", ("cached_identities_never_expire",)),
     # Groups, references, garbage
     Promise("a shard's header names its group and owner record", ("shards_name_no_owner",)),
     Promise(
@@ -41,11 +41,11 @@ PROMISES = (
     Promise("a copy requires that its source is unchanged", ("copies_ignore_their_source",)),
     Promise(
         "a transaction that removes a record queues its groups as garbage",
-        ("nothing_is_queued", "unused_parts_are_not_queued"),
+        ("garbage_is_not_queued", "unused_parts_are_not_queued"),
     ),
     Promise(
         "groups that the replacing record uses are not queued as garbage",
-        otherwise="an optimization: a group is claimed before it is deleted, and the claim sees that "
+        exemption="an optimization: a group is claimed before it is deleted, and the claim sees that "
         "the owner record uses it, so queueing it costs one read and loses nothing",
     ),
     Promise(
@@ -63,34 +63,34 @@ PROMISES = (
     # Unknown outcomes
     Promise(
         "only the identical transaction is retried",
-        ("lost_answers_count_as_refusals", "refusals_after_lost_answers_are_believed"),
+        ("lost_responses_count_as_failures", "failed_retries_are_treated_as_certain"),
     ),
     Promise(
         "a duplicate transaction does not recreate a record that has since been deleted",
         (
-            "copies_may_come_twice",
+            "duplicate_copies_are_applied",
             "copies_ignore_the_window",
-            "what_ended_may_begin_again",
+            "duplicates_recreate_deleted_records",
         ),
     ),
     Promise(
         "a garbage entry with the write's commit ID proves that the write was committed",
-        ("ended_commits_are_not_recognised", "groups_that_moved_on_are_not_recognised"),
+        ("replaced_commits_are_not_recognized", "shared_groups_do_not_prove_commits"),
     ),
     Promise(
         "garbage entries outlive the longest retry",
         (
-            "garbage_is_forgotten_at_once",
-            "claims_are_forgotten_in_open_windows",
+            "garbage_entries_expire_at_once",
+            "claims_expire_in_open_windows",
             "commits_ignore_their_window",
-            "closed_windows_tell_all",
+            "closed_windows_are_treated_as_open",
         ),
     ),
     Promise(
         "after an unknown outcome a gateway deletes no shard",
         (
             "shards_are_discarded_after_unknown_outcomes",
-            "refusals_are_told_though_a_sending_is_on_its_way",
+            "failures_are_reported_with_an_attempt_in_flight",
         ),
     ),
     # Epochs
@@ -100,23 +100,23 @@ PROMISES = (
     ),
     Promise(
         "a commit checks the map only if placement matters, and each epoch's map has its own key",
-        otherwise="an optimization: an unnecessary check only rejects a commit that would have been "
+        exemption="an optimization: an unnecessary check only rejects a commit that would have been "
         "valid",
     ),
     Promise(
         "shards placed under an older epoch are committed only if their drive order is unchanged",
-        ("renewed_wherever_they_lie",),
+        ("retried_commits_ignore_placement",),
     ),
     Promise(
         "a move misses no shard that was written under an older epoch",
-        otherwise="moves scan the metadata, and the map check in every commit fences late writes "
+        exemption="moves scan the metadata, and the map check in every commit fences late writes "
         "(ops/decisions/0014-moves-by-shard-scan.md); see commits_ignore_the_epoch",
     ),
     Promise(
         "an epoch closes only when its moves are verified",
         (
             "epochs_closed_unverified",
-            "epochs_closed_before_homes_are_known",
+            "epochs_close_before_new_drives_are_polled",
             "delete_before_a_move_is_verified",
         ),
     ),
@@ -128,7 +128,7 @@ PROMISES = (
     ),
     Promise(
         "the keeper removes damage marks before it starts a shard scan",
-        ("marks_forgotten_after_the_inventory",),
+        ("marks_are_removed_after_the_scan",),
     ),
     Promise(
         "the backlog of garbage is bounded; past the bound overwrites slow down",
@@ -144,34 +144,39 @@ PROMISES = (
         ("completions_are_not_kept",),
     ),
     Promise(
-        "a completion whose precondition fails reopens the upload", ("refused_completions_stay",)
+        "a completion whose precondition fails reopens the upload",
+        ("rejected_completions_do_not_reopen",),
     ),
-    Promise("an interrupted completion is resumed by its token", ("cut_off_completions_block",)),
+    Promise(
+        "an interrupted completion is resumed by its token", ("interrupted_completions_block",)
+    ),
     Promise(
         "the keeper reclaims parts that were not used",
         ("unused_parts_are_not_queued", "copies_keep_whole_uploads"),
     ),
     # Drives
     Promise(
-        "a drive verifies its identity before it acknowledges a write", ("drives_are_not_proven",)
+        "a drive verifies its identity before it acknowledges a write",
+        ("drive_identity_is_not_verified",),
     ),
     Promise(
-        "only directories under --drives are adopted when empty", ("empty_folders_are_adopted",)
+        "only directories under --drives are adopted when empty", ("empty_directories_are_adopted",)
     ),
     Promise("a failed flush is never retried", ("failed_flushes_are_retried",)),
     Promise("recovery continues after a corrupt record", ("recovery_stops_at_bad_records",)),
     Promise(
         "a record's checksum covers its segment and offset",
-        otherwise="stale bytes at a reused location are tested in "
+        exemption="stale bytes at a reused location are tested in "
         "tests/unit/storage_node/formats/test_segments.py",
     ),
     # Offline drives, clocks and long reads
     Promise(
-        "no drive is marked out while more than one failure domain is offline", ("put_out_in_twos",)
+        "no drive is marked out while more than one failure domain is offline",
+        ("two_hosts_are_marked_out",),
     ),
     Promise(
         "the grace period of an offline drive runs only while etcd is healthy",
-        ("absences_are_counted_unseen",),
+        ("grace_runs_during_etcd_outages",),
     ),
     Promise(
         "a drive that was marked out for being offline is marked in when it returns",
@@ -181,37 +186,37 @@ PROMISES = (
     Promise("versions are ordered by sequence", ("versions_are_ordered_by_the_clock",)),
     Promise(
         "garbage collection waits for running GETs",
-        ("garbage_does_not_wait", "long_reads_are_silent"),
+        ("garbage_does_not_wait", "long_reads_take_no_lease"),
     ),
     Promise("a GET that finds no shards reads its record again", ("records_are_not_read_again",)),
     # Restore and rebuild
     Promise(
         "drives store the cluster's ID and incarnation, and a restore increments the incarnation",
-        otherwise="tested without simulation in tests/unit/storage_node/drive/test_incarnations.py",
+        exemption="tested without simulation in tests/unit/storage_node/drive/test_incarnations.py",
     ),
     Promise(
         "garbage collection and the sweep stay off until an operator confirms restored metadata",
-        ("reclaiming_does_not_wait_for_an_operator",),
+        ("restored_metadata_needs_no_confirmation",),
     ),
     Promise(
         "metadata that is older than metadata seen earlier is treated as restored",
-        ("the_age_of_the_metadata_is_not_compared",),
+        ("metadata_rollback_is_ignored",),
     ),
     Promise(
         "a rebuild restores the latest snapshot, and reports newer shards separately",
-        otherwise="every seed ends by rebuilding the metadata from the drives (rebuild_mismatch in "
+        exemption="every seed ends by rebuilding the metadata from the drives (rebuild_mismatch in "
         "tests/sim/checks.py); newer shards are tested in tests/functional/test_rebuild.py",
     ),
     Promise("the sweep keeps metadata snapshots", ("snapshots_are_swept",)),
     # SQLite, sockets
     Promise(
         "one connection writes, no read transaction spans an await, old revisions are compacted",
-        otherwise="the simulation's metadata is in memory: tests/contract and"
+        exemption="the simulation's metadata is in memory: tests/contract and"
         " tests/unit/placement/metastore/sqlite/test_metastore_sqlite.py",
     ),
     Promise(
         "the supervisor holds the listening sockets",
-        otherwise="the simulation has no sockets: tests/unit/ops/processes/test_listening_sockets.py",
+        exemption="the simulation has no sockets: tests/unit/ops/processes/test_listening_sockets.py",
     ),
     # Invariants
     Promise(
@@ -221,12 +226,12 @@ PROMISES = (
     Promise("of two racing conditional writes one wins", ("commits_ignore_what_they_replace",)),
     Promise(
         "a delete with a lost response counts as applied only if the object is absent",
-        ("deletes_are_settled_by_their_successors",),
+        ("overwrites_count_as_deletes",),
     ),
-    Promise("bytes are checked end to end", ("answers_unchecked",)),
+    Promise("bytes are checked end to end", ("checksums_are_not_verified",)),
     Promise(
         "a read verifies that the stored record belongs to the requested shard",
-        ("places_are_believed",),
+        ("record_headers_are_not_verified",),
     ),
     Promise(
         "a blob is deleted only when all its shards name the same owner", ("one_shard_decides",)
@@ -234,7 +239,7 @@ PROMISES = (
     # Objects written at reduced width
     Promise(
         "an object written at reduced width is restored to full width",
-        ("nothing_ever_fits_again", "copies_stay_narrow"),
+        ("futile_pass_blocks_width_restoration", "copies_keep_reduced_width"),
     ),
     # Health
     Promise(

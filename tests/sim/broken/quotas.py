@@ -8,17 +8,17 @@ from typing import Any
 from gateway.domain.quotas import ZERO_USAGE, UsageAmount
 from gateway.metadata.settings.quotas import Quotas
 from ops.keeper.buckets.accounting import BucketAccounting
-from tests.sim.broken.registry import rule
+from tests.sim.broken.registry import mutation
 from tests.sim.world import World
 
 
-@rule("a write that exceeds a quota is rejected", "fair")
+@mutation("a write that exceeds a quota is rejected", "fair")
 def quotas_are_not_checked(world: World) -> None:
     """Accept every write, whatever the bucket's usage."""
     Quotas.require_room = lambda self, entry, growth: None
 
 
-@rule("a process never exceeds a quota by its own writes", "fair")
+@mutation("a process never exceeds a quota by its own writes", "fair")
 def own_writes_do_not_count(world: World) -> None:
     """Count only the usage that the keeper has published."""
 
@@ -30,7 +30,7 @@ def own_writes_do_not_count(world: World) -> None:
     Quotas._finish_write = settle
 
 
-@rule("the keeper publishes bucket usage to all gateways", "fair")
+@mutation("the keeper publishes bucket usage to all gateways", "fair")
 def usage_is_not_published(world: World) -> None:
     """Stop the keeper from publishing the usage that it counts."""
 

@@ -9,42 +9,42 @@ from placement.metastore.interface import exists
 
 ALWAYS = exists(CLUSTER)
 """A transaction condition that is always true."""
-DRIVE = "one drive"
+SINGLE_DRIVE = "one drive"
 """The profile name of mutations that the single-drive simulation detects."""
 
 
-class Nothing(Exception):
+class NeverRaised(Exception):
     """An exception that is never raised. Substituting it disables an `except` clause."""
 
 
 @dataclass(frozen=True, slots=True)
-class Rule:
-    """A patch that disables the correctness rule that `rule` states.
+class Mutation:
+    """A patch that disables the correctness rule that `mutation` states.
 
     `profile` names the kind of seed most likely to detect the mutation. `apply` patches modules and
     is never undone, so each run needs its own process.
     """
 
     name: str
-    promise: str
-    tilt: str
-    take_out: Callable[[Any], None]
+    rule: str
+    profile: str
+    apply: Callable[[Any], None]
 
 
-RULES: dict[str, Rule] = {}
+MUTATIONS: dict[str, Mutation] = {}
 
 
-TakeOut = Callable[[Any], None]
+ApplyMutation = Callable[[Any], None]
 """A function that applies a mutation. It receives the world that is about to run."""
 
 
-def rule(promise: str, tilt: str) -> Callable[[TakeOut], TakeOut]:
-    """Return a decorator that registers a function, under its name, as a mutation of `rule`."""
+def mutation(rule: str, profile: str) -> Callable[[ApplyMutation], ApplyMutation]:
+    """Return a decorator that registers a function, under its name, as a mutation of `mutation`."""
 
-    def register(take_out: TakeOut) -> TakeOut:
-        name = take_out.__name__
-        RULES[name] = Rule(name, promise, tilt, take_out)
-        return take_out
+    def register(apply: ApplyMutation) -> ApplyMutation:
+        name = apply.__name__
+        MUTATIONS[name] = Mutation(name, rule, profile, apply)
+        return apply
 
     return register
 

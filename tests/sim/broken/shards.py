@@ -43,11 +43,11 @@ from storage_node.fencing import FencingTerms
 from storage_node.formats.segment_record import HEADER_SIZE_BYTES
 from storage_node.index.shard_location import ShardSpan
 from storage_node.interface import ShardId
-from tests.sim.broken.registry import Nothing, always, rule
+from tests.sim.broken.registry import NeverRaised, always, mutation
 from tests.sim.world import World
 
 
-@rule("shards are on stable storage before the commit", "fair")
+@mutation("shards are on stable storage before the commit", "fair")
 def commit_before_the_quorum(world: World) -> None:
     """Acknowledge a small write while its shards are still in flight."""
     put_small = gateway.objects.store.put_small
@@ -61,7 +61,7 @@ def commit_before_the_quorum(world: World) -> None:
     gateway.objects.store.put_small = hurried
 
 
-@rule("no flush is skipped", "power")
+@mutation("no flush is skipped", "power")
 def skip_one_flush(world: World) -> None:
     """Make the group committer acknowledge writes without flushing them."""
 
@@ -71,7 +71,7 @@ def skip_one_flush(world: World) -> None:
     storage_node.drive.committer.Committer._flush_all = unflushed
 
 
-@rule("a moved shard is deleted only after its new copy is stored", "moves")
+@mutation("a moved shard is deleted only after its new copy is stored", "moves")
 def delete_before_a_move_is_verified(world: World) -> None:
     """Delete a shard from its old drive before storing it on the new drive."""
     rebuild = Repair._rebuild
@@ -85,8 +85,8 @@ def delete_before_a_move_is_verified(world: World) -> None:
     Repair._rebuild = hasty
 
 
-@rule("bytes are checked end to end", "power")
-def answers_unchecked(world: World) -> None:
+@mutation("bytes are checked end to end", "power")
+def checksums_are_not_verified(world: World) -> None:
     """Make readers accept fragments without verifying their checksums."""
     gateway.objects.reader.has_valid_checksums = lambda geometry, step, run, place: True
     gateway.objects.local_small_reads.verify_fragment = lambda stored: memoryview(stored)[
@@ -94,8 +94,8 @@ def answers_unchecked(world: World) -> None:
     ]
 
 
-@rule("a read verifies that the stored record belongs to the requested shard", "power")
-def places_are_believed(world: World) -> None:
+@mutation("a read verifies that the stored record belongs to the requested shard", "power")
+def record_headers_are_not_verified(world: World) -> None:
     """Return the bytes that the index points to without checking the record's header."""
 
     def believed(self: ShardSpan, pread: Any) -> Any:
@@ -104,7 +104,7 @@ def places_are_believed(world: World) -> None:
     ShardSpan.read = believed
 
 
-@rule("a blob is deleted only when all its shards name the same owner", "power")
+@mutation("a blob is deleted only when all its shards name the same owner", "power")
 def one_shard_decides(world: World) -> None:
     """Make the sweep trust a single, unverified shard envelope."""
 
@@ -112,42 +112,44 @@ def one_shard_decides(world: World) -> None:
         data = pread(entry.envelope_length, entry.offset + HEADER_SIZE_BYTES)
         return None if data is None else bytes(data)
 
-    unclear, told = OrphanSearch._filter_candidates, {}
+    filter_candidates, envelopes_by_blob = OrphanSearch._filter_candidates, {}
 
     async def remembered(self: OrphanSearch, envelopes: Any) -> Any:
-        found = await unclear(self, envelopes)
-        told.update({envelope.blob: envelope for envelope in found})
+        found = await filter_candidates(self, envelopes)
+        envelopes_by_blob.update({envelope.blob: envelope for envelope in found})
         return found
 
     async def the_one(nodes: Any, blob: Any) -> Any:
         found = await read_blob_envelopes(nodes, blob)
-        return BlobEnvelopes(tuple(h for h in found.shards if h.envelope == told.get(blob)), 0)
+        return BlobEnvelopes(
+            tuple(h for h in found.shards if h.envelope == envelopes_by_blob.get(blob)), 0
+        )
 
     OrphanSearch._filter_candidates = remembered
     storage_node.drive.reader.read_envelope = unverified
     ops.keeper.gc.orphan_search.read_blob_envelopes = the_one
 
 
-@rule("a commit requires that the map that placed its shards is still current", "moves")
+@mutation("a commit requires that the map that placed its shards is still current", "moves")
 def commits_ignore_the_epoch(world: World) -> None:
     """Commit shards that were placed under an older map."""
     Topology.map_compare = property(always)
 
 
-@rule("a commit checks the map that placed its shards, not the map at commit time", "moves")
+@mutation("a commit checks the map that placed its shards, not the map at commit time", "moves")
 def plans_outlive_their_map(world: World) -> None:
     """Check the current map instead of the map under which the shards were placed."""
-    judged = ObjectStore._require_quorum
+    require_quorum = ObjectStore._require_quorum
 
     async def misplaced(self: ObjectStore, blob: Any, *rest: Any, **named: Any) -> Any:
         blob.map_compare = self._topology.map_compare
-        return await judged(self, blob, *rest, **named)
+        return await require_quorum(self, blob, *rest, **named)
 
     ObjectStore._require_quorum = misplaced
 
 
-@rule("damage marks are removed before a shard scan", "absent drives")
-def marks_forgotten_after_the_inventory(world: World) -> None:
+@mutation("damage marks are removed before a shard scan", "offline drives")
+def marks_are_removed_after_the_scan(world: World) -> None:
     """Remove damage marks after a shard scan, including marks that were added during the scan."""
     forget, take = Repair._delete_damage_marks, Repair._scan_all_shards
 
@@ -162,7 +164,7 @@ def marks_forgotten_after_the_inventory(world: World) -> None:
     Repair._scan_all_shards = then_forget
 
 
-@rule("a write that skips a drive leaves a damage mark", "absent drives")
+@mutation("a write that skips a drive leaves a damage mark", "offline drives")
 def writes_leave_no_marks(world: World) -> None:
     """Write no damage mark for a drive that a write skipped."""
 
@@ -172,7 +174,7 @@ def writes_leave_no_marks(world: World) -> None:
     Topology.ensure_marks = unmarked
 
 
-@rule("an epoch closes when its moves are verified", "moves")
+@mutation("an epoch closes when its moves are verified", "moves")
 def epochs_closed_unverified(world: World) -> None:
     """Close an epoch while its moves are still running, which allows drives to be removed."""
 
@@ -182,17 +184,17 @@ def epochs_closed_unverified(world: World) -> None:
     EpochClosing.work = work
 
 
-@rule(
+@mutation(
     "an epoch closes only after a shard scan has covered every drive that should hold shards",
     "moves",
 )
-def epochs_closed_before_homes_are_known(world: World) -> None:
+def epochs_close_before_new_drives_are_polled(world: World) -> None:
     """Close an epoch although the keeper has not yet polled a new drive."""
     ops.keeper.repair.epoch_closing.uncovered_drives = lambda *_: frozenset()
 
 
-@rule("a keeper starts each leadership term with the newest map and no earlier state", "moves")
-def terms_are_not_told_apart(world: World) -> None:
+@mutation("a keeper starts each leadership term with the newest map and no earlier state", "moves")
+def keeper_state_outlives_its_term(world: World) -> None:
     """Let a keeper continue with its old state after another keeper has been the leader."""
 
     async def begin(self: ClusterJobs, name: str) -> bool:
@@ -203,8 +205,8 @@ def terms_are_not_told_apart(world: World) -> None:
     ClusterJobs._repair_leader_preconditions = lambda self: ()
 
 
-@rule("nodes reject late requests from an expired leadership term", "moves")
-def late_deletes_count(world: World) -> None:
+@mutation("nodes reject late requests from an expired leadership term", "moves")
+def expired_terms_are_accepted(world: World) -> None:
     """Make nodes accept requests from any leadership term."""
 
     @asynccontextmanager
@@ -214,24 +216,26 @@ def late_deletes_count(world: World) -> None:
     FencingTerms.within = within
 
 
-@rule("a write needs at least k + 1 shards", "absent drives")
+@mutation("a write needs at least k + 1 shards", "offline drives")
 def too_few_shards_suffice(world: World) -> None:
     """Acknowledge a write with one shard fewer than a read needs."""
     plan_type = gateway.objects.store.WritePlan
     plan_type.min_shards = property(lambda self: max(self.scheme.k - 1, 1))
 
 
-@rule("a commit that skipped a drive requires that the drive's damage mark exists", "absent drives")
+@mutation(
+    "a commit that skipped a drive requires that the drive's damage mark exists", "offline drives"
+)
 def commits_ignore_the_marks(world: World) -> None:
     """Commit even if the damage mark has been removed since the write created it."""
     gateway.objects.store.exists = always
 
 
-@rule(
+@mutation(
     "a futile pass of width restoration does not delay objects that are queued later",
-    "absent drives",
+    "offline drives",
 )
-def nothing_ever_fits_again(world: World) -> None:
+def futile_pass_blocks_width_restoration(world: World) -> None:
     """After a pass that restored no object's width, make later objects wait for other drives."""
     reencode = WidthRestoration._reencode
 
@@ -243,8 +247,8 @@ def nothing_ever_fits_again(world: World) -> None:
     ops.keeper.repair.width_restoration.FUTILE_SECONDS = float("inf")
 
 
-@rule("a copy of a reduced-width object is queued for re-encoding too", "copies")
-def copies_stay_narrow(world: World) -> None:
+@mutation("a copy of a reduced-width object is queued for re-encoding too", "copies")
+def copies_keep_reduced_width(world: World) -> None:
     """Queue only the original reduced-width object, not the copies that share its blobs."""
 
     async def never(self: Commits, source_key: bytes) -> bool:
@@ -253,8 +257,8 @@ def copies_stay_narrow(world: World) -> None:
     Commits._has_reduced_width = never
 
 
-@rule("shards that a newer map would place differently are written again", "moves")
-def renewed_wherever_they_lie(world: World) -> None:
+@mutation("shards that a newer map would place differently are written again", "moves")
+def retried_commits_ignore_placement(world: World) -> None:
     """Retry a commit under the new map without checking where its shards are stored."""
 
     async def renew(self: ObjectStore, staged: Any) -> Any:
@@ -269,51 +273,53 @@ def renewed_wherever_they_lie(world: World) -> None:
     ObjectStore.renew = renew
 
 
-@rule("only one planned move runs at a time", "moves")
+@mutation("only one planned move runs at a time", "moves")
 def moves_do_not_wait_for_each_other(world: World) -> None:
     """Allow a drive to be removed while it is still being drained."""
     placement.map_changes._require_no_open_epochs = lambda now: None
 
 
-@rule("no drive is marked out while two failure domains are offline", "absent drives")
-def put_out_in_twos(world: World) -> None:
+@mutation("no drive is marked out while two failure domains are offline", "offline drives")
+def two_hosts_are_marked_out(world: World) -> None:
     """Mark out every drive that is offline for longer than the grace period."""
     ops.keeper.repair.absent_drives.auto_out_blocker = lambda now, lost: None
 
 
-@rule("the grace period runs only while etcd is healthy", "absent drives")
-def absences_are_counted_unseen(world: World) -> None:
+@mutation("the grace period runs only while etcd is healthy", "offline drives")
+def grace_runs_during_etcd_outages(world: World) -> None:
     """Count an etcd outage toward the grace period of drives that are offline afterwards."""
 
-    def see(self: DriveStateTimer, now: float, away: Iterable[DriveId]) -> None:
+    def see(self: DriveStateTimer, now: float, offline: Iterable[DriveId]) -> None:
         step = 0.0 if self._seen_at is None else now - self._seen_at
         self._seen_at = now
-        self._seconds = {drive: self._seconds.get(drive, -step) + step for drive in away}
+        self._seconds = {drive: self._seconds.get(drive, -step) + step for drive in offline}
 
     DriveStateTimer.observe = see
     DriveStateTimer.record_gap = lambda self: None
 
 
-@rule("a drive that was marked out for being offline is marked in when it returns", "absent drives")
+@mutation(
+    "a drive that was marked out for being offline is marked in when it returns", "offline drives"
+)
 def absent_drives_stay_out(world: World) -> None:
     """Leave a returned drive out until an operator marks it in."""
     ops.keeper.repair.absent_drives._returned_drives = lambda now, there: []
 
 
-@rule("a GET that finds no shards reads its record again", "copies")
+@mutation("a GET that finds no shards reads its record again", "copies")
 def records_are_not_read_again(world: World) -> None:
     """Report missing shards as lost without checking whether the object was replaced."""
-    gateway.operations.objects.get_object.BlobDamaged = Nothing
+    gateway.operations.objects.get_object.BlobDamaged = NeverRaised
 
 
-@rule("garbage collection waits for running GETs", "power")
+@mutation("garbage collection waits for running GETs", "power")
 def garbage_does_not_wait(world: World) -> None:
     """Delete the shards of a replaced object while clients are still reading them."""
     ops.keeper.gc.garbage.GRACE_SECONDS = 0.0
 
 
-@rule("a long read takes a lease that protects its blobs", "power")
-def long_reads_are_silent(world: World) -> None:
+@mutation("a long read takes a lease that protects its blobs", "power")
+def long_reads_take_no_lease(world: World) -> None:
     """Take no lease for reads that outlast the grace period of garbage collection."""
 
     async def announce(self: LongReads, sizes: dict[bytes, int]) -> None:
@@ -322,7 +328,7 @@ def long_reads_are_silent(world: World) -> None:
     LongReads._register = announce
 
 
-@rule("ages come from a monotonic clock", "late commits")
+@mutation("ages come from a monotonic clock", "late commits")
 def ages_by_the_wall_clock(world: World) -> None:
     """Measure the age of garbage entries with the wall clock."""
 

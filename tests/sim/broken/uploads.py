@@ -15,31 +15,31 @@ from gateway.metadata import keys
 from gateway.metadata.multipart.uploads import COMPLETING
 from gateway.metadata.records import UploadRecord
 from gateway.s3.errors import ErrorCode, S3Error
-from tests.sim.broken.registry import ALWAYS, always, rule
+from tests.sim.broken.registry import ALWAYS, always, mutation
 from tests.sim.world import World
 
 
-@rule("UploadPart requires that the upload is open", "uploads")
+@mutation("UploadPart requires that the upload is open", "uploads")
 def parts_ignore_the_upload(world: World) -> None:
     """Commit a part to an upload that is being completed or has ended."""
     module = gateway.metadata.multipart.upload_commits
     commit_part, unchanged = module.commit_part, module.unchanged
     within: contextvars.ContextVar[bool] = contextvars.ContextVar("part", default=False)
 
-    async def bold(*arguments: Any, **named: Any) -> None:
+    async def commit_part_unchecked(*arguments: Any, **named: Any) -> None:
         token = within.set(True)
         try:
             await commit_part(*arguments, **named)
         finally:
             within.reset(token)
 
-    module.commit_part = bold
+    module.commit_part = commit_part_unchecked
     module.unchanged = lambda key, revision: (
         ALWAYS if within.get() and key.startswith(keys.UPLOADS) else unchanged(key, revision)
     )
 
 
-@rule("a part's commit requires that its blob is unclaimed", "uploads")
+@mutation("a part's commit requires that its blob is unclaimed", "uploads")
 def parts_ignore_claims(world: World) -> None:
     """Let a slow part commit although the sweep has claimed its blob."""
     module = gateway.metadata.multipart.upload_commits
@@ -47,13 +47,13 @@ def parts_ignore_claims(world: World) -> None:
     module.absent = lambda key: ALWAYS if key.startswith(keys.GARBAGE) else absent(key)
 
 
-@rule("a completion queues the unused parts as garbage", "uploads")
+@mutation("a completion queues the unused parts as garbage", "uploads")
 def unused_parts_are_not_queued(world: World) -> None:
     """Leave the parts that a completion did not use to the sweep."""
     gateway.metadata.multipart.upload_commits._garbage_of_unused = lambda *ignored: ()
 
 
-@rule("a copy keeps only the blobs of an upload that it refers to", "uploads")
+@mutation("a copy keeps only the blobs of an upload that it refers to", "uploads")
 def copies_keep_whole_uploads(world: World) -> None:
     """Treat every blob that was uploaded for an object as used while a copy exists."""
 
@@ -63,13 +63,13 @@ def copies_keep_whole_uploads(world: World) -> None:
     gateway.metadata.multipart.uploads._any_copy_uses = named
 
 
-@rule("a completion requires that the parts it read are unchanged", "uploads")
+@mutation("a completion requires that the parts it read are unchanged", "uploads")
 def completions_ignore_the_parts(world: World) -> None:
     """Complete an upload with a part that has been replaced and queued as garbage."""
     gateway.metadata.multipart.upload_commits.unchanged_parts = always
 
 
-@rule("a repeated completion with the same token gets the same response", "uploads")
+@mutation("a repeated completion with the same token gets the same response", "uploads")
 def completions_are_not_kept(world: World) -> None:
     """Discard the token and the result of a completed upload."""
     done = gateway.metadata.multipart.upload_commits._completed_record
@@ -80,8 +80,8 @@ def completions_are_not_kept(world: World) -> None:
     gateway.metadata.multipart.upload_commits._completed_record = forgotten
 
 
-@rule("a rejected completion reopens the upload", "uploads")
-def refused_completions_stay(world: World) -> None:
+@mutation("a rejected completion reopens the upload", "uploads")
+def rejected_completions_do_not_reopen(world: World) -> None:
     """Leave an upload in the completing state after a failed precondition."""
 
     async def nothing(*ignored: Any) -> None:
@@ -90,15 +90,15 @@ def refused_completions_stay(world: World) -> None:
     gateway.metadata.multipart.upload_commits.reopen = nothing
 
 
-@rule("an interrupted completion is resumed by its token", "uploads")
-def cut_off_completions_block(world: World) -> None:
+@mutation("an interrupted completion is resumed by its token", "uploads")
+def interrupted_completions_block(world: World) -> None:
     """Reject a completion if another request has already started one."""
     find = gateway.operations.multipart.complete._find_upload
 
-    async def wary(*arguments: Any) -> Any:
+    async def find_unless_completing(*arguments: Any) -> Any:
         bucket, upload, current = await find(*arguments)
         if upload.record.state == COMPLETING:
             raise S3Error(ErrorCode.OPERATION_ABORTED)
         return bucket, upload, current
 
-    gateway.operations.multipart.complete._find_upload = wary
+    gateway.operations.multipart.complete._find_upload = find_unless_completing

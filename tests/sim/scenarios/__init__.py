@@ -12,12 +12,12 @@ from tests.sim.scenarios import (
     uploads,
     writes,
 )
-from tests.sim.scenarios.scene import SCENARIOS, Scenario, Scene
+from tests.sim.scenarios.context import SCENARIOS, Scenario, ScenarioContext
 
 __all__ = [
     "SCENARIOS",
     "Scenario",
-    "Scene",
+    "ScenarioContext",
     "buckets",
     "groups",
     "health",

@@ -6,9 +6,9 @@ from gateway.domain.storage import garbage_backlog
 from gateway.metadata import keys
 from gateway.metadata.records import GarbageRecord, decode
 from placement.metastore.interface import Range, prefix_end
-from tests.sim.model import Wrong
-from tests.sim.scenarios.scene import Scene, scenario
-from tests.sim.truth import untold
+from tests.sim.checks import rebuild_mismatch
+from tests.sim.model import InvariantViolation
+from tests.sim.scenarios.context import ScenarioContext, scenario
 
 SWEPT_SECONDS = 50.0
 """Time after which the sweep has deleted shards that have no record."""
@@ -22,147 +22,151 @@ WRITTEN_SINCE = 30
     "claims_ignore_references",
     sweeps=False,
 )
-async def a_copy_outlives_its_source(scene: Scene) -> None:
+async def a_copy_outlives_its_source(context: ScenarioContext) -> None:
     """The copy shares the source's shards, which must not be deleted."""
-    client = scene.client()
+    client = context.client()
     await client.put(key="k0")
     await client.copy_of("k0", "k1")
     await client.delete_keys(["k0"])
-    await scene.pause(8.0)
+    await context.sleep(8.0)
     await client.get("k1")
 
 
 @scenario("copies_ignore_their_source")
-async def a_source_was_reclaimed_before_its_copy_is_committed(scene: Scene) -> None:
+async def a_source_was_reclaimed_before_its_copy_is_committed(context: ScenarioContext) -> None:
     """The copy's commit is delayed for longer than the grace period of garbage collection."""
-    slow, quick = scene.client(0), scene.client(1)
+    slow, quick = context.client(0), context.client(1)
     await quick.put(key="k0")
-    laid = scene.ambush("object", "held")
-    copying = scene.begin(slow.copy_of("k0", "k1"))
-    await scene.sprung(laid)
+    trap = context.set_trap("object", "held")
+    copying = context.start(slow.copy_of("k0", "k1"))
+    await context.wait_for_trap(trap)
     await quick.delete_keys(["k0"])
-    await scene.pause(10.0)
-    laid.released.set()
+    await context.sleep(10.0)
+    trap.released.set()
     await copying
     await quick.get("k1")
 
 
-@scenario("nothing_is_queued", sweeps=False)
-async def what_was_replaced_goes_without_a_sweep(scene: Scene) -> None:
+@scenario("garbage_is_not_queued", sweeps=False)
+async def replaced_blob_is_deleted_without_a_sweep(context: ScenarioContext) -> None:
     """The transaction that replaces an object must queue its blob as garbage."""
-    client = scene.client()
+    client = context.client()
     await client.put(key="k0")
-    (before,) = await scene.blobs_of()
+    (before,) = await context.blobs_of()
     await client.put(key="k0")
-    await scene.pause(10.0)
-    if scene.drives_of(before.blob):
-        raise Wrong(f"blob {before.blob.hex()} was replaced but still has shards")
+    await context.sleep(10.0)
+    if context.drives_of(before.blob):
+        raise InvariantViolation(f"blob {before.blob.hex()} was replaced but still has shards")
 
 
 @scenario("claims_compare_nothing")
-async def a_commit_comes_between_a_look_and_its_claim(scene: Scene) -> None:
+async def commit_arrives_between_a_claims_read_and_write(context: ScenarioContext) -> None:
     """A slow write commits a group after the sweep has found it unused. The claim must fail."""
-    slow, quick = scene.client(0), scene.client(1)
-    writing_held = scene.ambush("object", "held")
-    claim_held = scene.ambush("claim", "held", whose="keeper")
-    writing = scene.begin(slow.put(key="k0"))
-    await scene.sprung(writing_held)
-    await scene.sprung(claim_held)
+    slow, quick = context.client(0), context.client(1)
+    writing_held = context.set_trap("object", "held")
+    claim_held = context.set_trap("claim", "held", process_prefix="keeper")
+    writing = context.start(slow.put(key="k0"))
+    await context.wait_for_trap(writing_held)
+    await context.wait_for_trap(claim_held)
     writing_held.released.set()
     await writing
     claim_held.released.set()
-    await scene.pause(8.0)
+    await context.sleep(8.0)
     await quick.get("k0")
 
 
 @scenario("first_commits_ignore_claims", "the_sweep_does_not_claim")
-async def a_commit_comes_after_the_sweep(scene: Scene) -> None:
+async def commit_arrives_after_the_sweep(context: ScenarioContext) -> None:
     """The commit must fail because its shards were swept, and the shards must be written again."""
-    slow, quick = scene.client(0), scene.client(1)
-    laid = scene.ambush("object", "held")
-    writing = scene.begin(slow.put(key="k0"))
-    await scene.sprung(laid)
-    await scene.pause(SWEPT_SECONDS)
-    laid.released.set()
+    slow, quick = context.client(0), context.client(1)
+    trap = context.set_trap("object", "held")
+    writing = context.start(slow.put(key="k0"))
+    await context.wait_for_trap(trap)
+    await context.sleep(SWEPT_SECONDS)
+    trap.released.set()
     await writing
     await quick.get("k0")
 
 
-@scenario("claims_are_forgotten_in_open_windows", window_seconds=2 * SWEPT_SECONDS)
-async def a_commit_comes_after_the_sweep_in_its_window(scene: Scene) -> None:
+@scenario("claims_expire_in_open_windows", window_seconds=2 * SWEPT_SECONDS)
+async def commit_arrives_after_the_sweep_within_its_window(context: ScenarioContext) -> None:
     """The claim must remain while the write window is open, so that the commit fails."""
-    slow, quick = scene.client(0), scene.client(1)
-    laid = scene.ambush("object", "held")
-    writing = scene.begin(slow.put(key="k0"))
-    await scene.sprung(laid)
-    await scene.pause(SWEPT_SECONDS)
-    laid.released.set()
+    slow, quick = context.client(0), context.client(1)
+    trap = context.set_trap("object", "held")
+    writing = context.start(slow.put(key="k0"))
+    await context.wait_for_trap(trap)
+    await context.sleep(SWEPT_SECONDS)
+    trap.released.set()
     await writing
     await quick.get("k0")
 
 
 @scenario("commits_ignore_their_window", window_seconds=2.0)
-async def a_machine_stands_still_until_its_shards_are_forgotten(scene: Scene) -> None:
+async def gateway_pauses_until_its_claim_expires(context: ScenarioContext) -> None:
     """The shards were swept and their claim has expired. The closed window must stop the commit."""
-    slow, quick = scene.client(0), scene.client(1)
-    laid = scene.ambush("object", "still", 2 * SWEPT_SECONDS)
-    writing = scene.begin(slow.put(key="k0"))
-    await scene.sprung(laid)
-    await scene.pause(2 * SWEPT_SECONDS + 5.0)
+    slow, quick = context.client(0), context.client(1)
+    trap = context.set_trap("object", "pause", 2 * SWEPT_SECONDS)
+    writing = context.start(slow.put(key="k0"))
+    await context.wait_for_trap(trap)
+    await context.sleep(2 * SWEPT_SECONDS + 5.0)
     await writing
     await quick.get("k0")
 
 
 @scenario("shards_name_no_owner")
-async def the_sweep_looks_at_what_is_in_use(scene: Scene) -> None:
+async def sweep_keeps_shards_in_use(context: ScenarioContext) -> None:
     """Each shard names its owner record, so the sweep can see that the shard is in use."""
-    client = scene.client()
+    client = context.client()
     await client.put(key="k0")
-    await scene.pause(SWEPT_SECONDS)
+    await context.sleep(SWEPT_SECONDS)
     await client.get("k0")
 
 
 @scenario("snapshots_are_swept")
-async def the_sweep_finds_a_snapshot(scene: Scene) -> None:
+async def the_sweep_finds_a_snapshot(context: ScenarioContext) -> None:
     """No object refers to a snapshot's parts, but a rebuild of the metadata needs them."""
-    client = scene.client()
+    client = context.client()
     await client.put(key="k0")
-    await scene.pause(1.5 * SWEPT_SECONDS)
-    await scene.world.until(
-        "the metadata can be rebuilt from the drives", lambda: untold(scene.world), 60.0
+    await context.sleep(1.5 * SWEPT_SECONDS)
+    await context.world.wait_until(
+        "the metadata can be rebuilt from the drives", lambda: rebuild_mismatch(context.world), 60.0
     )
 
 
-@scenario("reclaiming_does_not_wait_for_an_operator")
-async def metadata_of_yesterday_does_not_name_the_shards_of_today(scene: Scene) -> None:
+@scenario("restored_metadata_needs_no_confirmation")
+async def restored_metadata_lacks_newer_blobs(context: ScenarioContext) -> None:
     """The shards may be the only remaining copy, so they must stay until an operator confirms."""
-    client = scene.client()
+    client = context.client()
     await client.put(key="k0")
-    (ref,) = await scene.blobs_of()
-    await scene.forget_today()
-    await scene.pause(SWEPT_SECONDS)
-    if len(scene.drives_of(ref.blob)) < ref.k + ref.m:
-        raise Wrong(f"blob {ref.blob.hex()} was deleted before the restored metadata was confirmed")
-    await scene.confirm()
+    (ref,) = await context.blobs_of()
+    await context.restore_empty_metadata()
+    await context.sleep(SWEPT_SECONDS)
+    if len(context.drives_of(ref.blob)) < ref.k + ref.m:
+        raise InvariantViolation(
+            f"blob {ref.blob.hex()} was deleted before the restored metadata was confirmed"
+        )
+    await context.confirm()
 
 
-@scenario("the_age_of_the_metadata_is_not_compared")
-async def etcd_is_put_back_to_an_earlier_state(scene: Scene) -> None:
+@scenario("metadata_rollback_is_ignored")
+async def etcd_is_rolled_back(context: ScenarioContext) -> None:
     """The cluster keeps running and is not notified. Blobs newer than the backup must stay."""
-    client = scene.client()
+    client = context.client()
     await client.put(key="k0")
-    backup, acts = scene.world.etcd.backup(), list(scene.world.history.acts)
+    backup, operations = context.world.etcd.backup(), list(context.world.history.operations)
     for _ in range(WRITTEN_SINCE):
         await client.put(key="k1")
-    refs = await scene.blobs_of()
-    await scene.pause(10.0)
-    await scene.world.etcd.restore(backup)
-    scene.world.history.acts[:] = acts
-    await scene.pause(1.5 * SWEPT_SECONDS)
+    refs = await context.blobs_of()
+    await context.sleep(10.0)
+    await context.world.etcd.restore(backup)
+    context.world.history.operations[:] = operations
+    await context.sleep(1.5 * SWEPT_SECONDS)
     for ref in refs:
-        if len(scene.drives_of(ref.blob)) < ref.k + ref.m:
-            raise Wrong(f"blob {ref.blob.hex()} was deleted on the basis of older metadata")
-    await scene.confirm()
+        if len(context.drives_of(ref.blob)) < ref.k + ref.m:
+            raise InvariantViolation(
+                f"blob {ref.blob.hex()} was deleted on the basis of older metadata"
+            )
+    await context.confirm()
 
 
 SLOWED, MOST, OVERWRITES = 16, 24, 60
@@ -170,7 +174,7 @@ SLOWED, MOST, OVERWRITES = 16, 24, 60
 
 
 @scenario("garbage_grows_without_bound", sweeps=False, garbage_seconds=15.0)
-async def overwrites_come_faster_than_garbage_goes(scene: Scene) -> None:
+async def overwrites_outpace_garbage_collection(context: ScenarioContext) -> None:
     """Overwrites must be throttled and then rejected until the backlog shrinks; new keys must
     not.
     """
@@ -179,29 +183,33 @@ async def overwrites_come_faster_than_garbage_goes(scene: Scene) -> None:
 
     async def overwrite(number: int) -> None:
         nonlocal worst
-        client = scene.client(number)
+        client = context.client(number)
         for _ in range(OVERWRITES):
             await client.put(key="k0")
-            worst = max(worst, await _waiting(scene))
-            await scene.pause(0.05)
+            worst = max(worst, await _waiting(context))
+            await context.sleep(0.05)
 
     await asyncio.gather(overwrite(0), overwrite(1))
     # There are two gateways, and each knows only the entries that it queued itself.
     if worst > 2 * MOST:
-        raise Wrong(f"the garbage backlog reached {worst} entries")
+        raise InvariantViolation(f"the garbage backlog reached {worst} entries")
     if worst <= SLOWED:
-        raise Wrong(f"the garbage backlog reached only {worst} entries, too few to test the limit")
-    answer = await scene.send(scene.client(), "PUT", "new-key")
-    if answer.status != 200:
-        raise Wrong(f"a write to a new key returned {answer.status} {answer.code}")
-    await scene.pause(30.0)
-    answer = await scene.send(scene.client(), "PUT", "new-key")
-    if answer.status != 200:
-        raise Wrong(f"an overwrite after garbage collection returned {answer.status} {answer.code}")
-    await scene.send(scene.client(), "DELETE", "new-key")
+        raise InvariantViolation(
+            f"the garbage backlog reached only {worst} entries, too few to test the limit"
+        )
+    response = await context.send(context.client(), "PUT", "new-key")
+    if response.status != 200:
+        raise InvariantViolation(f"a write to a new key returned {response.status} {response.code}")
+    await context.sleep(30.0)
+    response = await context.send(context.client(), "PUT", "new-key")
+    if response.status != 200:
+        raise InvariantViolation(
+            f"an overwrite after garbage collection returned {response.status} {response.code}"
+        )
+    await context.send(context.client(), "DELETE", "new-key")
 
 
-async def _waiting(scene: Scene) -> int:
+async def _waiting(context: ScenarioContext) -> int:
     queue = Range(keys.GARBAGE, prefix_end(keys.GARBAGE))
-    found = await scene.world.etcd.store.range(queue)
+    found = await context.world.etcd.store.range(queue)
     return sum(not decode(GarbageRecord, kv.value).claimed for kv in found.kvs)

@@ -5,32 +5,32 @@ from placement.errors import MetastoreUnavailable
 from placement.metastore.interface import Put
 from tests.sim.etcd import writes_of
 from tests.sim.health import SETTLE_SECONDS, HealthWatch
-from tests.sim.scenarios.scene import Scene, scenario
+from tests.sim.scenarios.context import ScenarioContext, scenario
 
 
 @scenario("tolerance_ignores_offline_drives", "unreadable_objects_are_ignored", nodes=3)
-async def nodes_go_offline_one_by_one(scene: Scene) -> None:
+async def nodes_go_offline_one_by_one(context: ScenarioContext) -> None:
     """With 2+1, the first node takes the redundancy with it, and the second one the objects."""
-    world = scene.world
+    world = context.world
     watch = HealthWatch(world)
     await watch.start()
     hosts = list(world.nodes)[:2]
-    world.ledger.may_go_out.update(scene.faults.of_host(hosts[0]))
+    world.ledger.may_go_out.update(context.faults.of_host(hosts[0]))
     for host in hosts:
-        world.nodes[host].die(power=False)
-        await scene.pause(SETTLE_SECONDS + 15)
+        world.nodes[host].kill(power=False)
+        await context.sleep(SETTLE_SECONDS + 15)
     for host in hosts:
-        await scene.nemesis.restart(host, at_once=True)
+        await context.nemesis.restart(host, at_once=True)
     await watch.stop()
-    await watch.check_at_rest()
+    await watch.check_when_settled()
 
 
 @scenario("the_canary_is_ignored", nodes=3)
-async def commits_fail_while_every_report_is_good(scene: Scene) -> None:
+async def commits_fail_while_every_report_is_good(context: ScenarioContext) -> None:
     """One gateway reads the metadata and reaches all nodes, but cannot commit an object."""
-    watch = HealthWatch(scene.world)
+    watch = HealthWatch(context.world)
     await watch.start()
-    metastore = scene.metadata(0).metastore
+    metastore = context.metadata(0).metastore
     commit = metastore.txn
 
     async def reject_objects(txn):
@@ -40,7 +40,7 @@ async def commits_fail_while_every_report_is_good(scene: Scene) -> None:
         return await commit(txn)
 
     metastore.txn = reject_objects  # type: ignore[method-assign]
-    await scene.pause(SETTLE_SECONDS + 15)
+    await context.sleep(SETTLE_SECONDS + 15)
     metastore.txn = commit  # type: ignore[method-assign]
     await watch.stop()
-    await watch.check_at_rest()
+    await watch.check_when_settled()

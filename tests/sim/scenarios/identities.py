@@ -1,22 +1,24 @@
 """Scenarios: cached identities."""
 
 from gateway.metadata.identities.accounts import IDENTITY_AGE_SECONDS_MAX
-from tests.sim.model import Wrong
+from tests.sim.model import InvariantViolation
 from tests.sim.scenarios.buckets import LATE_SECONDS
-from tests.sim.scenarios.scene import Scene, scenario
+from tests.sim.scenarios.context import ScenarioContext, scenario
 
 
-@scenario("identities_do_not_age", keepers=0)
-async def an_account_is_deleted_and_a_gateway_does_not_hear_of_it(scene: Scene) -> None:
+@scenario("cached_identities_never_expire", keepers=0)
+async def gateway_misses_an_account_deletion(context: ScenarioContext) -> None:
     """The gateway must reject the access key once its cached identity has expired."""
-    late, quick = scene.metadata(0), scene.metadata(1)
+    late, quick = context.metadata(0), context.metadata(1)
     made = await quick.accounts.create("visitor", email="visitor@example.com")
-    await scene.pause(1.0)  # the watch event arrives now, and cannot evict the entry later
+    await context.sleep(1.0)  # the watch event arrives now, and cannot evict the entry later
     if await late.identity(made.access_key) is None:
-        raise Wrong("a new access key is not known")
-    scene.world.etcd.watch_lag = LATE_SECONDS
+        raise InvariantViolation("a new access key is not known")
+    context.world.etcd.watch_lag = LATE_SECONDS
     await quick.accounts.delete("visitor")
-    await scene.pause(IDENTITY_AGE_SECONDS_MAX + 1.0)
+    await context.sleep(IDENTITY_AGE_SECONDS_MAX + 1.0)
     if await late.identity(made.access_key) is not None:
-        raise Wrong("the access key of a deleted account is accepted after the cache limit")
-    scene.world.etcd.watch_lag = 0.0
+        raise InvariantViolation(
+            "the access key of a deleted account is accepted after the cache limit"
+        )
+    context.world.etcd.watch_lag = 0.0

@@ -23,16 +23,22 @@ from placement.metastore.transactions import EVERYTHING_AFTER
 from storage_node.drive.shard_verification import verify_shard
 from storage_node.formats.segment_record import parse_shard_key
 from storage_node.index.index import decode_entry
-from tests.sim.disks import Looking
+from tests.sim.disks import Inspection
 from tests.sim.ledger import refs_in
 from tests.sim.members import CLUSTER_KEY
-from tests.sim.model import FOREVER, Act, TooHard, Wrong, linearize
+from tests.sim.model import (
+    FOREVER,
+    InvariantViolation,
+    KeyOperation,
+    SearchLimitExceeded,
+    linearize,
+)
 from tests.sim.workload import BUCKET, Client
 
 if TYPE_CHECKING:
     from tests.sim.world import World
 
-STORY_SECONDS = 15.0
+CONFLICT_CONTEXT_SECONDS = 15.0
 UNSEEN = "?"
 """Stands for any value that no read or precondition observed. Such values are interchangeable."""
 Held = dict[bytes, dict[int, list[DriveId]]]
@@ -51,14 +57,14 @@ def held_shards(world: "World") -> Held:
     index.
     """
     held: Held = {}
-    for life in world.nodes.values():
-        if life.node is None or not life.process.alive:
+    for instance in world.nodes.values():
+        if instance.node is None or not instance.process.alive:
             continue
-        for drive in life.node._drives.values():
+        for drive in instance.node._drives.values():
             for key, entry in all_entries(drive):
                 shard = parse_shard_key(key)
                 good = False
-                with Looking(), suppress(FileNotFoundError):  # being stored or removed right now
+                with Inspection(), suppress(FileNotFoundError):  # being stored or removed right now
                     good = verify_shard(drive, shard, decode_entry(entry))
                 if good:
                     held.setdefault(shard.blob, {}).setdefault(shard.index, []).append(drive.id)
@@ -70,7 +76,7 @@ def all_entries(drive: object) -> list[tuple[bytes, bytes]]:
     return list(drive.index.list_after(b"", 1 << 20))  # type: ignore[attr-defined]
 
 
-async def unfinished(world: "World") -> str | None:
+async def unsettled_reason(world: "World") -> str | None:
     """Return why the cluster has not settled yet, or None if it has."""
     etcd = world.etcd.store
     for prefix, what in (
@@ -81,18 +87,18 @@ async def unfinished(world: "World") -> str | None:
         found = await etcd.range(Range(prefix, prefix_end(prefix), keys_only=True))
         if found.kvs and (prefix != keys.GARBAGE or world.waits_for_tombstones):
             return f"{len(found.kvs)} keys of {what}"
-    for life in world.nodes.values():
-        if not world.mounts[life.host]:
+    for instance in world.nodes.values():
+        if not world.mounts[instance.host]:
             continue
-        if life.node is None or not life.process.alive:
-            return f"{life.host} is not up: {life.ended} {life.refusals[-3:]}"
-        for report in life.node.reports():
+        if instance.node is None or not instance.process.alive:
+            return f"{instance.host} is not up: {instance.ended} {instance.open_errors[-3:]}"
+        for report in instance.node.reports():
             if report.condition.value != "up":
-                return f"{life.host} {report.path} is {report.condition}: {report.reason}"
-        for drive in list(life.node._drives.values()):
+                return f"{instance.host} {report.path} is {report.condition}: {report.reason}"
+        for drive in list(instance.node._drives.values()):
             await drive.index_writer.write_back()
-    if why := await _part_of_nothing(world) or await _narrow_for_good(world):
-        return why
+    if reason := await _find_leftover_part(world) or await _find_reduced_width_object(world):
+        return reason
     used, held = await used_blobs(world), held_shards(world)
     topology = world.observer.topology
     if topology.map.open_epochs:
@@ -101,16 +107,16 @@ async def unfinished(world: "World") -> str | None:
         return f"these drives are online but marked out: {', '.join(out)}"
     placement = topology.placement
     for blob, ref in used.items():
-        why = _incomplete(placement, ref, held.get(blob, {}))
-        if why:
-            return why
+        reason = _missing_shard_reason(placement, ref, held.get(blob, {}))
+        if reason:
+            return reason
     for blob in held:
         if blob not in used:
             return f"blob {blob.hex()} is an orphan: shards {sorted(held[blob])}"
     return None
 
 
-async def _part_of_nothing(world: "World") -> str | None:
+async def _find_leftover_part(world: "World") -> str | None:
     """Describe a part whose upload has ended, if there is one. Nothing would ever delete it."""
     etcd = world.etcd.store
     uploads = await etcd.range(Range(keys.UPLOADS, prefix_end(keys.UPLOADS)))
@@ -124,7 +130,7 @@ async def _part_of_nothing(world: "World") -> str | None:
     return None
 
 
-async def _narrow_for_good(world: "World") -> str | None:
+async def _find_reduced_width_object(world: "World") -> str | None:
     """Describe a reduced-width object, if there is one.
 
     The re-encoding queue is empty at this point, so the object would never be restored.
@@ -143,7 +149,9 @@ async def _narrow_for_good(world: "World") -> str | None:
     return None
 
 
-def _incomplete(placement: Placement, ref: BlobRef, held: dict[int, list[DriveId]]) -> str | None:
+def _missing_shard_reason(
+    placement: Placement, ref: BlobRef, held: dict[int, list[DriveId]]
+) -> str | None:
     order = placement.write_order(BlobId(ref.blob), ref.k + ref.m)
     for index in range(ref.k + ref.m):
         drives = held.get(index, [])
@@ -153,15 +161,15 @@ def _incomplete(placement: Placement, ref: BlobRef, held: dict[int, list[DriveId
         # so a moved shard can reappear after a power cut that the keeper did not notice.
         if order[index].drive_id not in drives:
             places = {i: [d.hex()[:6] for d in at] for i, at in sorted(held.items())}
-            homes = [drive.drive_id.hex()[:6] for drive in order]
+            preferred = [drive.drive_id.hex()[:6] for drive in order]
             return (
                 f"shard {index} of blob {ref.blob.hex()} is not on its preferred drive: {places}, "
-                f"expected {homes}"
+                f"expected {preferred}"
             )
     return None
 
 
-async def untold(world: "World") -> str | None:
+async def rebuild_mismatch(world: "World") -> str | None:
     """Rebuild the metadata from the drives. Describe how it differs from etcd, or return None."""
     etcd, rebuilt = world.etcd.store, MemoryMetastore(world.observer.clock)
     (cluster,) = await etcd.get_many([CLUSTER])
@@ -172,12 +180,14 @@ async def untold(world: "World") -> str | None:
         await restore(rebuilt, world.observer.live_nodes, identity, lambda _: None)
     except OperationFailed as error:
         return str(error)
-    there, told = await _copied(etcd), await _copied(rebuilt)
-    wrong = sorted(key for key in there.keys() | told.keys() if there.get(key) != told.get(key))
+    actual, restored = await _snapshot_contents(etcd), await _snapshot_contents(rebuilt)
+    wrong = sorted(
+        key for key in actual.keys() | restored.keys() if actual.get(key) != restored.get(key)
+    )
     return f"{len(wrong)} keys differ after a rebuild: {wrong[:3]}" if wrong else None
 
 
-async def _copied(metastore: MemoryMetastore) -> dict[bytes, bytes]:
+async def _snapshot_contents(metastore: MemoryMetastore) -> dict[bytes, bytes]:
     own = (CLUSTER, keys.REBUILT)
     found = await metastore.range(Range(b"\x00", EVERYTHING_AFTER))
     return {kv.key: kv.value for kv in found.kvs if is_included(kv.key) and kv.key not in own}
@@ -186,69 +196,96 @@ async def _copied(metastore: MemoryMetastore) -> dict[bytes, bytes]:
 def check_history(world: "World") -> None:
     """Check that each key's history so far is linearizable. Raise InvariantViolation otherwise."""
     for key in world.history.keys:
-        acts = _resolved(_so_far(world.history.of_key(key)))
+        operations = _resolve_uncertain_writes(_without_pending(world.history.of_key(key)))
         try:
-            order = linearize(acts)
-        except TooHard as error:
-            raise Wrong(f"{key}: the search for a valid order hit its limit ({error})") from error
+            order = linearize(operations)
+        except SearchLimitExceeded as error:
+            raise InvariantViolation(
+                f"{key}: the search for a valid order hit its limit ({error})"
+            ) from error
         if order is None:
-            raise Wrong(f"{key}: these operations are not linearizable:\n{_story(acts)}")
+            raise InvariantViolation(
+                f"{key}: these operations are not linearizable:\n{_format_conflict(operations)}"
+            )
 
 
-def _so_far(acts: list[Act]) -> list[Act]:
+def _without_pending(operations: list[KeyOperation]) -> list[KeyOperation]:
     """Mark pending writes and deletes as uncertain, and drop pending reads."""
     return [
-        dataclasses.replace(act, unsure=True) if act.returned == FOREVER else act
-        for act in acts
-        if act.kind != "read" or act.returned != FOREVER
+        dataclasses.replace(operation, is_uncertain=True)
+        if operation.returned_at == FOREVER
+        else operation
+        for operation in operations
+        if operation.kind != "read" or operation.returned_at != FOREVER
     ]
 
 
-def _story(acts: list[Act]) -> str:
+def _format_conflict(operations: list[KeyOperation]) -> str:
     """Format the first operation that cannot be linearized, with the operations shortly before
     it.
     """
-    ends = sorted(act.returned for act in acts if not act.unsure)
+    ends = sorted(operation.returned_at for operation in operations if not operation.is_uncertain)
     for end in ends:
         begun = [
-            dataclasses.replace(act, unsure=True) if act.returned > end else act
-            for act in acts
-            if act.called < end and (act.returned <= end or act.kind != "read")
+            dataclasses.replace(operation, is_uncertain=True)
+            if operation.returned_at > end
+            else operation
+            for operation in operations
+            if operation.called_at < end
+            and (operation.returned_at <= end or operation.kind != "read")
         ]
         if linearize(begun) is None:
-            last = [act for act in begun if act.unsure or act.returned > end - STORY_SECONDS]
+            last = [
+                operation
+                for operation in begun
+                if operation.is_uncertain or operation.returned_at > end - CONFLICT_CONTEXT_SECONDS
+            ]
             return "\n".join(map(str, last))
     return "?"
 
 
-def _resolved(acts: list[Act]) -> list[Act]:
+def _resolve_uncertain_writes(operations: list[KeyOperation]) -> list[KeyOperation]:
     """Prepare uncertain writes for the search. A copy with an unknown value may have written any
     observed value.
     """
-    acts = [
-        dataclasses.replace(act, choices=(UNSEEN,))
-        if act.kind == "write" and act.unsure and act.value is None
-        else act
-        for act in acts
+    operations = [
+        dataclasses.replace(operation, choices=(UNSEEN,))
+        if operation.kind == "write" and operation.is_uncertain and operation.value is None
+        else operation
+        for operation in operations
     ]
-    seen = {act.value for act in acts if act.kind == "read" and act.value}
-    seen |= {choice for act in acts if act.kind == "read" for choice in act.choices}
-    seen |= {act.needs for act in acts if act.needs}
+    seen = {
+        operation.value for operation in operations if operation.kind == "read" and operation.value
+    }
+    seen |= {
+        choice
+        for operation in operations
+        if operation.kind == "read"
+        for choice in operation.choices
+    }
+    seen |= {operation.precondition for operation in operations if operation.precondition}
     choices = (*sorted(seen), UNSEEN)
-    acts = [
-        dataclasses.replace(act, value=UNSEEN)
-        if act.kind == "write" and act.unsure and not act.choices and act.value not in seen
-        else act
-        for act in acts
+    operations = [
+        dataclasses.replace(operation, value=UNSEEN)
+        if operation.kind == "write"
+        and operation.is_uncertain
+        and not operation.choices
+        and operation.value not in seen
+        else operation
+        for operation in operations
     ]
-    if not any(act.refused or act.needs for act in acts):
+    if not any(operation.is_rejected or operation.precondition for operation in operations):
         # Without preconditions, an uncertain write that no read observed can be left out.
-        acts = [
-            a for a in acts if a.kind != "write" or not a.unsure or a.choices or a.value in seen
+        operations = [
+            a
+            for a in operations
+            if a.kind != "write" or not a.is_uncertain or a.choices or a.value in seen
         ]
     return [
-        dataclasses.replace(act, choices=choices) if act.choices and act.kind != "read" else act
-        for act in acts
+        dataclasses.replace(operation, choices=choices)
+        if operation.choices and operation.kind != "read"
+        else operation
+        for operation in operations
     ]
 
 
@@ -261,12 +298,16 @@ async def final_reads(world: "World") -> None:
     for gateway in list(everyone):
         world.gateways = [gateway]
         for key in world.keys:
-            answer = await reader.get(key)
-            if answer.status not in (200, 404):
-                raise Wrong(f"{key}: a read returned {answer.status} {answer.code} without faults")
+            response = await reader.get(key)
+            if response.status not in (200, 404):
+                raise InvariantViolation(
+                    f"{key}: a read returned {response.status} {response.code} without faults"
+                )
         await reader.list()
     world.gateways = everyone
-    answer = await reader.send("PUT", f"/{BUCKET}/last", b"last")
-    if answer.status != 200:
-        raise Wrong(f"a write returned {answer.status} {answer.code} without faults")
+    response = await reader.send("PUT", f"/{BUCKET}/last", b"last")
+    if response.status != 200:
+        raise InvariantViolation(
+            f"a write returned {response.status} {response.code} without faults"
+        )
     await reader.send("DELETE", f"/{BUCKET}/last")

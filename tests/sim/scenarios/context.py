@@ -27,24 +27,24 @@ from storage_node.drive.drive import Drive
 from storage_node.formats.segment_record import HEADER_SIZE_BYTES, parse_shard_key, shard_key
 from storage_node.index.index import IndexEntry, decode_entry, encode_entry
 from storage_node.interface import ShardId
-from tests.sim.client import Answer, etag_of
+from tests.sim.checks import all_entries, held_shards
+from tests.sim.client import Response, etag_of
 from tests.sim.drive_faults import DriveFaults
-from tests.sim.etcd import Ambush, EtcdClient
+from tests.sim.etcd import EtcdClient, Trap
 from tests.sim.ledger import refs_in
-from tests.sim.model import Wrong
+from tests.sim.model import InvariantViolation
 from tests.sim.nemesis import Nemesis
-from tests.sim.network import Late
-from tests.sim.truth import all_entries, held_shards
+from tests.sim.network import DelayedCall
 from tests.sim.workload import BUCKET, LONG_KEY, LONG_SIZE_BYTES, Client
 from tests.sim.world import PARTITIONS, STRIPE_SIZE_BYTES, Shape
 
 T = TypeVar("T")
 
 if TYPE_CHECKING:
-    from tests.sim.members import GatewayLife
+    from tests.sim.members import SimGateway
     from tests.sim.world import World
 
-SPRING_SECONDS = 60.0
+WAIT_SECONDS = 60.0
 """The default time limit for an expected event, such as a trap being triggered."""
 
 
@@ -58,14 +58,14 @@ class Scenario:
     """
 
     name: str
-    rules: tuple[str, ...]
-    act: "Callable[[Scene], Awaitable[None]]"
+    mutations: tuple[str, ...]
+    script: "Callable[[ScenarioContext], Awaitable[None]]"
     nodes: int
     scheme: Scheme
     keys: int
     keepers: int
     sweeps: bool
-    rests: bool
+    settles: bool
     window_seconds: float | None
     garbage_seconds: float
     partitions: int
@@ -89,45 +89,45 @@ SCENARIOS: dict[str, Scenario] = {}
 
 
 def scenario(
-    *rules: str,
+    *mutations: str,
     nodes: int = 4,
     k: int = 2,
     m: int = 1,
     keys: int = 2,
     keepers: int = 1,
     sweeps: bool = True,
-    rests: bool = False,
+    settles: bool = False,
     window_seconds: float | None = None,
     garbage_seconds: float = 1.0,
     partitions: int = PARTITIONS,
-) -> "Callable[[Callable[[Scene], Awaitable[None]]], Callable[[Scene], Awaitable[None]]]":
+) -> "Callable[[Callable[[ScenarioContext], Awaitable[None]]], Callable[[ScenarioContext], Awaitable[None]]]":
     """Return a decorator that registers a scenario that must detect each of the named mutations."""
 
     def register(
-        act: "Callable[[Scene], Awaitable[None]]",
-    ) -> "Callable[[Scene], Awaitable[None]]":
-        name: str = act.__name__
+        script: "Callable[[ScenarioContext], Awaitable[None]]",
+    ) -> "Callable[[ScenarioContext], Awaitable[None]]":
+        name: str = script.__name__
         scheme = Scheme(k, m, STRIPE_SIZE_BYTES)
         SCENARIOS[name] = Scenario(
             name=name,
-            rules=rules,
-            act=act,
+            mutations=mutations,
+            script=script,
             nodes=nodes,
             scheme=scheme,
             keys=keys,
             keepers=keepers,
             sweeps=sweeps,
-            rests=rests,
+            settles=settles,
             window_seconds=window_seconds,
             garbage_seconds=garbage_seconds,
             partitions=partitions,
         )
-        return act
+        return script
 
     return register
 
 
-class Scene:
+class ScenarioContext:
     """A scenario's handle on the simulated cluster."""
 
     def __init__(self, world: "World") -> None:
@@ -143,10 +143,10 @@ class Scene:
         self._clients += 1
         client = Client(self.world, self.world.process(f"client{self._clients}"))
         if gateway is not None:
-            client.goes_to = {f"gateway{gateway}"}.__contains__
+            client.uses_gateway = {f"gateway{gateway}"}.__contains__
         return client
 
-    def gateway(self, number: int) -> "GatewayLife":
+    def gateway(self, number: int) -> "SimGateway":
         """Return the current instance of a gateway."""
         return self.world.gateways[number]
 
@@ -161,13 +161,13 @@ class Scene:
         assert clients is not None
         return clients.metadata
 
-    def begin(self, work: Awaitable[T]) -> "asyncio.Future[T]":
+    def start(self, work: Awaitable[T]) -> "asyncio.Future[T]":
         """Run `work` in the background."""
         return asyncio.ensure_future(work)
 
     async def send(
         self, client: Client, method: str, path: str, headers: dict[str, str] | None = None
-    ) -> Answer:
+    ) -> Response:
         """Send a request for `path` within the default bucket."""
         return await client.send(method, f"/{BUCKET}/{path}", headers=headers)
 
@@ -179,20 +179,22 @@ class Scene:
 
     async def read_long(self, client: Client, pace: float) -> None:
         """Read and verify the large object, pausing `pace` seconds after each chunk."""
-        answer = await client.send("GET", f"/{BUCKET}/{LONG_KEY}", pace=pace)
-        if self.world.bodies.get(answer.etag) != answer.body:
-            raise Wrong(f"{LONG_KEY}: {answer.status}, {len(answer.body)} bytes that nobody wrote")
+        response = await client.send("GET", f"/{BUCKET}/{LONG_KEY}", pace=pace)
+        if self.world.bodies.get(response.etag) != response.body:
+            raise InvariantViolation(
+                f"{LONG_KEY}: {response.status}, {len(response.body)} bytes that nobody wrote"
+            )
 
     async def parts(self) -> list[BlobRef]:
         """Return the blobs of the parts of all uploads."""
         return await self.blobs_of(keys.PARTS)
 
-    async def forget_today(self) -> None:
+    async def restore_empty_metadata(self) -> None:
         """Simulate an unconfirmed restore of the metadata from before the first object."""
         record = RebuiltRecord(running=False, incarnation=1)
         objects = DeleteRange(keys.OBJECTS, prefix_end(keys.OBJECTS))
         await self.world.etcd.store.txn(Txn((), (objects, Put(keys.REBUILT, encode(record)))))
-        self.world.history.acts.clear()
+        self.world.history.operations.clear()
 
     async def confirm(self) -> None:
         """Confirm the restored metadata, as an operator would."""
@@ -225,16 +227,16 @@ class Scene:
 
     def host_of(self, drive: DriveId) -> str:
         """Return the host on which a drive is mounted."""
-        for host, life in self.world.nodes.items():
-            if life.node is not None and drive in life.node._drives:
+        for host, instance in self.world.nodes.items():
+            if instance.node is not None and drive in instance.node._drives:
                 return host
-        raise Wrong(f"drive {drive.hex()} is not mounted on any host")
+        raise InvariantViolation(f"drive {drive.hex()} is not mounted on any host")
 
-    async def written_back(self) -> None:
+    async def write_back_indexes(self) -> None:
         """Write back the in-memory index entries of all drives."""
-        for life in self.world.nodes.values():
-            if life.node is not None and life.process.alive:
-                for drive in list(life.node._drives.values()):
+        for instance in self.world.nodes.values():
+            if instance.node is not None and instance.process.alive:
+                for drive in list(instance.node._drives.values()):
                     await drive.index_writer.write_back()
 
     def of_rank(self, rank: int) -> MapDrive:
@@ -245,11 +247,11 @@ class Scene:
 
     async def drive_of_some_shard(self) -> DriveId:
         """Return the drive that holds shard 0 of the blob with the lowest ID."""
-        await self.written_back()
+        await self.write_back_indexes()
         _, shards = min(held_shards(self.world).items())
         return shards[0][0]
 
-    async def decay(self, ref: BlobRef, index: int) -> None:
+    async def corrupt(self, ref: BlobRef, index: int) -> None:
         """Flip a bit in a shard's data."""
         drive, entry = await self.entry_of(ref, index)
         at = entry.length // 2
@@ -257,7 +259,7 @@ class Scene:
             at += entry.offset + HEADER_SIZE_BYTES + entry.envelope_length
         self._flip(drive, ref, index, at)
 
-    async def garble_owner(self, ref: BlobRef, index: int) -> None:
+    async def corrupt_owner(self, ref: BlobRef, index: int) -> None:
         """Flip a bit in the owner key in a shard's envelope."""
         drive, entry = await self.entry_of(ref, index)
         assert entry.segment
@@ -268,7 +270,7 @@ class Scene:
         at = bytes(disk._find(path).data).index(b"k0", entry.offset)
         self._flip(drive, ref, index, at)
 
-    async def mislead(self, ref: BlobRef, other: BlobRef, index: int) -> None:
+    async def misdirect_index(self, ref: BlobRef, other: BlobRef, index: int) -> None:
         """Point a shard's index entry at the corresponding shard of another blob."""
         drive, _ = await self.entry_of(ref, index)
         beside, entry = await self.entry_of(other, index)
@@ -277,19 +279,19 @@ class Scene:
 
     async def entry_of(self, ref: BlobRef, index: int) -> tuple[Drive, IndexEntry]:
         """Return the drive and the index entry of a shard."""
-        await self.written_back()
-        for life in self.world.nodes.values():
-            assert life.node is not None
-            for drive in life.node._drives.values():
+        await self.write_back_indexes()
+        for instance in self.world.nodes.values():
+            assert instance.node is not None
+            for drive in instance.node._drives.values():
                 for key, data in all_entries(drive):
                     if parse_shard_key(key) == _shard(ref, index):
                         return drive, decode_entry(data)
-        raise Wrong(f"shard {index} is not on any drive")
+        raise InvariantViolation(f"shard {index} is not on any drive")
 
     def _flip(self, drive: Drive, ref: BlobRef, index: int, at: int) -> None:
         found = drive.find(shard_key(ref.blob, index))
         assert found is not None
-        self.world.disks[drive.root.strip("/")].decay(
+        self.world.disks[drive.root.strip("/")].corrupt(
             drive.reader.path_of(_shard(ref, index), found), at
         )
 
@@ -300,28 +302,30 @@ class Scene:
     async def heal(self) -> None:
         """End all network partitions, and give the processes time to reconnect."""
         self.world.network.cut.clear()
-        await self.pause(5.0)
+        await self.sleep(5.0)
 
     async def drain(self, drive: DriveId) -> None:
         """Start draining a drive, as an operator would."""
-        if not await self.faults.change(lambda now, new: drain(now, [drive])):
-            raise Wrong("the drive could not be drained")
+        if not await self.faults.change_map(lambda current, new: drain(current, [drive])):
+            raise InvariantViolation("the drive could not be drained")
 
     async def remove(self, drive: DriveId) -> bool:
         """Try to remove a drive from the map. If that succeeds, check that the drive is not
         needed.
         """
-        if not await self.faults.change(lambda now, new: remove(now, [drive])):
+        if not await self.faults.change_map(lambda current, new: remove(current, [drive])):
             return False
-        self.look_alone(drive)
+        self.require_drive_unneeded(drive)
         return True
 
-    def look_alone(self, drive: DriveId) -> None:
+    def require_drive_unneeded(self, drive: DriveId) -> None:
         """Check that a removed drive holds no shard's only copy, since it may be unplugged at any
         time.
         """
-        if alone := self.world.ledger.only_on(drive):
-            raise Wrong(f"removed drive {drive.hex()} holds the only copy of: {', '.join(alone)}")
+        if alone := self.world.ledger.shards_only_on(drive):
+            raise InvariantViolation(
+                f"removed drive {drive.hex()} holds the only copy of: {', '.join(alone)}"
+            )
 
     # -- keepers -----------------------------------------------------------------------------------
 
@@ -331,13 +335,15 @@ class Scene:
         def leading() -> list[int]:
             keepers = enumerate(self.world.keepers)
             return [
-                n for n, life in keepers if life.duties and life.duties.repair_term() != NO_TERM
+                n
+                for n, instance in keepers
+                if instance.jobs and instance.jobs.repair_term() != NO_TERM
             ]
 
-        await self.until("a keeper leads", lambda: bool(leading()))
+        await self.wait_until("a keeper leads", lambda: bool(leading()))
         return leading()[0]
 
-    def blind(self, keeper: int) -> None:
+    def freeze_map(self, keeper: int) -> None:
         """Stop a keeper from receiving newer cluster maps."""
         topology = self._topology_of(keeper)
         following = topology._tasks[0]
@@ -349,47 +355,49 @@ class Scene:
         return mock.patch.object(self._topology_of(keeper), "poll", _nothing_new)
 
     def _topology_of(self, keeper: int) -> Topology:
-        duties = self.world.keepers[keeper].duties
-        assert duties is not None
-        return duties._clients.topology
+        jobs = self.world.keepers[keeper].jobs
+        assert jobs is not None
+        return jobs._clients.topology
 
     # -- interleavings ---------------------------------------------------------------------------
 
-    def late(self, verb: int, whose: str) -> Late:
+    def delay_call(self, verb: int, process_prefix: str) -> DelayedCall:
         """Hold back the next RPC call with `verb` from the named process."""
-        late = Late(verb, whose)
-        self.world.network.late.append(late)
+        late = DelayedCall(verb, process_prefix)
+        self.world.network.delayed_calls.append(late)
         return late
 
-    def ambush(
-        self, label: str, fate: str, seconds: float = 0.0, *, whose: str = "gateway0"
-    ) -> Ambush:
+    def set_trap(
+        self, label: str, effect: str, seconds: float = 0.0, *, process_prefix: str = "gateway0"
+    ) -> Trap:
         """Set a trap for an etcd request. `Trap` describes the effects."""
-        laid = Ambush(label, fate, seconds, whose)
-        self.world.etcd.ambushes.append(laid)
-        return laid
+        trap = Trap(label, effect, seconds, process_prefix)
+        self.world.etcd.traps.append(trap)
+        return trap
 
-    async def sprung(self, laid: Ambush) -> None:
+    async def wait_for_trap(self, trap: Trap) -> None:
         """Wait until a request has triggered the trap."""
-        await self.until(f"the trap for {laid.label} is triggered", lambda: bool(laid.sprung))
+        await self.wait_until(
+            f"the trap for {trap.label} is triggered", lambda: bool(trap.triggered_by)
+        )
 
-    async def until(
-        self, what: str, test: Callable[[], bool], seconds: float = SPRING_SECONDS
+    async def wait_until(
+        self, what: str, test: Callable[[], bool], seconds: float = WAIT_SECONDS
     ) -> None:
         """Wait until `test` returns True, and fail the run if that takes more than `seconds`."""
         end = self.world.loop.time() + seconds
         while not test():
             if self.world.loop.time() > end:
-                raise Wrong(f"timed out after {seconds:.0f} s waiting until {what}")
+                raise InvariantViolation(f"timed out after {seconds:.0f} s waiting until {what}")
             await asyncio.sleep(0.05)
 
-    async def nothing_waits(self) -> None:
+    async def wait_for_width_restoration(self) -> None:
         """Wait until the keeper has emptied the queue of reduced-width objects."""
         space = self.world.etcd.store._space
         queue = keys.REDUCED_WIDTH, prefix_end(keys.REDUCED_WIDTH)
-        await self.until("nothing is queued for re-encoding", lambda: not space.count(*queue))
+        await self.wait_until("nothing is queued for re-encoding", lambda: not space.count(*queue))
 
-    async def pause(self, seconds: float) -> None:
+    async def sleep(self, seconds: float) -> None:
         """Let `seconds` of virtual time pass."""
         await asyncio.sleep(seconds)
 

@@ -39,19 +39,19 @@ from storage_node.interface import (
     StagedShard,
 )
 from storage_node.node import Node
-from tests.sim.drive_life import body_of, envelope_of, lose_indexes, one_drive
-from tests.sim.late_disk import LateFiles, LateFlusher, StrandOffload
+from tests.sim.disk_threads import SlowFlusher, SuspendableFiles, ThreadOffload
+from tests.sim.drive_simulation import body_of, envelope_of, lose_indexes, one_drive
 from tests.sim.loop import Process, VirtualLoop
 from tests.support.node_calls import put_shards
 
 ROOT = "/drive1"
 READY_SECONDS = 300.0
-REST_SECONDS = 5.0
+SETTLE_SECONDS = 5.0
 STEPS = 150
 
 
 @dataclass(slots=True, eq=False)
-class Known:
+class TrackedShard:
     """A shard and its expected state.
 
     `is_file` means that the shard is too large for a segment. `was_file` means that it is first
@@ -62,8 +62,8 @@ class Known:
     body: bytes
     is_file: bool
     was_file: bool
-    kept: bool = False
-    gone: bool = False
+    must_exist: bool = False
+    must_be_absent: bool = False
     changes: int = 0
     """Number of deletes started and bits flipped."""
     stores: int = 0
@@ -75,25 +75,25 @@ class Known:
         return shard_key(self.shard.blob, self.shard.index)
 
 
-class LateLife:
+class ConcurrentDriveSimulation:
     """One run of the concurrent simulation. Violations are collected in `problems`."""
 
-    def __init__(self, loop: VirtualLoop, folder: Path, seed: int) -> None:
+    def __init__(self, loop: VirtualLoop, directory: Path, seed: int) -> None:
         self.loop = loop
-        self.folder = folder
+        self.directory = directory
         self.seed = seed
         self.random = random.Random(seed)
-        self.files = LateFiles(folder, seed)
+        self.files = SuspendableFiles(directory, seed)
         self.boot = 1
-        self.expected: DriveId | None = None
-        self.known: list[Known] = []
+        self.drive_id: DriveId | None = None
+        self.shards: list[TrackedShard] = []
         self.problems: list[str] = []
         self.faulty = False
         self.counts: Counter[str] = Counter()
         self.process: Process
         self.node: Node
 
-    def wrong(self, what: str) -> None:
+    def report_problem(self, what: str) -> None:
         self.problems.append(f"{self.loop.time():.3f} {what}")
 
     # -- starts and crashes ----------------------------------------------------------------------
@@ -103,17 +103,17 @@ class LateLife:
         await self._do(self._open())
         self.files.settle_names(f"{ROOT}/files", f"{ROOT}/quarantine")
         (report,) = self.node.reports()
-        if self.expected is None:
-            self.expected = report.drive
+        if self.drive_id is None:
+            self.drive_id = report.drive
 
     async def _open(self) -> None:
         self.node = await Node.open(
-            one_drive(self.expected, segment_size_bytes=24 << 10),
+            one_drive(self.drive_id, segment_size_bytes=24 << 10),
             self.files,
             self.process,
             self.process,
-            flusher=LateFlusher(self.files, self.process),
-            offload=StrandOffload(self.process),
+            flusher=SlowFlusher(self.files, self.process),
+            offload=ThreadOffload(self.process),
             boot_id=f"boot{self.boot}",
             cpu_pressure=no_cpu_pressure,
         )
@@ -124,20 +124,20 @@ class LateLife:
         await asyncio.wait([task])
         task.result()
 
-    def die(self, *, power: bool) -> None:
+    def kill(self, *, power: bool) -> None:
         self.process.kill()
         drive = self.drive
         if drive is None or drive.health.is_rebuilding:
             self._forget_deleted_files()
-        for place in self.node._supervisor._drive_slots:
-            if place.drive is not None:
-                place.drive.index.abandon()
+        for slot in self.node._supervisor._drive_slots:
+            if slot.drive is not None:
+                slot.drive.index.abandon()
         self._forget_running()
         if power:
             self.files.crash()
             self.boot += 1
-            for known in self.known:
-                known.gone = False
+            for tracked in self.shards:
+                tracked.must_be_absent = False
 
     def _forget_deleted_files(self) -> None:
         """Allow deleted file shards to reappear.
@@ -145,12 +145,14 @@ class LateLife:
         An index rebuild trusts the files, which may not be removed until the first write-back. The
         sweep removes shards that reappear.
         """
-        for known in self.known:
-            known.gone = known.gone and not (known.is_file or known.was_file)
+        for tracked in self.shards:
+            tracked.must_be_absent = tracked.must_be_absent and not (
+                tracked.is_file or tracked.was_file
+            )
 
     def _forget_running(self) -> None:
-        for known in self.known:
-            known.storing = known.deleting = 0
+        for tracked in self.shards:
+            tracked.storing = tracked.deleting = 0
 
     async def restart(self) -> None:
         kind = self.random.choice(
@@ -163,14 +165,14 @@ class LateLife:
             self.process.kill()
             self._forget_running()
         else:
-            self.die(power=kind == "power")
+            self.kill(power=kind == "power")
         if kind == "off":  # a clean shutdown followed by a power cut
             self.files.crash()
             self.boot += 1
-            for known in self.known:
-                known.gone = False
+            for tracked in self.shards:
+                tracked.must_be_absent = False
         if kind == "index":
-            lose_indexes(self.folder)
+            lose_indexes(self.directory)
             self._forget_deleted_files()
         await self.open()
 
@@ -179,16 +181,16 @@ class LateLife:
 
     @property
     def drive(self) -> Drive | None:
-        assert self.expected is not None
-        return self.node._supervisor.drives.get(self.expected)
+        assert self.drive_id is not None
+        return self.node._supervisor.drives.get(self.drive_id)
 
     # -- operations of clients and keepers -------------------------------------------------------
 
-    def pick(self, wanted: Callable[[Known], bool]) -> Known | None:
-        fitting = [known for known in self.known if wanted(known)]
+    def pick(self, wanted: Callable[[TrackedShard], bool]) -> TrackedShard | None:
+        fitting = [tracked for tracked in self.shards if wanted(tracked)]
         return self.random.choice(fitting) if fitting else None
 
-    def make(self) -> Known:
+    def make_shard(self) -> TrackedShard:
         size, is_file, was_file = self.random.choice(
             [
                 (0, False, False),
@@ -201,59 +203,59 @@ class LateLife:
             ]
         )
         shard = ShardId(BlobId(self.random.randbytes(16)), self.random.randrange(3))
-        known = Known(shard, body_of(self.random.randbytes(size)), is_file, was_file)
-        self.known.append(known)
-        return known
+        tracked = TrackedShard(shard, body_of(self.random.randbytes(size)), is_file, was_file)
+        self.shards.append(tracked)
+        return tracked
 
     async def put_new(self) -> None:
-        made = [self.make() for _ in range(self.random.randint(1, 4))]
-        await asyncio.gather(*[self.store(known) for known in made])
+        made = [self.make_shard() for _ in range(self.random.randint(1, 4))]
+        await asyncio.gather(*[self.store(tracked) for tracked in made])
 
     async def put_again(self) -> None:
         """Store a known shard again, as a repair or a move back to this drive does."""
         drive = self.drive
         if drive is None or drive.health.is_rebuilding:
             return
-        known = self.pick(lambda one: not one.storing and (not one.was_file or not self.has(one)))
-        if known is not None:
-            await self.store(known)
+        tracked = self.pick(lambda one: not one.storing and (not one.was_file or not self.has(one)))
+        if tracked is not None:
+            await self.store(tracked)
 
-    def has(self, known: Known) -> bool:
+    def has(self, tracked: TrackedShard) -> bool:
         """Return whether the drive's index has the shard, in which case no repair would store
         it.
         """
         drive = self.drive
-        return drive is not None and drive.find(known.key) is not None
+        return drive is not None and drive.find(tracked.key) is not None
 
-    async def store(self, known: Known) -> None:
-        as_file = known.is_file or (known.was_file and not known.stores)
-        known.stores += 1
-        known.storing += 1
-        known.gone = False
-        changes = known.changes
-        self.note(f"store {name(known)} {'as a file' if as_file else ''}")
-        outcome = await (self._put_file(known) if as_file else self._put(known))
-        known.storing -= 1
-        self.note(f"stored {name(known)}: {outcome}")
-        if outcome is Outcome.STORED and known.changes == changes and not known.deleting:
-            known.kept = True
+    async def store(self, tracked: TrackedShard) -> None:
+        as_file = tracked.is_file or (tracked.was_file and not tracked.stores)
+        tracked.stores += 1
+        tracked.storing += 1
+        tracked.must_be_absent = False
+        changes = tracked.changes
+        self.note(f"store {shard_name(tracked)} {'as a file' if as_file else ''}")
+        outcome = await (self._put_file(tracked) if as_file else self._put(tracked))
+        tracked.storing -= 1
+        self.note(f"stored {shard_name(tracked)}: {outcome}")
+        if outcome is Outcome.STORED and tracked.changes == changes and not tracked.deleting:
+            tracked.must_exist = True
             self.counts["stored"] += 1
 
-    async def _put(self, known: Known) -> Outcome:
-        assert self.expected is not None
-        shard, body = known.shard, known.body
+    async def _put(self, tracked: TrackedShard) -> Outcome:
+        assert self.drive_id is not None
+        shard, body = tracked.shard, tracked.body
         envelope = envelope_of(shard, body)
-        put = PutShard(self.expected, shard.blob, shard.index, envelope, 0, len(body))
+        put = PutShard(self.drive_id, shard.blob, shard.index, envelope, 0, len(body))
         try:
             (outcome,) = await put_shards(self.node, [put], [body])
         except NodeBusy:
             return Outcome.DRIVE_FAILED
         return outcome
 
-    async def _put_file(self, known: Known) -> Outcome:
-        assert self.expected is not None
-        shard, body = known.shard, known.body
-        (staged,) = await self.node.open_shards([(self.expected, shard)])
+    async def _put_file(self, tracked: TrackedShard) -> Outcome:
+        assert self.drive_id is not None
+        shard, body = tracked.shard, tracked.body
+        (staged,) = await self.node.open_shards([(self.drive_id, shard)])
         if not isinstance(staged, StagedShard):
             return staged
         try:
@@ -263,27 +265,27 @@ class LateLife:
         except OSError:
             self.node.abort([staged.token])
             return Outcome.DRIVE_FAILED
-        commit = CommitShard(self.expected, staged.token, envelope_of(shard, body), len(body))
+        commit = CommitShard(self.drive_id, staged.token, envelope_of(shard, body), len(body))
         (outcome,) = await self.node.commit([commit])
         return outcome
 
     async def delete(self) -> None:
-        known = self.pick(lambda one: one.kept)
-        if known is not None:
-            await self._delete(known)
+        tracked = self.pick(lambda one: one.must_exist)
+        if tracked is not None:
+            await self._delete(tracked)
 
     async def delete_many(self) -> None:
         """Delete enough shards to trigger compaction."""
         for _ in range(self.random.randint(5, 15)):
             await self.delete()
 
-    async def _delete(self, known: Known) -> None:
-        assert self.expected is not None
-        known.kept = False
-        known.changes += 1
-        known.deleting += 1
-        stores, alone = known.stores, not known.storing
-        if known.is_file or known.was_file:  # an index rebuild trusts the files
+    async def _delete(self, tracked: TrackedShard) -> None:
+        assert self.drive_id is not None
+        tracked.must_exist = False
+        tracked.changes += 1
+        tracked.deleting += 1
+        stores, alone = tracked.stores, not tracked.storing
+        if tracked.is_file or tracked.was_file:  # an index rebuild trusts the files
             drive = self.drive
             alone = (
                 alone
@@ -291,61 +293,61 @@ class LateLife:
                 and not drive.health.is_rebuilding
                 and not drive.index_writer.boot_to_trust
             )
-        self.note(f"delete {name(known)}")
-        (outcome,) = await self.node.delete([(self.expected, known.shard)])
-        known.deleting -= 1
-        self.note(f"deleted {name(known)}: {outcome}")
-        if outcome in (Outcome.DONE, Outcome.MISSING) and alone and known.stores == stores:
-            known.gone = True
+        self.note(f"delete {shard_name(tracked)}")
+        (outcome,) = await self.node.delete([(self.drive_id, tracked.shard)])
+        tracked.deleting -= 1
+        self.note(f"deleted {shard_name(tracked)}: {outcome}")
+        if outcome in (Outcome.DONE, Outcome.MISSING) and alone and tracked.stores == stores:
+            tracked.must_be_absent = True
             self.counts["deleted"] += 1
 
     async def read(self) -> None:
-        known = self.pick(lambda one: one.kept)
-        if known is None:
+        tracked = self.pick(lambda one: one.must_exist)
+        if tracked is None:
             return
-        assert self.expected is not None
-        changes = known.changes
-        (got,) = await self.node.get([GetShard(self.expected, known.shard, 0, 1 << 20)])
+        assert self.drive_id is not None
+        changes = tracked.changes
+        (got,) = await self.node.get([GetShard(self.drive_id, tracked.shard, 0, 1 << 20)])
         drive = self.drive
-        if known.changes != changes or got is Outcome.DRIVE_FAILED:
+        if tracked.changes != changes or got is Outcome.DRIVE_FAILED:
             return
         if drive is None or drive.health.is_rebuilding:
             return
         if isinstance(got, Outcome):
-            self.wrong(f"a read of {name(known)} returned {got}")
-        elif bytes(got) != known.body:
-            self.wrong(f"a read of {name(known)} returned the wrong bytes")
+            self.report_problem(f"a read of {shard_name(tracked)} returned {got}")
+        elif bytes(got) != tracked.body:
+            self.report_problem(f"a read of {shard_name(tracked)} returned the wrong bytes")
 
-    async def complain(self) -> None:
+    async def report_damage(self) -> None:
         """Report a random shard as damaged, even if it is intact or absent."""
-        known = self.pick(lambda one: True)
-        if known is not None:
-            self.note(f"report damage of {name(known)}")
-            assert self.expected is not None
-            await self.node.report_damage(self.expected, known.shard)
+        tracked = self.pick(lambda one: True)
+        if tracked is not None:
+            self.note(f"report damage of {shard_name(tracked)}")
+            assert self.drive_id is not None
+            await self.node.report_damage(self.drive_id, tracked.shard)
 
-    async def decay(self) -> None:
+    async def corrupt(self) -> None:
         """Flip a bit in a shard's record or file."""
-        known = self.pick(lambda one: one.kept and not one.storing)
+        tracked = self.pick(lambda one: one.must_exist and not one.storing)
         drive = self.drive
-        if known is None or drive is None:
+        if tracked is None or drive is None:
             return
-        entry = drive.find(known.key)
+        entry = drive.find(tracked.key)
         if entry is None:
             return
         size = entry.envelope_length + entry.length
         at = entry.offset + self.random.choice([0, 9, 90, 80 + size // 2])
         if not entry.segment:
             at = self.random.randrange(size)
-        known.kept = False
-        known.changes += 1
-        self.note(f"corrupt {name(known)} at {entry.segment} {entry.offset}")
-        self.files.flip_stored_bit(drive.reader.path_of(known.shard, entry), at)
+        tracked.must_exist = False
+        tracked.changes += 1
+        self.note(f"corrupt {shard_name(tracked)} at {entry.segment} {entry.offset}")
+        self.files.flip_stored_bit(drive.reader.path_of(tracked.shard, entry), at)
         if self.random.random() < 0.7:
-            assert self.expected is not None
-            await self.node.report_damage(self.expected, known.shard)
+            assert self.drive_id is not None
+            await self.node.report_damage(self.drive_id, tracked.shard)
 
-    async def err(self) -> None:
+    async def inject_errors(self) -> None:
         """Make one kind of system call fail for a moment."""
         self.faulty = True
         self.note("errs")
@@ -362,18 +364,18 @@ class LateLife:
 
     # -- a whole run -----------------------------------------------------------------------------
 
-    async def live(self, steps: int, *, errs: bool) -> None:
+    async def run(self, steps: int, *, with_errors: bool) -> None:
         await self.open()
         work = [self.put_new] * 5 + [self.put_again] * 2 + [self.delete] * 2 + [self.read] * 4
-        work += [self.delete_many, self.complain, self.decay]
-        if errs:
-            work.append(self.err)
+        work += [self.delete_many, self.report_damage, self.corrupt]
+        if with_errors:
+            work.append(self.inject_errors)
         for _ in range(steps):
-            act = self.random.choice(work)
-            if act == self.err:
-                await self.err()
+            action = self.random.choice(work)
+            if action == self.inject_errors:
+                await self.inject_errors()
             else:
-                self.process.start(self._watched(act()))
+                self.process.start(self._report_errors(action()))
             await asyncio.sleep(self.random.choice([0.0, 0.0, 0.001, 0.01, 0.1, 0.5]))
             if self.random.random() < 0.03:
                 await self.restart()
@@ -384,57 +386,59 @@ class LateLife:
         await self._do(self.node.close())
         self.process.kill()
 
-    async def _watched(self, act: Coroutine[Any, Any, None]) -> None:
+    async def _report_errors(self, action: Coroutine[Any, Any, None]) -> None:
         try:
-            await act
+            await action
         except NodeBusy:  # the node is closing
             return
         except Exception as error:  # a bug in the node or in the simulation
-            self.wrong(f"{type(error).__name__}: {error}")
+            self.report_problem(f"{type(error).__name__}: {error}")
             raise
 
     async def check(self) -> None:
         """Wait for the drive to settle, then check that it matches what was acknowledged."""
         end = self.loop.time() + READY_SECONDS
-        await asyncio.sleep(REST_SECONDS)
+        await asyncio.sleep(SETTLE_SECONDS)
         while self.node.reports()[0].condition is not DriveCondition.UP:
             await asyncio.sleep(1.0)
             if self.loop.time() > end:
-                self.wrong(f"the drive does not come back: {self.node.reports()[0].reason}")
+                self.report_problem(
+                    f"the drive does not come back: {self.node.reports()[0].reason}"
+                )
                 return
-        await asyncio.sleep(REST_SECONDS)
+        await asyncio.sleep(SETTLE_SECONDS)
         self.files.settle_names(f"{ROOT}/files", f"{ROOT}/quarantine")
-        await self._do(self._watched(self._check()))
+        await self._do(self._report_errors(self._check()))
 
     async def _check(self) -> None:
-        assert self.expected is not None
+        assert self.drive_id is not None
         drive = self.drive
         assert drive is not None
         errors = self.node.reports()[0].errors
         if errors and not self.faulty:
-            self.wrong(
+            self.report_problem(
                 f"the drive failed: {self.node._supervisor._drive_slots[0].reason} {drive.health.reason}"
             )
-        for known in self.known:
-            (info,) = await self.node.stat([(self.expected, known.shard)], verify=True)
-            (got,) = await self.node.get([GetShard(self.expected, known.shard, 0, 1 << 20)])
-            if known.kept and (isinstance(info, Outcome) or isinstance(got, Outcome)):
-                self.wrong(
-                    f"lost: {name(known)} is {info}, {got if isinstance(got, Outcome) else ''}"
+        for tracked in self.shards:
+            (info,) = await self.node.stat([(self.drive_id, tracked.shard)], verify=True)
+            (got,) = await self.node.get([GetShard(self.drive_id, tracked.shard, 0, 1 << 20)])
+            if tracked.must_exist and (isinstance(info, Outcome) or isinstance(got, Outcome)):
+                self.report_problem(
+                    f"lost: {shard_name(tracked)} is {info}, {got if isinstance(got, Outcome) else ''}"
                 )
-            elif known.kept and not isinstance(got, Outcome) and bytes(got) != known.body:
-                self.wrong(f"lost: {name(known)} has the wrong bytes")
-            if known.gone and not isinstance(got, Outcome):
-                self.wrong(f"reappeared: {name(known)} was deleted")
+            elif tracked.must_exist and not isinstance(got, Outcome) and bytes(got) != tracked.body:
+                self.report_problem(f"lost: {shard_name(tracked)} has the wrong bytes")
+            if tracked.must_be_absent and not isinstance(got, Outcome):
+                self.report_problem(f"reappeared: {shard_name(tracked)} was deleted")
         # The process may die between indexing a file and renaming it. Report these as the sweep
         # does.
-        for path in sorted(await self._named(drive) - self._there()):
+        for path in sorted(await self._indexed_files(drive) - self._existing_files()):
             shard = parse_file_name(path.rpartition("/")[2])
             assert shard is not None
-            await self.node.report_damage(self.expected, shard)
-        self._check_files(await self._named(drive), drive)
+            await self.node.report_damage(self.drive_id, shard)
+        self._check_files(await self._indexed_files(drive), drive)
 
-    async def _named(self, drive: Drive) -> set[str]:
+    async def _indexed_files(self, drive: Drive) -> set[str]:
         """Return the paths of the shard files in the index."""
         await drive.index_writer.write_back()
         rows = drive.index.list_after(b"", 1 << 20)
@@ -444,41 +448,41 @@ class LateLife:
             if not decode_entry(data).segment
         }
 
-    def _there(self) -> set[str]:
+    def _existing_files(self) -> set[str]:
         folders = self.files.listdir(f"{ROOT}/files")
         return {
-            f"{ROOT}/files/{folder}/{one}"
-            for folder in folders
-            for one in self.files.listdir(f"{ROOT}/files/{folder}")
+            f"{ROOT}/files/{directory}/{one}"
+            for directory in folders
+            for one in self.files.listdir(f"{ROOT}/files/{directory}")
         }
 
     def _check_files(self, named: set[str], drive: Drive) -> None:
-        files, there = self.files, self._there()
+        files, there = self.files, self._existing_files()
         for path in sorted(there - named):
-            self.wrong(f"unnamed: {path}")
+            self.report_problem(f"unnamed: {path}")
         for path in sorted(named - there):
-            self.wrong(f"ghost: {path}")
+            self.report_problem(f"ghost: {path}")
         for one in files.listdir(f"{ROOT}/quarantine"):
             shard = parse_file_name(one)
             assert shard is not None
             if shard_key(shard.blob, shard.index) not in drive.index.damaged:
-                self.wrong(f"quarantined but not marked damaged: {one}")
+                self.report_problem(f"quarantined but not marked damaged: {one}")
         if left := files.listdir(f"{ROOT}/tmp"):
-            self.wrong(f"temporary: {left}")
+            self.report_problem(f"temporary: {left}")
 
 
-def name(known: Known) -> str:
-    return f"{known.shard.blob.hex()[:8]}.{known.shard.index}"
+def shard_name(tracked: TrackedShard) -> str:
+    return f"{tracked.shard.blob.hex()[:8]}.{tracked.shard.index}"
 
 
-def live_late(seed: int) -> list[str]:
+def run_concurrent_seed(seed: int) -> list[str]:
     """Run one seed and return its violations. Every third seed injects I/O errors."""
-    with tempfile.TemporaryDirectory(prefix="ostraka-late-") as folder:
+    with tempfile.TemporaryDirectory(prefix="ostraka-late-") as directory:
         loop = VirtualLoop()
         asyncio.set_event_loop(loop)
-        life = LateLife(loop, Path(folder), seed)
-        loop.run_until_complete(life.live(STEPS, errs=seed % 3 == 2))
-        return life.problems
+        simulation = ConcurrentDriveSimulation(loop, Path(directory), seed)
+        loop.run_until_complete(simulation.run(STEPS, with_errors=seed % 3 == 2))
+        return simulation.problems
 
 
 def main(first: int, count: int) -> None:
@@ -486,7 +490,7 @@ def main(first: int, count: int) -> None:
     logging.disable(logging.CRITICAL)
     gc.disable()
     for seed in range(first, first + count):
-        for problem in live_late(seed):
+        for problem in run_concurrent_seed(seed):
             print(f"seed {seed}: {problem}")
 
 

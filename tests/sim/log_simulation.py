@@ -37,18 +37,18 @@ from storage_node.metadata_log import recovery as log_recovery
 from storage_node.metadata_log.log import MetadataLog, ShardCargo
 from storage_node.node import Node
 from tests.sim.disk import SimFiles
-from tests.sim.drive_life import SimClock, SimRandomness
+from tests.sim.drive_simulation import SimClock, SimRandomness
 
 CLUSTER, SECRET = b"c" * 16, b"s" * 32
 DRIVES, COPIES = 4, 3
 ROOTS = [f"/drive{number}" for number in range(1, DRIVES + 1)]
 
 
-class Lost(AssertionError):
+class MetadataViolation(AssertionError):
     """The metadata does not match what was acknowledged."""
 
 
-class _Refused(Exception):
+class _TooFewDrives(Exception):
     """Recovery cannot proceed because too many drives are offline."""
 
 
@@ -57,15 +57,15 @@ class PoweredFiles(SimFiles):
 
     def __init__(self, root: Path, seed: int) -> None:
         super().__init__(root, seed)
-        self.away: set[str] = set()
-        self.is_dark = False
-        self.on_dark: Callable[[], None] = lambda: None
+        self.offline: set[str] = set()
+        self.is_powered_off = False
+        self.on_power_off: Callable[[], None] = lambda: None
 
     def _step(self, operation: str, path: str) -> None:
-        if self.operations_left == 0 and not self.is_dark:
-            self.is_dark = True
-            self.on_dark()
-        if any(path.startswith(root) for root in self.away):
+        if self.operations_left == 0 and not self.is_powered_off:
+            self.is_powered_off = True
+            self.on_power_off()
+        if any(path.startswith(root) for root in self.offline):
             raise OSError(5, "the drive is offline")
         super()._step(operation, path)
 
@@ -90,48 +90,48 @@ class _OwnersClock:
         await self._real.sleep(seconds)
 
 
-class World:
+class LogSimulation:
     """A store with four drives that keeps three copies of everything."""
 
     def __init__(
-        self, folder: Path, seed: int, *, changes_at_starts: bool = False, fills: bool = False
+        self, directory: Path, seed: int, *, changes_at_starts: bool = False, fills: bool = False
     ) -> None:
         """With `fills`, drives are temporarily full and the number of copies changes."""
         self.changes_at_starts = changes_at_starts
         self.fills = fills
         self.random = random.Random(seed)
-        self.files = PoweredFiles(folder / "indexes", seed)
-        self.files.on_dark = self._darken
+        self.files = PoweredFiles(directory / "indexes", seed)
+        self.files.on_power_off = self._save_files_at_power_cut
         self.clock, self.randomness = SimClock(), SimRandomness(seed)
-        self.path = folder / "dir" / "metadata.sqlite"
+        self.path = directory / "dir" / "metadata.sqlite"
         self.backups: list[dict[str, bytes]] = []
-        self.left: dict[str, bytes] | None = None
+        self.files_at_power_cut: dict[str, bytes] | None = None
         self.ids: dict[int, DriveId] = {}
         self.numbers = itertools.count()
         self.now_ms = 1_000
         self.boot = 0
-        self.there: dict[int, bool | None] = {}
+        self.key_exists: dict[int, bool | None] = {}
         """Whether each transaction's keys exist, by transaction number. None means unknown."""
         self.blobs: dict[int, BlobId] = {}
         self.revision = 0
-        self.lacking: set[str] = set()
+        self.stale_drives: set[str] = set()
         """Drives that were offline or full, and may lack recent records."""
-        (folder / "indexes").mkdir(parents=True)
-        (folder / "dir").mkdir()
+        (directory / "indexes").mkdir(parents=True)
+        (directory / "dir").mkdir()
 
     # -- the data directory ---------------------------------------------------------------------
 
-    def saved(self) -> dict[str, bytes]:
+    def read_database_files(self) -> dict[str, bytes]:
         return {
             end: Path(f"{self.path}{end}").read_bytes()
             for end in ("", "-wal")
             if Path(f"{self.path}{end}").exists()
         }
 
-    def _darken(self) -> None:
-        self.left = self.saved()
+    def _save_files_at_power_cut(self) -> None:
+        self.files_at_power_cut = self.read_database_files()
 
-    def put_back(self, files: dict[str, bytes], *, cut: bool) -> None:
+    def restore_database_files(self, files: dict[str, bytes], *, cut: bool) -> None:
         for end in ("", "-wal", "-shm"):
             Path(f"{self.path}{end}").unlink(missing_ok=True)
         for end, data in files.items():
@@ -142,18 +142,18 @@ class World:
     # -- starting and stopping ------------------------------------------------------------------
 
     def _read(self, since: LogPosition) -> log_recovery.LogTail:
-        here = [root for root in ROOTS if root not in self.files.away]
+        here = [root for root in ROOTS if root not in self.files.offline]
         return log_recovery.read_log(self.files, ROOTS, here, SECRET, since)
 
     def _recover(self) -> None:
         """Recover the metadata from the log, as `serve` does before it opens the database."""
 
-        def demand(found: log_recovery.LogTail) -> None:
+        def require_drives(found: log_recovery.LogTail) -> None:
             if found.drives_needed:
-                raise _Refused
+                raise _TooFewDrives
 
         def is_begun() -> bool:
-            here = [root for root in ROOTS if root not in self.files.away]
+            here = [root for root in ROOTS if root not in self.files.offline]
             return log_recovery.read_log_incarnation(self.files, here, SECRET) > 0
 
         if self.boot == 0:
@@ -161,7 +161,7 @@ class World:
         with contextlib.suppress(sqlite3.Error):
             if self.path.exists() and (
                 log_recovery.apply_log_to_metadata_file(
-                    str(self.path), self._read, demand, is_begun
+                    str(self.path), self._read, require_drives, is_begun
                 )
                 is None
             ):
@@ -169,9 +169,9 @@ class World:
         since = LogPosition(0, TermId(1, 0))
         draft = MetadataDraft(str(self.path), CLUSTER)
         found = self._read(since)
-        demand(found)
+        require_drives(found)
         if log_recovery.fill_from_log(draft, found, since, lambda kv: True) is None:
-            raise Lost("the log is incomplete")
+            raise MetadataViolation("the log is incomplete")
         draft.finish(f"{self.path}.older")
 
     async def open(self, operations: int | None = None, first: Txn | None = None) -> None:
@@ -183,12 +183,12 @@ class World:
         """
         try:
             self._recover()
-        except _Refused:  # an operator brings the drives back
-            self.files.away = set()
+        except _TooFewDrives:  # an operator brings the drives back
+            self.files.offline = set()
             self._recover()
         self.boot += 1
         self.now_ms += 1_000
-        self.files.is_dark = False
+        self.files.is_powered_off = False
         clock = _OwnersClock(self.now_ms)
         self.owner = SqliteOwner(str(self.path), clock, cluster_id=CLUSTER)
         drives = tuple(
@@ -218,21 +218,21 @@ class World:
         for number, report in enumerate(self.node.reports()):
             if any(report.drive):
                 self.ids[number] = report.drive
-        self.unsure = self.owner.unconfirmed_blobs()
+        self.unconfirmed_blobs = self.owner.unconfirmed_blobs()
         log = MetadataLog(self.node, SECRET, COPIES, DRIVES)
         if first is not None:
             await self.owner.txn(first)
         if self.changes_at_starts and self.boot > 1:
             for number in itertools.islice(self.numbers, self.random.choice((0, 1, 1, 2))):
                 writes = (Put(b"k/%d/a" % number, b"early"), Put(b"k/%d/b" % number, b"early"))
-                self.there[number] = await self._run(Txn((), writes), None)
+                self.key_exists[number] = await self._run(Txn((), writes), None)
         self.files.operations_left = operations
         await self.owner.use_log(log, TermId(1, self.now_ms))
 
-    async def die(self) -> None:
+    async def kill(self) -> None:
         """Kill the store, and discard whatever it writes to the data directory while closing."""
-        left = self.left or self.saved()
-        self.left = None
+        left = self.files_at_power_cut or self.read_database_files()
+        self.files_at_power_cut = None
         await self.owner._leases.close()
         self.owner._stop("dead")
         self.owner._checkpointer.close()
@@ -244,28 +244,28 @@ class World:
         os.close(self.owner._database.lock)
         self.node._committer._task.cancel()
         await asyncio.sleep(0)
-        for place in self.node._supervisor._drive_slots:
-            if place.drive is not None:
-                place.drive.index.abandon()
-        self.put_back(left, cut=False)
+        for slot in self.node._supervisor._drive_slots:
+            if slot.drive is not None:
+                slot.drive.index.abandon()
+        self.restore_database_files(left, cut=False)
 
-    async def move(self, operations: int) -> None:
+    async def upgrade(self, operations: int) -> None:
         """Upgrade a store without a log, as 0.1.0 wrote it, with a power cut during or soon
         after.
         """
         self.owner = SqliteOwner(str(self.path), SystemClock(), cluster_id=CLUSTER)
         for number in itertools.islice(self.numbers, 20):
             writes = (Put(b"k/%d/a" % number, b"old"), Put(b"k/%d/b" % number, b"old"))
-            self.there[number] = await self._run(Txn((), writes), None)
+            self.key_exists[number] = await self._run(Txn((), writes), None)
         await self.owner.close()
         self.boot = 1
         await self.open(operations)
         await self.work()
         was_flushed = self.owner._log_writer.mode is LogMode.BEHIND
-        await self.die()
+        await self.kill()
         self.files.crash()
         if not was_flushed:
-            self.put_back(self.saved(), cut=True)
+            self.restore_database_files(self.read_database_files(), cut=True)
         await self.open()
         await self.check()
 
@@ -276,16 +276,16 @@ class World:
         if self.fills and self.random.random() < 0.3:
             self._fill()
         count = self.random.choice((1, 1, 3, 8))
-        await asyncio.gather(*[self._one() for _ in range(count)])
+        await asyncio.gather(*[self._random_transaction() for _ in range(count)])
 
     def _fill(self) -> None:
         """Make random drives full. At most two of the four may be offline, full or behind."""
         log = self.owner._log_writer.log
         assert isinstance(log, MetadataLog)
         log.copies = self.random.choice((COPIES, DRIVES))
-        others = sorted(set(ROOTS) - self.lacking - self.files.away)
+        others = sorted(set(ROOTS) - self.stale_drives - self.files.offline)
         full = self.random.sample(others, self.random.randint(0, max(0, len(others) - 2)))
-        self.lacking |= set(full)
+        self.stale_drives |= set(full)
 
         def fault(operation: str, path: str) -> None:
             if operation == "pwritev" and any(path.startswith(root) for root in full):
@@ -298,24 +298,24 @@ class World:
             else:
                 drive.health.mark_writable()
 
-    async def _one(self) -> None:
-        known = [n for n, there in self.there.items() if there]
+    async def _random_transaction(self) -> None:
+        known = [n for n, there in self.key_exists.items() if there]
         if known and self.random.random() < 0.25:
             number = self.random.choice(known)
-            self.there[number] = None
+            self.key_exists[number] = None
             keys = (b"k/%d/a" % number, b"k/%d/b" % number)
             outcome = await self._run(Txn((), tuple(map(DeleteRange, keys))), None)
-            self.there[number] = {True: False, False: True, None: None}[outcome]
+            self.key_exists[number] = {True: False, False: True, None: None}[outcome]
             return
         number = next(self.numbers)
-        self.there[number] = None
+        self.key_exists[number] = None
         value = self.random.randbytes(self.random.choice((3, 50, 3_000)))
         writes: tuple[Operation, ...] = (
             Put(b"k/%d/a" % number, value),
             Put(b"k/%d/b" % number, value),
         )
         cargo = self._cargo(number) if self.random.random() < 0.6 else None
-        self.there[number] = await self._run(Txn((), writes), cargo)
+        self.key_exists[number] = await self._run(Txn((), writes), cargo)
 
     def _cargo(self, number: int) -> ShardCargo:
         blob = BlobId(self.random.randbytes(16))
@@ -333,20 +333,20 @@ class World:
         """Run a transaction. Return True if it was applied, False if it failed, and None if
         unknown.
         """
-        answer: asyncio.Future[TxnResult] = asyncio.get_running_loop().create_future()
-        self.owner.submit_to(txn, answer, cargo)
+        future: asyncio.Future[TxnResult] = asyncio.get_running_loop().create_future()
+        self.owner.submit_to(txn, future, cargo)
         try:
-            result = await answer
+            result = await future
         except AttachedShardsLost:
-            return None if self.files.is_dark else False
+            return None if self.files.is_powered_off else False
         except OutcomeUnknown:
             return None
         except PlacementError:
-            return None if self.files.is_dark else False
-        if self.files.is_dark:
+            return None if self.files.is_powered_off else False
+        if self.files.is_powered_off:
             return None
         if result.revision <= self.revision - 64:
-            raise Lost("the revision went backward")
+            raise MetadataViolation("the revision went backward")
         self.revision = max(self.revision, result.revision)
         return True
 
@@ -354,18 +354,20 @@ class World:
 
     async def check(self) -> None:
         if self.owner.revision < self.revision:
-            raise Lost(f"revision {self.owner.revision} after {self.revision}")
-        for number, expected in list(self.there.items()):
+            raise MetadataViolation(f"revision {self.owner.revision} after {self.revision}")
+        for number, expected in list(self.key_exists.items()):
             found = await self.owner.get_many([b"k/%d/a" % number, b"k/%d/b" % number])
             is_there = found[0] is not None
             if is_there != (found[1] is not None):
-                raise Lost(f"only half of transaction {number} was applied")
+                raise MetadataViolation(f"only half of transaction {number} was applied")
             if expected is not None and expected != is_there:
-                raise Lost(f"transaction {number}: {is_there}, not {expected}")
-            self.there[number] = is_there  # an observed outcome must not change
+                raise MetadataViolation(f"transaction {number}: {is_there}, not {expected}")
+            self.key_exists[number] = is_there  # an observed outcome must not change
             if is_there and number in self.blobs:
                 await self._check_blob(self.blobs[number])
-                if self.blobs[number] in self.unsure:  # it may lack copies before it is repaired
+                if (
+                    self.blobs[number] in self.unconfirmed_blobs
+                ):  # it may lack copies before it is repaired
                     del self.blobs[number]
 
     async def _check_blob(self, blob: BlobId) -> None:
@@ -375,7 +377,7 @@ class World:
             (got,) = await self.node.get([read])
             if not isinstance(got, Outcome):
                 return
-        raise Lost("the blob of a transaction cannot be read")
+        raise MetadataViolation("the blob of a transaction cannot be read")
 
     # -- a whole run ----------------------------------------------------------------------------
 
@@ -385,75 +387,75 @@ class World:
         Before the start, the data directory may be lost or restored, and drives may go offline.
         """
         kind = self.random.choice(("stop", "kill", "power", "power"))
-        if kind == "stop" and not self.files.is_dark:
+        if kind == "stop" and not self.files.is_powered_off:
             await self.owner.close()
             await self.node.close()
         else:
-            if kind == "power" and not self.files.is_dark:
-                self._darken()
+            if kind == "power" and not self.files.is_powered_off:
+                self._save_files_at_power_cut()
             is_behind = self.owner._log_writer.mode is LogMode.BEHIND
-            await self.die()
-            if kind == "power" or self.files.is_dark:
+            await self.kill()
+            if kind == "power" or self.files.is_powered_off:
                 self.files.crash()
                 if not is_behind:
-                    self.put_back(self.saved(), cut=True)
-        self.left = None  # set by a power cut during the stop
+                    self.restore_database_files(self.read_database_files(), cut=True)
+        self.files_at_power_cut = None  # set by a power cut during the stop
         self.files.operations_left = None
         self.files.fault = lambda operation, path: None
-        fate = self.random.random()
-        away = self.random.choice((0, 0, 1, 2))
-        if fate < 0.25:
-            self.put_back({}, cut=False)
-        elif fate < 0.4 and self.backups:
-            self.put_back(self.random.choice(self.backups), cut=False)
-        elif fate < 0.6:
-            self.backups.append(self.saved())
+        draw = self.random.random()
+        offline_count = self.random.choice((0, 0, 1, 2))
+        if draw < 0.25:
+            self.restore_database_files({}, cut=False)
+        elif draw < 0.4 and self.backups:
+            self.restore_database_files(self.random.choice(self.backups), cut=False)
+        elif draw < 0.6:
+            self.backups.append(self.read_database_files())
         # Two drives and the data directory may be lost, but two others only once those have caught
         # up.
-        lacking = self.lacking if fate < 0.4 else set()
-        self.files.away = set(sorted(lacking)[: self.random.randint(0, len(lacking))])
-        if len(self.ids) == DRIVES and len(lacking) + away <= DRIVES - 2:
-            self.files.away |= set(self.random.sample(ROOTS, away))
+        lacking = self.stale_drives if draw < 0.4 else set()
+        self.files.offline = set(sorted(lacking)[: self.random.randint(0, len(lacking))])
+        if len(self.ids) == DRIVES and len(lacking) + offline_count <= DRIVES - 2:
+            self.files.offline |= set(self.random.sample(ROOTS, offline_count))
         await self.open()
         await self.check()
-        self.lacking = set(self.files.away)
+        self.stale_drives = set(self.files.offline)
 
-    async def live(self, steps: int) -> None:
+    async def run(self, steps: int) -> None:
         await self.open()
         for _ in range(steps):
             if self.random.random() < 0.15:
                 self.files.operations_left = self.random.randint(0, 30)
             await self.work()
-            if self.files.is_dark or self.random.random() < 0.2:
+            if self.files.is_powered_off or self.random.random() < 0.2:
                 await self.end_and_start()
-            elif self.files.away and self.random.random() < 0.3:
-                self.files.away = set()
+            elif self.files.offline and self.random.random() < 0.3:
+                self.files.offline = set()
                 self.clock.now += 100
                 for _ in range(3):
                     await self.node.run_maintenance()
                 await self.work()
                 if self.owner._log_writer.mode is not LogMode.BEHIND:
-                    self.lacking = set()
+                    self.stale_drives = set()
         self.files.operations_left = None
         await self.end_and_start()
         await self.owner.close()
         await self.node.close()
 
 
-def move(folder: Path, seed: int, operations: int) -> None:
+def run_upgrade_seed(directory: Path, seed: int, operations: int) -> None:
     """Run one seed that starts from a store written by 0.1.0."""
 
-    async def scene() -> None:
-        world = World(folder, seed)
-        await world.move(operations)
+    async def run() -> None:
+        world = LogSimulation(directory, seed)
+        await world.upgrade(operations)
         await world.end_and_start()
         await world.owner.close()
         await world.node.close()
 
-    asyncio.run(scene())
+    asyncio.run(run())
 
 
-def live(folder: Path, seed: int, steps: int = 25, **faults: bool) -> None:
+def run_log_seed(directory: Path, seed: int, steps: int = 25, **faults: bool) -> None:
     """Run one seed. `faults` enables the optional faults of `LogSimulation`."""
-    shutil.rmtree(folder, ignore_errors=True)
-    asyncio.run(World(folder, seed, **faults).live(steps))
+    shutil.rmtree(directory, ignore_errors=True)
+    asyncio.run(LogSimulation(directory, seed, **faults).run(steps))

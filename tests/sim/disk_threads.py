@@ -25,7 +25,7 @@ class _Killed(BaseException):
     """Unwinds a thread whose simulated process has died."""
 
 
-class _Strand:
+class _DiskThread:
     """A thread that yields to the event loop before a random `share` of its disk calls."""
 
     def __init__(self, work: Callable[[], Any], process: Process, share: float) -> None:
@@ -40,14 +40,14 @@ class _Strand:
         self._thread = threading.Thread(target=self._run, daemon=True)
         self._thread.start()
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Run the thread until it yields again or ends."""
         self._go.release()
         self._stopped.acquire()
         if self.ended:
             self._thread.join()
 
-    def stop(self) -> None:
+    def maybe_suspend(self) -> None:
         """Yield to the event loop at random. The thread calls this before each disk call."""
         if self._process.alive and self._process.random.random() < self._share:
             self._stopped.release()
@@ -69,76 +69,76 @@ class _Strand:
         self._stopped.release()
 
 
-class LateFiles(SimFiles):
+class SuspendableFiles(SimFiles):
     """A file layer whose calls are the points at which a disk thread can be suspended."""
 
     def _step(self, operation: str, path: str) -> None:
-        strand = getattr(_own, "strand", None)
-        if strand is not None:
-            strand.stop()
+        thread = getattr(_own, "strand", None)
+        if thread is not None:
+            thread.stop()
         super()._step(operation, path)
 
     def settle_names(self, *folders: str) -> None:
         """Make directory entries durable, as a real filesystem does after a few seconds."""
-        for folder in folders:
-            top = self._find(folder)
+        for directory in folders:
+            top = self._find(directory)
             for inode in [top, *top.names.values()]:
-                if inode.folder:
+                if inode.is_directory:
                     inode.stored_names = dict(inode.names)
 
 
-class StrandOffload(InlineOffload):
+class ThreadOffload(InlineOffload):
     """Runs about half of all work inline, and the rest step by step in suspendable threads."""
 
     def __init__(self, process: Process) -> None:
         self._process = process
-        self._strands: dict[_Strand, None] = {}
+        self._threads: dict[_DiskThread, None] = {}
         process.on_death.append(self._unwind)
 
     def __call__(self, work: Callable[[], T]) -> "asyncio.Future[T]":
-        chance = self._process.random
+        rng = self._process.random
         name = work.__qualname__
         is_rebuild = "._rebuild." in name
-        if chance.random() < (0.2 if is_rebuild else 0.5) or "_open_slot" in name:
+        if rng.random() < (0.2 if is_rebuild else 0.5) or "_open_slot" in name:
             return super().__call__(work)
         if is_rebuild:
             share, seconds = 0.1, 0.5
         else:
-            share, seconds = chance.choice((0.3, 1.0)), chance.choice((0.0, 0.001, 0.01, 0.1))
+            share, seconds = rng.choice((0.3, 1.0)), rng.choice((0.0, 0.001, 0.01, 0.1))
         ended: asyncio.Future[T] = asyncio.get_running_loop().create_future()
-        strand = _Strand(work, self._process, share)
-        self._strands[strand] = None
-        self._later(seconds, self._go_on, strand, ended, seconds)
+        thread = _DiskThread(work, self._process, share)
+        self._threads[thread] = None
+        self._later(seconds, self._resume, thread, ended, seconds)
         return ended
 
     def _later(self, seconds: float, call: Callable[..., None], *args: object) -> None:
         delay = seconds * self._process.random.random()
         asyncio.get_running_loop().call_later(delay, call, *args)
 
-    def _go_on(self, strand: _Strand, ended: "asyncio.Future[Any]", seconds: float) -> None:
-        strand.go_on()
-        if strand.ended:
-            del self._strands[strand]
-            self._later(seconds, _tell, strand, ended)
+    def _resume(self, thread: _DiskThread, ended: "asyncio.Future[Any]", seconds: float) -> None:
+        thread.resume()
+        if thread.ended:
+            del self._threads[thread]
+            self._later(seconds, _deliver_result, thread, ended)
         else:
-            self._later(seconds, self._go_on, strand, ended, seconds)
+            self._later(seconds, self._resume, thread, ended, seconds)
 
     def _unwind(self) -> None:
-        for strand in self._strands:  # each thread dies at the call where it is suspended
-            strand.go_on()
-        self._strands.clear()
+        for thread in self._threads:  # each thread dies at the call where it is suspended
+            thread.resume()
+        self._threads.clear()
 
 
-def _tell(strand: _Strand, ended: "asyncio.Future[Any]") -> None:
+def _deliver_result(thread: _DiskThread, ended: "asyncio.Future[Any]") -> None:
     if ended.done():
         return
-    if strand.error is not None:
-        ended.set_exception(strand.error)
+    if thread.error is not None:
+        ended.set_exception(thread.error)
     else:
-        ended.set_result(strand.result)
+        ended.set_result(thread.result)
 
 
-class LateFlusher:
+class SlowFlusher:
     """A flusher that gives each flush its own random duration."""
 
     def __init__(self, files: SimFiles, process: Process) -> None:
@@ -146,10 +146,10 @@ class LateFlusher:
         self._process = process
 
     def flush(self, data: Sequence[int], whole: Sequence[int] = ()) -> FlushGroup:
-        loop, chance = asyncio.get_running_loop(), self._process.random
+        loop, rng = asyncio.get_running_loop(), self._process.random
         flush = FlushGroup(len(data) + len(whole), loop)
         for position, fd in enumerate([*data, *whole]):
-            seconds = chance.choice((0.0, 0.001, 0.01, 0.1)) * chance.random()
+            seconds = rng.choice((0.0, 0.001, 0.01, 0.1)) * rng.random()
             loop.call_later(seconds, self._end, flush, position, fd, position >= len(data))
         return flush
 
