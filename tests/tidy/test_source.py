@@ -23,7 +23,7 @@ ROOT = Path(__file__).parents[2]
 PACKAGES = ("placement", "storage_node", "gateway", "ops")
 LINES_MAX = 700
 """This limit may only be lowered. Aim for 400 lines."""
-MODULES_MAX = 28
+MODULES_MAX = 25
 VAGUE_NAMES = {"utils", "util", "common", "helpers", "helper", "manager", "base", "misc"}
 CLOCKS = {
     "time": {"time", "time_ns"},

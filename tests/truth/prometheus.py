@@ -164,3 +164,7 @@ class Prometheus:
             assert time.monotonic() - start < seconds, f"{name} does not {word}: {self.firing()}"
             time.sleep(0.2)
         return time.monotonic() - start
+
+
+def values(found: list[tuple[dict[str, str], float]]) -> list[float]:
+    return [value for _, value in found if not math.isnan(value)]

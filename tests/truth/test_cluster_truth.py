@@ -21,9 +21,8 @@ from tests.support.replicated_buckets import SOURCE, replicate
 from tests.support.waiting import eventually
 from tests.support.webhook_server import WebhookServer, notify
 from tests.truth.expressions import hastened, panel_expressions, rules, without_thresholds
-from tests.truth.prometheus import Prometheus, PrometheusMissing, binary
+from tests.truth.prometheus import Prometheus, PrometheusMissing, binary, values
 from tests.truth.table import table
-from tests.truth.test_truth import values
 
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(240)]
 

@@ -28,7 +28,7 @@ from tests.support.store_process import StoreProcess
 from tests.support.webhook_server import WebhookServer, notify
 from tests.truth.expressions import hastened, panel_expressions, rules, without_thresholds
 from tests.truth.picture import draw
-from tests.truth.prometheus import Prometheus, PrometheusMissing, binary
+from tests.truth.prometheus import Prometheus, PrometheusMissing, binary, values
 from tests.truth.table import table
 
 ETCD_QUOTA_BYTES = 36 << 20
@@ -161,10 +161,6 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
         webhook.close()
         if mounted:
             run("umount", "-l", str(disk))
-
-
-def values(found: list[tuple[dict[str, str], float]]) -> list[float]:
-    return [value for _, value in found if not math.isnan(value)]
 
 
 def without_series(scene: Scene, named: list[tuple[str, str]]) -> list[tuple[str, str]]:
