@@ -190,7 +190,7 @@ def _read_metadata(directory: Path, cluster_id: bytes, *, verifies: bool) -> Fil
             verifies=verifies,
         )
     except (sqlite3.Error, OSError, MetastoreUnavailable) as error:
-        log.info("the metadata in %s cannot be compared with the drives: %s", directory, error)
+        log.debug("the metadata in %s cannot be compared with the drives: %s", directory, error)
         return None
 
 

@@ -3,7 +3,6 @@
 import base64
 import contextlib
 import json
-import math
 import os
 import random
 import re
