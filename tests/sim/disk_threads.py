@@ -75,7 +75,7 @@ class SuspendableFiles(SimFiles):
     def _step(self, operation: str, path: str) -> None:
         thread = getattr(_own, "strand", None)
         if thread is not None:
-            thread.stop()
+            thread.maybe_suspend()
         super()._step(operation, path)
 
     def settle_names(self, *folders: str) -> None:
