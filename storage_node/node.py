@@ -250,7 +250,7 @@ class Node:
                 checksum = _checksum(data)
                 known_offset, known_length = offset, length
             if len(shard.blob) != 16 or len(envelope) > ENVELOPE_SIZE_BYTES_MAX:
-                raise ValueError("invalid blob id or oversized envelope")
+                raise ValueError("the shard has an invalid blob ID or an oversized header")
             drive = drives.get(shard.drive)
             if drive is None:
                 offline.append(position)
@@ -392,7 +392,7 @@ class Node:
     async def commit(self, shards: Sequence[CommitShard]) -> tuple[Outcome, ...]:
         """Commit staged shards. The commit runs to completion even if the caller stops waiting."""
         if any(len(s.envelope) > ENVELOPE_SIZE_BYTES_MAX for s in shards):
-            raise ValueError("the envelope is too long")
+            raise ValueError("the shard's header exceeds the maximum size")
         return await self._run_shielded(
             self._stager.commit([(s.token, s.envelope, s.length) for s in shards])
         )

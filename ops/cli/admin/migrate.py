@@ -80,7 +80,7 @@ def migrate(
         f"  ostraka node --host-label {place.host} --zone {place.zone}"
         f" --cluster-key-file {path / 'cluster.key'} {options}"
     )
-    typer.echo("then `ostraka gateway` and `ostraka keeper`")
+    typer.echo("then start `ostraka gateway` and `ostraka keeper`")
 
 
 def _is_being_converted(path: Path) -> bool:

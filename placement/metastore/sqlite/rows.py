@@ -168,7 +168,7 @@ def decode_sums(encoded: bytes) -> Sums:
     try:
         return msgspec.msgpack.decode(encoded, type=Sums)
     except msgspec.MsgspecError as error:
-        raise RowDamaged(f"cannot decode the checksum sums: {error}") from error
+        raise RowDamaged(f"the stored totals of the row checksums are damaged: {error}") from error
 
 
 NO_SUMS: Final = encode_sums({})
