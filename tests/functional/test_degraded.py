@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from tests.functional.conftest import error_of
-from tests.support.health_oracle import check_health
+from tests.support.health_oracle import HealthOracle, check_health
 from tests.support.store_process import StoreProcess
 from tests.support.waiting import eventually
 
@@ -200,6 +200,8 @@ def test_too_many_offline_drives_cause_503_until_they_return(
     digests = fill(s3, "away", 5)
     for number in (1, 3, 6):
         (store.directory / f"drive{number}").rename(store.directory / f"away{number}")
+    # Until the node notices, it can still read through the files that it has open.
+    HealthOracle.of_store(store).check(lambda health: not health.reads_work)
     refused = []
     for key in digests:
         try:
@@ -208,7 +210,6 @@ def test_too_many_offline_drives_cause_503_until_they_return(
             refused.append(error.response)
         assert s3.head_object(Bucket="away", Key=key)["ResponseMetadata"]["HTTPStatusCode"] == 200
     assert len(refused) >= 4
-    assert not check_health(store).reads_work
     for response in refused:
         assert response["Error"]["Code"] == "ServiceUnavailable"
         assert response["ResponseMetadata"]["HTTPStatusCode"] == 503
