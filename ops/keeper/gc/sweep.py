@@ -123,6 +123,7 @@ class Sweep:
         self.progress = SweepProgress()
         self._shards_per_pass: int | None = None
         self._ended_at: float | None = None
+        self._swept_epoch = 0
         self._drives_with_orphans: set[DriveId] = set()
         self._last_save: tuple[int, float] | None = None
         """The revision and monotonic time of the state that this process saved last."""
@@ -139,14 +140,25 @@ class Sweep:
         if self.progress.halted_orphans:
             state, _ = await read_sweep_state(self._metastore)
             return state.resumed
-        if not self._drives_with_orphans or waited < EARLY_PASS_GAP_SECONDS:
+        if waited < EARLY_PASS_GAP_SECONDS:
+            return False
+        view = self._view()
+        cluster_map = view.placement.map
+        if cluster_map.epoch != self._swept_epoch and not cluster_map.open_epochs:
+            # Repair has moved every shard in use. What is left keeps a drain from finishing.
+            leaving = leaving_drives(view)
+            if any(r.shards and r.drive in leaving for _, r in await self._drives()):
+                return True
+            self._swept_epoch = cluster_map.epoch
+        if not self._drives_with_orphans:
             return False
         low = {report.drive for _, report in await self._drives() if is_low_on_space(report)}
-        return not self._drives_with_orphans.isdisjoint(low | leaving_drives(self._view()))
+        return not self._drives_with_orphans.isdisjoint(low | leaving_drives(view))
 
     async def work(self) -> None:
         """Run one pass over every drive of every node."""
         began, began_ms = self._clock.monotonic(), self._clock.now_ms()
+        self._swept_epoch = self._view().placement.map.epoch
         ledger = await read_ledger(self._metastore)
         scan = _Scan(
             ledger,

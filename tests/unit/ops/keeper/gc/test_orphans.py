@@ -291,3 +291,29 @@ def test_an_orphan_moves_off_a_draining_drive():
         assert cluster.bodies() == before
 
     run(scenario)
+
+
+def test_the_end_of_a_drain_triggers_one_pass_for_the_shards_that_are_left():
+    async def scenario(cluster):
+        sweep = start_sweep(cluster)
+        await sweep.work()
+        await lose_records(cluster, CODED)
+
+        def publish(epoch, open_epochs):
+            first, *others = cluster.placement.map.drives
+            drives = (dataclasses.replace(first, state=DriveState.DRAINING), *others)
+            cluster.placement = Placement(
+                dataclasses.replace(
+                    cluster.placement.map, drives=drives, epoch=epoch, open_epochs=open_epochs
+                )
+            )
+            cluster.clock.seconds += EARLY_PASS_GAP_SECONDS
+
+        publish(2, (1,))
+        assert not await sweep.is_due(), "shards are still moving"
+        publish(3, ())
+        assert await sweep.is_due()
+        await sweep.work()
+        assert sweep.progress.set_aside_blobs == 1
+
+    run(scenario)
